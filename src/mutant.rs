@@ -573,6 +573,12 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a new controller counts silence since the start of its process",
     },
     Mutant { name: "own-pause-taken-for-silence", what: "a controller that was paused takes all other nodes for dead" },
+    Mutant { name: "calendar-ignored", what: "a gateway does not round a time to the start of its calendar period" },
+    Mutant { name: "calendar-resets-after-a-slot", what: "a reply says that a month ends after a quarter hour" },
+    Mutant {
+        name: "new-zone-applies-at-once",
+        what: "a change of the time zone moves the start of the present period",
+    },
     Mutant { name: "every-period-is-the-present", what: "a gateway ignores the time that a request names" },
     Mutant {
         name: "periods-by-the-leaders-clock",

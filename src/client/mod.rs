@@ -60,7 +60,9 @@ mod transport;
 #[cfg(all(test, feature = "sim"))]
 mod socket_tests;
 
+pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
+pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
 pub use expiry::{ExpiringCount, TimeToLive};
@@ -303,6 +305,11 @@ fn find_namespace(all: Vec<Namespace>, name: &str) -> Result<Namespace, ClientEr
     let code = ErrorCode::NoNamespace;
     let missing = || ClientError::Refused { code, text: format!("there is no namespace {name:?}") };
     all.into_iter().find(|namespace| namespace.name == name).ok_or_else(missing)
+}
+
+fn find_compatible(all: Vec<NamespaceInfo>, wanted: &Namespace) -> Option<Namespace> {
+    let mut fixed = all.into_iter().filter(|known| known.calendar.is_none()).map(|known| known.namespace);
+    fixed.find(|known| known.is_compatible_with(wanted))
 }
 
 /// Checks how many keys a TopK asks for.

@@ -22,6 +22,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a client for tokio has sockets and clocks")]
 
+mod calendars;
 mod reports;
 
 pub use reports::Items;
@@ -383,7 +384,7 @@ impl Client {
     pub async fn ensure_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
         match self.create_namespace(namespace.clone()).await {
             Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
-                self.namespaces().await?.into_iter().find(|known| known.is_compatible_with(&namespace)).ok_or(refusal)
+                super::find_compatible(self.describe_namespaces().await?, &namespace).ok_or(refusal)
             }
             result => result,
         }

@@ -9,9 +9,12 @@
 //!
 //! So nobody sees the namespace empty while a shard still has its keys. A dropped namespace keeps its name until then.
 
+mod calendars;
+
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ChangeError;
 use crate::mutant::mutant;
+use crate::types::calendar::{Calendar, Calendars};
 use crate::types::cluster::ClusterChange;
 use crate::types::ids::{NamespaceId, Revision};
 use crate::types::limits::{
@@ -19,6 +22,7 @@ use crate::types::limits::{
 };
 use crate::types::namespace::{Namespace, NamespaceChange, NamespaceList, NamespaceSettings, Periods};
 use crate::types::update::Bounds;
+use crate::wire::calls::Payload;
 
 /// How many changes of settings are remembered, to recognize their retries.
 const NONCES_MAX: usize = 64;
@@ -27,12 +31,14 @@ const NONCES_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Namespaces {
     /// The last change.
-    revision: Revision,
+    pub(super) revision: Revision,
     last: NamespaceId,
     /// Ascending by number.
     existing: Vec<Namespace>,
     /// `None` below format level 4.
     changes: Option<Changes>,
+    /// Empty below format level 7.
+    pub(super) calendars: Calendars,
 }
 
 /// What format level 4 adds.
@@ -69,32 +75,53 @@ impl Encode for i64 {
     }
 }
 
-/// Below format level 4 the last field is left out, and nothing follows the value.
-macro_rules! encode_with_level_4_field {
-    ($($name:ident $field:ident)*) => {$(
-        impl Encode for $name {
-            fn put(&self, out: &mut Vec<u8>) {
-                self.revision.put(out);
-                self.last.put(out);
-                self.existing.put(out);
-                self.$field.iter().for_each(|value| value.put(out));
-            }
+/// Below format level 4 the settings are left out, and nothing follows the value.
+impl Encode for NamespaceList {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.revision, self.last).put(out);
+        self.existing.put(out);
+        self.settings.iter().for_each(|settings| settings.put(out));
+    }
 
-            fn take(rest: &mut Reader<'_>) -> Result<$name, DecodeError> {
-                let (revision, last, existing) = (Encode::take(rest)?, Encode::take(rest)?, Encode::take(rest)?);
-                let $field = if rest.is_empty() { None } else { Some(Encode::take(rest)?) };
-                Ok($name { revision, last, existing, $field })
-            }
-        }
-    )*};
+    fn take(rest: &mut Reader<'_>) -> Result<NamespaceList, DecodeError> {
+        let ((revision, last), existing) = Encode::take(rest)?;
+        let settings = if rest.is_empty() { None } else { Some(Encode::take(rest)?) };
+        Ok(NamespaceList { revision, last, existing, settings })
+    }
 }
 
-encode_with_level_4_field! {
-    Namespaces changes
-    NamespaceList settings
+/// Nothing follows the value. It ends with the calendars, if there are any.
+impl Encode for Namespaces {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.put_without_calendars(out);
+        if !self.calendars.is_empty() {
+            out.extend(Payload::encode(&self.calendars));
+        }
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<Namespaces, DecodeError> {
+        let mut all = Namespaces::take_without_calendars(rest)?;
+        if !rest.is_empty() {
+            all.calendars = Payload::decode(rest.take_rest()).map_err(|_| DecodeError("a calendar is invalid"))?;
+        }
+        Ok(all)
+    }
 }
 
 impl Namespaces {
+    /// The cluster state has the calendars in its extension. Below format level 4 nothing follows the value.
+    pub(super) fn put_without_calendars(&self, out: &mut Vec<u8>) {
+        (self.revision, self.last).put(out);
+        self.existing.put(out);
+        self.changes.iter().for_each(|changes| changes.put(out));
+    }
+
+    pub(super) fn take_without_calendars(rest: &mut Reader<'_>) -> Result<Namespaces, DecodeError> {
+        let ((revision, last), existing) = Encode::take(rest)?;
+        let changes = if rest.is_empty() { None } else { Some(Encode::take(rest)?) };
+        Ok(Namespaces { revision, last, existing, changes, calendars: Calendars::new() })
+    }
+
     /// All of them, by number.
     #[must_use]
     pub fn all(&self) -> &[Namespace] {
@@ -205,7 +232,9 @@ impl Namespaces {
                 Some(namespace) => return Err(ChangeError::NamespaceNotPlain(namespace.name.clone())),
                 None => self.remove(revision, id),
             },
-            ClusterChange::SetNamespace { id, change, nonce } => self.set(id, change, nonce)?,
+            ClusterChange::SetNamespace { id, change, nonce } => {
+                self.set(id, change, self.calendars.get(&id).cloned(), nonce)?
+            }
             ClusterChange::SettleNamespaces(known) => self.settle(known),
             _ => false,
         };
@@ -225,9 +254,15 @@ impl Namespaces {
                 (known.periods, known.bounds) = (wanted.periods, wanted.bounds);
             }
             // A retry, or somebody was faster.
-            let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds);
+            let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds)
+                && !self.calendars.contains_key(&known.id);
             return if is_same { Ok(false) } else { Err(ChangeError::NamespaceExists(wanted.name.clone())) };
         }
+        self.add(wanted, None)
+    }
+
+    /// Adds a namespace whose name is free.
+    fn add(&mut self, wanted: &Namespace, calendar: Option<Calendar>) -> Result<bool, ChangeError> {
         check(wanted)?;
         if self.existing.len() >= NAMESPACES_MAX {
             return Err(ChangeError::BadSetting(format!(
@@ -235,25 +270,29 @@ impl Namespaces {
             )));
         }
         let created = Namespace { id: NamespaceId(self.last.0 + 1), cleared: Revision(0), ..wanted.clone() };
-        self.check_periods(&created)?;
+        self.check_periods(&created, calendar.as_ref())?;
+        self.calendars.extend(calendar.map(|calendar| (created.id, calendar)));
         self.last = created.id;
         self.existing.push(created);
         Ok(true)
     }
 
     /// Checks that the periods of a namespace fit beside those of the others.
-    fn check_periods(&self, wanted: &Namespace) -> Result<(), ChangeError> {
-        let periods = |namespace: &Namespace| namespace.periods.map_or(1, |periods| periods.kept as usize + 1);
-        let others: usize = self.existing.iter().filter(|other| other.id != wanted.id).map(periods).sum();
+    fn check_periods(&self, wanted: &Namespace, calendar: Option<&Calendar>) -> Result<(), ChangeError> {
+        let periods = |namespace: &Namespace, calendar: Option<&Calendar>| {
+            calendar.map_or(Periods::numbers(namespace.periods).1, |calendar| calendar.kept) as usize + 1
+        };
+        let others = self.existing.iter().filter(|other| other.id != wanted.id);
+        let others: usize = others.map(|other| periods(other, self.calendars.get(&other.id))).sum();
         let advice = match NAMESPACE_PERIODS_MAX.saturating_sub(others) {
-            free if periods(wanted) <= free => return Ok(()),
+            free if periods(wanted, calendar) <= free => return Ok(()),
             0 => "lower the retention of another one with `dkc namespace set NAME --keep`".to_owned(),
             free => format!("keep at most {}", free - 1),
         };
         Err(ChangeError::BadSetting(format!(
             "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the others \
              have {others}, and this one would have {}; {advice}",
-            periods(wanted)
+            periods(wanted, calendar)
         )))
     }
 
@@ -268,10 +307,20 @@ impl Namespaces {
         }
     }
 
-    /// Changes settings, unless this is a retry.
-    fn set(&mut self, id: NamespaceId, change: NamespaceChange, nonce: u64) -> Result<bool, ChangeError> {
-        let is_retry = self.changes.as_ref().is_some_and(|changes| changes.nonces.contains(&nonce));
-        if is_retry && !mutant!("late-changes-of-settings-applied") {
+    fn is_retry(&self, nonce: u64) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.nonces.contains(&nonce))
+            && !mutant!("late-changes-of-settings-applied")
+    }
+
+    /// Changes settings, unless this is a retry. The namespace gets `calendar`, with the new retention.
+    fn set(
+        &mut self,
+        id: NamespaceId,
+        change: NamespaceChange,
+        mut calendar: Option<Calendar>,
+        nonce: u64,
+    ) -> Result<bool, ChangeError> {
+        if self.is_retry(nonce) {
             return Ok(false);
         }
         let at = self.existing.iter().position(|namespace| namespace.id == id).ok_or(ChangeError::NoSuchNamespace)?;
@@ -282,12 +331,15 @@ impl Namespaces {
         let (_, kept_before) = Periods::numbers(wanted.periods);
         wanted.bounds.minimum = change.minimum.unwrap_or(wanted.bounds.minimum);
         wanted.bounds.maximum = change.maximum.unwrap_or(wanted.bounds.maximum);
-        if let Some(kept) = change.kept {
+        if let Some(calendar) = &mut calendar {
+            calendar.kept = change.kept.unwrap_or(calendar.kept);
+            wanted.periods = Some(calendar.slots());
+        } else if let Some(kept) = change.kept {
             let why = || format!("namespace {:?} has no periods to keep, and cannot get any", wanted.name);
             wanted.periods.as_mut().ok_or_else(|| ChangeError::BadSetting(why()))?.kept = kept;
         }
         check(&wanted)?;
-        self.check_periods(&wanted)?;
+        self.check_periods(&wanted, calendar.as_ref())?;
         let Some(changes) = &mut self.changes else { return Ok(false) };
         if changes.first_kept.iter().all(|(changed, _)| *changed != id) {
             changes.first_kept.push((id, kept_before));
@@ -296,6 +348,7 @@ impl Namespaces {
         changes.nonces.push(nonce);
         changes.nonces.drain(..changes.nonces.len().saturating_sub(NONCES_MAX));
         self.existing[at] = wanted;
+        self.calendars.extend(calendar.map(|calendar| (id, calendar)));
         Ok(true)
     }
 
@@ -334,6 +387,7 @@ impl Namespaces {
         changes.dropping.retain(|id| !gone.contains(id));
         changes.first_kept.retain(|(id, _)| !gone.contains(id));
         changes.first_bounded.retain(|id| !gone.contains(id));
+        self.calendars.retain(|id, _| !gone.contains(id));
         true
     }
 }

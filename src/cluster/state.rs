@@ -231,6 +231,21 @@ impl ClusterState {
         &self.namespaces
     }
 
+    /// Lets a function change the namespaces. If it returns true, all nodes learn the new state.
+    ///
+    /// # Errors
+    /// Why the function has changed nothing.
+    pub fn change_namespaces(
+        &mut self,
+        change: impl FnOnce(&mut Namespaces) -> Result<bool, ChangeError>,
+    ) -> Result<(), ChangeError> {
+        if change(&mut self.namespaces)? {
+            self.revision = Revision(self.revision.0 + 1);
+            (self.nodes_revision, self.namespaces.revision) = (self.revision, self.revision);
+        }
+        Ok(())
+    }
+
     /// The users.
     #[must_use]
     pub fn users(&self) -> &Users {
@@ -608,12 +623,19 @@ impl Encode for ClusterState {
             self.level.put(out);
         }
         if self.level >= FormatLevel::TIMES {
-            self.namespaces.put(out);
+            self.namespaces.put_without_calendars(out);
         }
         if self.level >= FormatLevel::CALLS {
             let (users, further_invitations) = (self.users.list().clone(), self.further_invitations.clone());
             let (splits, min_shards) = (self.splits.clone(), self.min_shards);
-            out.extend(Payload::encode(&ClusterExtension { users, further_invitations, splits, min_shards }));
+            let calendars = self.namespaces.calendars.clone();
+            out.extend(Payload::encode(&ClusterExtension {
+                users,
+                further_invitations,
+                splits,
+                min_shards,
+                calendars,
+            }));
         }
     }
 
@@ -625,14 +647,16 @@ impl Encode for ClusterState {
         let placements = (0..count).map(|_| Ok((ShardId::take(rest)?, Placement::take(rest)?)));
         let placements = placements.collect::<Result<_, DecodeError>>()?;
         let level = if rest.is_empty() { FormatLevel::FIRST } else { Encode::take(rest)? };
-        let namespaces = if level < FormatLevel::TIMES { Namespaces::default() } else { Encode::take(rest)? };
+        let mut namespaces =
+            if level < FormatLevel::TIMES { Namespaces::default() } else { Namespaces::take_without_calendars(rest)? };
         let extension = if level < FormatLevel::CALLS {
             Ok(ClusterExtension::default())
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users, further_invitations, splits, min_shards } =
+        let ClusterExtension { users, further_invitations, splits, min_shards, calendars } =
             extension.map_err(|_| DecodeError("its extension is invalid"))?;
+        namespaces.calendars = calendars;
         Ok(ClusterState {
             revision,
             nodes_revision,

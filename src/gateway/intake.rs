@@ -214,12 +214,19 @@ impl Gateway {
         let ticket = self.in_flight.open(now);
         let window_bytes = if writes_keys(&request) { envelope.payload_bytes } else { 0 };
         let mut sender = self.router.sender(self.now, ticket);
-        let state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
+        let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
         let mut parts = sender.sent();
         match &state {
             RequestState::AwaitsRound { kind, k } => {
                 self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, *kind, Member { ticket, k: *k });
                 // The round stands for its parts.
+                parts = 1;
+            }
+            RequestState::AwaitsZone(call) => {
+                match self.zone_reads.as_mut().zip(call.missing_zone()) {
+                    Some((reads, zone)) => reads.push((ticket, zone.to_owned())),
+                    None => state = call.send(&mut self.router.sender(self.now, ticket), &self.view, None),
+                }
                 parts = 1;
             }
             RequestState::Finalize(finalization) if finalization.seeks_lost_nodes() => {

@@ -52,6 +52,7 @@ use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
 use crate::store::Store;
 use crate::store::output::Broadcast;
+use crate::store::part::Ticket;
 use crate::types::clock::WallClock;
 use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
@@ -122,6 +123,8 @@ impl ConnectionId {
 pub struct Gateway {
     /// The node's disk back end, for its status. A simulated node has none.
     pub disk_io: Option<DiskIo>,
+    /// The time zones that the runtime has to read. `None` if it reads none, as in a simulated node.
+    pub zone_reads: Option<Vec<(Ticket, String)>>,
     started: Micros,
     now: Micros,
     timing: Timing,
@@ -145,6 +148,7 @@ impl Gateway {
         let all_stores = config.addresses.iter().map(|at| StoreLocation { node: at.node, store: at.store }).collect();
         Gateway {
             disk_io: None,
+            zone_reads: None,
             started: now,
             now,
             timing: Timing::default(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::namespaces::Namespaces;
 use crate::mutant::mutant;
+use crate::types::calendar::Calendar;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::namespace::{Namespace, PartScope, Periods, Scope};
@@ -37,6 +38,16 @@ impl KnownNamespaces {
 
     pub(crate) fn named(&self, name: &str) -> Option<&Namespace> {
         self.all.find(*self.by_name.get(name)?)
+    }
+
+    fn calendar(&self, id: NamespaceId) -> Option<&Calendar> {
+        self.all.calendars().get(&id)
+    }
+
+    /// When a period ends whose end a shard has reported. Of a calendar period, shards know only the first slot.
+    pub(crate) fn period_end(&self, id: NamespaceId, reported: UnixSeconds) -> UnixSeconds {
+        let calendar = self.calendar(id).filter(|_| !mutant!("calendar-resets-after-a-slot"));
+        calendar.map_or(reported, |calendar| calendar.start(UnixSeconds(reported.0.saturating_sub(1)), 1))
     }
 
     /// Whether a request needs the cluster's time, because it is about a window or a period.
@@ -73,6 +84,14 @@ impl KnownNamespaces {
                 "keys cannot have a TTL in a namespace that resets; they end with their period",
             ));
         }
+        // An older `export --all` scans each slot, and would write a month thousands of times.
+        if let Request::Scan { scope: Scope { at: Some(at), .. }, .. } = request
+            && Some(*at) != scope.period_start()
+            && self.calendar(scope.namespace).is_some()
+        {
+            let text = "a scan of a calendar period must name the period's start; upgrade the client";
+            return Err((ErrorCode::Unsupported, text));
+        }
         Ok((scope, bounds))
     }
 
@@ -95,16 +114,21 @@ impl KnownNamespaces {
         let period = match namespace.periods {
             None => 0,
             Some(periods) => {
-                let present = periods.number(time());
+                let now = time();
                 let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
-                let period = at.map_or(present, |at| periods.number(at));
+                let calendar = self.calendar(namespace.id).filter(|_| !mutant!("calendar-ignored"));
+                let start = calendar.map(|calendar| calendar.start(at.unwrap_or(now), 0)).or(at);
+                let present = periods.number(now);
+                let period = start.map_or(present, |start| periods.number(start));
                 let age = present.checked_sub(period).and_then(|age| u32::try_from(age).ok());
                 // The retention may have been raised, so the shards decide. The part says how much it needs.
                 if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
                     let periods = Some(Periods { kept, ..periods });
                     return Ok((PartScope { namespace: namespace.id, periods, period }, namespace.bounds));
                 }
-                if period > present || present - period > periods.kept.into() {
+                // Shards keep a calendar period longer than its retention, because periods differ in length.
+                let has_expired = calendar.zip(at).is_some_and(|(calendar, at)| at < calendar.oldest(now));
+                if has_expired || period > present || present - period > periods.kept.into() {
                     // Only the shards know whether an earlier attempt was counted.
                     let scope = PartScope { namespace: namespace.id, periods: namespace.periods, period };
                     return may_be_retry

@@ -7,6 +7,7 @@ use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::timers::Timer;
 use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
@@ -40,6 +41,15 @@ impl Gateway {
             }
             PartAnswer::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
             answer => self.merge(ticket, shard, answer),
+        }
+    }
+
+    /// Handles the result of one of the [`Gateway::zone_reads`]. `None` if the zone is unknown.
+    pub fn zone_read(&mut self, ticket: Ticket, offsets: Option<UtcOffsets>) {
+        if let Some(state) = self.in_flight.state(ticket)
+            && let RequestState::AwaitsZone(call) = state
+        {
+            *state = call.send(&mut self.router.sender(self.now, ticket), &self.view, offsets);
         }
     }
 
@@ -119,13 +129,13 @@ impl Gateway {
         } else {
             let caller = || self.access.caller(self.now, &self.view, envelope.connection);
             match state {
-                RequestState::Increment(increment) => increment.reply(to),
+                RequestState::Increment(increment) => increment.reply(to, &self.view),
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
                     let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope);
                     round.reply(to, has_clock, close);
                 }
-                RequestState::AwaitsRound { .. } => unreachable!("it has a refusal"),
+                RequestState::AwaitsRound { .. } | RequestState::AwaitsZone(_) => unreachable!("it has a refusal"),
                 RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),
                 RequestState::Register(register) => register.reply(to, &self.view.config),
                 RequestState::SessionList(list) => list.reply(to),

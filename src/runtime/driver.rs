@@ -28,6 +28,7 @@ use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::tasks::ReplyTo;
+use crate::runtime::os::time_zones::ZoneReader;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
@@ -115,6 +116,7 @@ pub struct LoopState {
     metrics: Metrics,
     warnings: WarningLog,
     slow_log: SlowLog,
+    zones: ZoneReader,
     reported_log: bool,
     reported_ready: bool,
     reported_full: bool,
@@ -137,6 +139,7 @@ impl Driver {
         self.disk.register(self.inbox.epoll())?;
         self.inbox.epoll().add_eventfd(self.mailbox.eventfd())?;
         self.state.slow_log = SlowLog::new(self.slow_request_micros);
+        core.gateway.zone_reads = Some(Vec::new());
         self.state.mail.phase = Some(self.lifecycle.phase());
         while self.state.phase != Some(Phase::Stopped) {
             self.sleep(core);
@@ -242,6 +245,10 @@ impl Driver {
         self.links.flush(now);
         self.clients.flush(now, turn_deadline.is_some(), &mut core.gateway);
         self.run_background_work(now, core);
+        while let Some((ticket, zone)) = core.gateway.zone_reads.as_mut().and_then(Vec::pop) {
+            let (mailbox, id) = (Arc::clone(&self.mailbox), self.id);
+            self.state.zones.read(zone, move |offsets| mailbox.send(id, MeshMessage::Zone(ticket, offsets)));
+        }
         // Sending may have found broken links; the next turn handles that.
         if self.links.has_arrived() {
             self.inbox.wake(Source::Continue);
@@ -324,6 +331,7 @@ impl Driver {
                 core.take_part(now, part, self);
             }
             MeshMessage::Reply(reply) => core.gateway.answer(reply),
+            MeshMessage::Zone(ticket, offsets) => core.gateway.zone_read(ticket, offsets),
             MeshMessage::Broadcast(broadcast) => {
                 self.note_leader(now, &broadcast);
                 core.take_broadcast(now, broadcast);

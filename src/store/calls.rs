@@ -14,8 +14,8 @@ use crate::store::Store;
 use crate::store::counting::CountingShard;
 use crate::store::counting::backups::{read_range, reset_windows};
 use crate::store::machine::ApplyError;
-use crate::store::meta::backups::{read_catalog, restore_names};
-use crate::store::meta::{MetaShard, users};
+use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
+use crate::store::meta::{MetaShard, calendars, users};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
@@ -30,12 +30,16 @@ fn handler(call: &AnyCall) -> Handler<'_> {
             true => store.controller.locate_shards(&store.cluster.state),
             false => Err(CallError::Postponed),
         }),
+        AnyCall::CreateCalendar(call) => meta_write(call, calendars::create),
+        AnyCall::SetZone(call) => meta_write(call, calendars::set_zone),
+        AnyCall::DescribeNamespace(call) => meta_read(call, calendars::describe),
         AnyCall::ListUsers(call) => meta_read(call, users::list),
         AnyCall::CreateUser(call) => meta_write(call, users::create),
         AnyCall::DropUser(call) => meta_write(call, users::remove),
         AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
         AnyCall::ReadRange(call) => store_read(call, |store, at, call| read_range(&store.replicas[at], call)),
-        AnyCall::ReadCatalog(call) => store_read(call, read_catalog),
+        AnyCall::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
+        AnyCall::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
         AnyCall::RestoreNames(call) => meta_write(call, restore_names),
         AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
         AnyCall::Admit(_) => Handler::Gateway,

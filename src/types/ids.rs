@@ -180,6 +180,8 @@ impl FormatLevel {
     pub const INHERITED_BOUNDS: FormatLevel = FormatLevel(7);
     /// Increments can have event ids.
     pub const EVENT_IDS: FormatLevel = FormatLevel(7);
+    /// Namespaces can have calendar periods.
+    pub const CALENDARS: FormatLevel = FormatLevel(7);
     /// Clearing a namespace ends the names of its sessions.
     pub const CLEAR_ENDS_NAMES: FormatLevel = FormatLevel(7);
     /// Checkpoints store compressed pages as they are in memory.

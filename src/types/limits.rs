@@ -60,6 +60,14 @@ pub const NAMESPACES_MAX: usize = 1_024;
 pub const NAMESPACE_PERIODS_MAX: usize = 4_096;
 /// Longest period of a namespace, in seconds.
 pub const NAMESPACE_PERIOD_SECONDS_MAX: u32 = 366 * 86_400;
+/// Maximum number of namespaces with calendar periods.
+pub const CALENDARS_MAX: usize = 256;
+/// Maximum length of a time zone's name, bytes.
+pub const TIME_ZONE_NAME_BYTES_MAX: usize = 64;
+/// How often the UTC offset of a calendar can change. A century of daylight saving time has 200 changes.
+pub const TIME_ZONE_CHANGES_MAX: usize = 360;
+/// Maximum size of an encoded calendar, bytes.
+pub const CALENDAR_BYTES_MAX: usize = TIME_ZONE_NAME_BYTES_MAX + 5 * TIME_ZONE_CHANGES_MAX + 96;
 /// Longest window of time for which clients can ask what rose most, in seconds: 30 days.
 pub const TOP_RECENT_SECONDS_MAX: u32 = 30 * 86_400;
 
@@ -478,9 +486,11 @@ pub const TOP_CANDIDATES_MAX: usize = 1 << 16;
 pub const TOP_LARGER_INCREMENTS: u64 = 1 << 20;
 
 const _: () = {
-    // All nodes with the longest names, and the placements of all shards.
+    // All nodes with the longest names, the placements of all shards, and all calendars.
     assert!(
-        NODES_MAX * (2 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 128) + SHARDS_MAX * (GROUP_VOTERS_MAX * 13 + 16)
+        NODES_MAX * (2 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 128)
+            + SHARDS_MAX * (GROUP_VOTERS_MAX * 13 + 16)
+            + CALENDARS_MAX * CALENDAR_BYTES_MAX
             <= CLUSTER_STATE_BYTES_MAX
     );
     assert!(CLUSTER_STATE_BYTES_MAX + 4_096 <= PEER_FRAME_BYTES_MAX);

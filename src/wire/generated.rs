@@ -1581,6 +1581,95 @@ impl<'a> ::flatbuffers::Verifiable for Right {
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for Right {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_CALENDAR_UNIT: u8 = 1;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_CALENDAR_UNIT: u8 = 3;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_CALENDAR_UNIT: [CalendarUnit; 3] = [
+  CalendarUnit::Day,
+  CalendarUnit::Week,
+  CalendarUnit::Month,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct CalendarUnit(pub u8);
+#[allow(non_upper_case_globals)]
+impl CalendarUnit {
+  pub const Day: Self = Self(1);
+  /// From Monday.
+  pub const Week: Self = Self(2);
+  pub const Month: Self = Self(3);
+
+  pub const ENUM_MIN: u8 = 1;
+  pub const ENUM_MAX: u8 = 3;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Day,
+    Self::Week,
+    Self::Month,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Day => Some("Day"),
+      Self::Week => Some("Week"),
+      Self::Month => Some("Month"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for CalendarUnit {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for CalendarUnit {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for CalendarUnit {
+    type Output = CalendarUnit;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for CalendarUnit {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for CalendarUnit {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for CalendarUnit {}
 /// Of all keys. The sum is a signed number of 128 bits.
 // struct Totals, aligned to 8
 #[repr(transparent)]
@@ -15367,6 +15456,952 @@ impl ::core::fmt::Debug for AdmitReply<'_> {
       ds.finish()
   }
 }
+pub enum TimeZoneOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TimeZone<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TimeZone<'a> {
+  type Inner = TimeZone<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TimeZone<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_TIMES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TimeZone { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TimeZoneArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<TimeZone<'bldr>> {
+    let mut builder = TimeZoneBuilder::new(_fbb);
+    if let Some(x) = args.offsets { builder.add_offsets(x); }
+    if let Some(x) = args.times { builder.add_times(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.finish()
+  }
+
+
+  /// A name of the tz database, such as Europe/Berlin.
+  #[inline]
+  pub fn name(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TimeZone::VT_NAME, None).unwrap()}
+  }
+  /// When the offset from UTC changes, in seconds since 1970, ascending. If a request has none, the server reads the zone.
+  #[inline]
+  pub fn times(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TimeZone::VT_TIMES, None)}
+  }
+  /// The offset from each of these times on, in quarter hours from -48 to 56. It is 0 before the first time.
+  #[inline]
+  pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, i8>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i8>>>(TimeZone::VT_OFFSETS, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TimeZone<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("times", Self::VT_TIMES, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i8>>>("offsets", Self::VT_OFFSETS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TimeZoneArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub times: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub offsets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i8>>>,
+}
+impl<'a> Default for TimeZoneArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    TimeZoneArgs {
+      name: None, // required field
+      times: None,
+      offsets: None,
+    }
+  }
+}
+
+pub struct TimeZoneBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TimeZoneBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TimeZone::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_times(&mut self, times: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TimeZone::VT_TIMES, times);
+  }
+  #[inline]
+  pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TimeZone::VT_OFFSETS, offsets);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TimeZoneBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TimeZoneBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TimeZone<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, TimeZone::VT_NAME,"name");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TimeZone<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TimeZone");
+      ds.field("name", &self.name());
+      ds.field("times", &self.times());
+      ds.field("offsets", &self.offsets());
+      ds.finish()
+  }
+}
+pub enum CalendarOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct Calendar<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Calendar<'a> {
+  type Inner = Calendar<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Calendar<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_UNIT: ::flatbuffers::VOffsetT = 6;
+  pub const VT_KEPT: ::flatbuffers::VOffsetT = 8;
+  pub const VT_ZONE: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Calendar { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CalendarArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Calendar<'bldr>> {
+    let mut builder = CalendarBuilder::new(_fbb);
+    if let Some(x) = args.zone { builder.add_zone(x); }
+    builder.add_kept(args.kept);
+    builder.add_namespace(args.namespace);
+    builder.add_unit(args.unit);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(Calendar::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn unit(&self) -> CalendarUnit {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<CalendarUnit>(Calendar::VT_UNIT, Some(CalendarUnit::Day)).unwrap()}
+  }
+  /// How many finished periods can be read.
+  #[inline]
+  pub fn kept(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(Calendar::VT_KEPT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn zone(&self) -> TimeZone<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TimeZone>>(Calendar::VT_ZONE, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Calendar<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
+     .visit_field::<u32>("kept", Self::VT_KEPT, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CalendarArgs<'a> {
+    pub namespace: u32,
+    pub unit: CalendarUnit,
+    pub kept: u32,
+    pub zone: Option<::flatbuffers::WIPOffset<TimeZone<'a>>>,
+}
+impl<'a> Default for CalendarArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CalendarArgs {
+      namespace: 0,
+      unit: CalendarUnit::Day,
+      kept: 0,
+      zone: None, // required field
+    }
+  }
+}
+
+pub struct CalendarBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CalendarBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(Calendar::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_unit(&mut self, unit: CalendarUnit) {
+    self.fbb_.push_slot::<CalendarUnit>(Calendar::VT_UNIT, unit, CalendarUnit::Day);
+  }
+  #[inline]
+  pub fn add_kept(&mut self, kept: u32) {
+    self.fbb_.push_slot::<u32>(Calendar::VT_KEPT, kept, 0);
+  }
+  #[inline]
+  pub fn add_zone(&mut self, zone: ::flatbuffers::WIPOffset<TimeZone<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TimeZone>>(Calendar::VT_ZONE, zone);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CalendarBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CalendarBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Calendar<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, Calendar::VT_ZONE,"zone");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Calendar<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Calendar");
+      ds.field("namespace", &self.namespace());
+      ds.field("unit", &self.unit());
+      ds.field("kept", &self.kept());
+      ds.field("zone", &self.zone());
+      ds.finish()
+  }
+}
+pub enum CalendarListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// In the cluster state and in backups.
+pub struct CalendarList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CalendarList<'a> {
+  type Inner = CalendarList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CalendarList<'a> {
+  pub const VT_CALENDARS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CalendarList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CalendarListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<CalendarList<'bldr>> {
+    let mut builder = CalendarListBuilder::new(_fbb);
+    if let Some(x) = args.calendars { builder.add_calendars(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn calendars(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Calendar<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Calendar>>>>(CalendarList::VT_CALENDARS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CalendarList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Calendar>>>>("calendars", Self::VT_CALENDARS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CalendarListArgs<'a> {
+    pub calendars: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Calendar<'a>>>>>,
+}
+impl<'a> Default for CalendarListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CalendarListArgs {
+      calendars: None, // required field
+    }
+  }
+}
+
+pub struct CalendarListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CalendarListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_calendars(&mut self, calendars: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Calendar<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CalendarList::VT_CALENDARS, calendars);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CalendarListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CalendarListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CalendarList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, CalendarList::VT_CALENDARS,"calendars");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CalendarList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CalendarList");
+      ds.field("calendars", &self.calendars());
+      ds.finish()
+  }
+}
+pub enum CreateCalendarOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 50. Creates a calendar namespace. It succeeds if the namespace exists with the same settings.
+pub struct CreateCalendar<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for CreateCalendar<'a> {
+  type Inner = CreateCalendar<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> CreateCalendar<'a> {
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+  pub const VT_UNIT: ::flatbuffers::VOffsetT = 6;
+  pub const VT_ZONE: ::flatbuffers::VOffsetT = 8;
+  pub const VT_KEPT: ::flatbuffers::VOffsetT = 10;
+  pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 12;
+  pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 14;
+  pub const VT_ACCEPTS_CHANGES: ::flatbuffers::VOffsetT = 16;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    CreateCalendar { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args CreateCalendarArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<CreateCalendar<'bldr>> {
+    let mut builder = CreateCalendarBuilder::new(_fbb);
+    builder.add_maximum(args.maximum);
+    builder.add_minimum(args.minimum);
+    builder.add_kept(args.kept);
+    if let Some(x) = args.zone { builder.add_zone(x); }
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_accepts_changes(args.accepts_changes);
+    builder.add_unit(args.unit);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn name(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(CreateCalendar::VT_NAME, None).unwrap()}
+  }
+  #[inline]
+  pub fn unit(&self) -> CalendarUnit {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<CalendarUnit>(CreateCalendar::VT_UNIT, Some(CalendarUnit::Day)).unwrap()}
+  }
+  #[inline]
+  pub fn zone(&self) -> TimeZone<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TimeZone>>(CreateCalendar::VT_ZONE, None).unwrap()}
+  }
+  #[inline]
+  pub fn kept(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(CreateCalendar::VT_KEPT, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn minimum(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(CreateCalendar::VT_MINIMUM, Some(-9223372036854775808)).unwrap()}
+  }
+  #[inline]
+  pub fn maximum(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(CreateCalendar::VT_MAXIMUM, Some(9223372036854775807)).unwrap()}
+  }
+  /// An existing namespace needs only the same unit, and keeps its settings.
+  #[inline]
+  pub fn accepts_changes(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(CreateCalendar::VT_ACCEPTS_CHANGES, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .visit_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .visit_field::<u32>("kept", Self::VT_KEPT, false)?
+     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .visit_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct CreateCalendarArgs<'a> {
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub unit: CalendarUnit,
+    pub zone: Option<::flatbuffers::WIPOffset<TimeZone<'a>>>,
+    pub kept: u32,
+    pub minimum: i64,
+    pub maximum: i64,
+    pub accepts_changes: bool,
+}
+impl<'a> Default for CreateCalendarArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    CreateCalendarArgs {
+      name: None, // required field
+      unit: CalendarUnit::Day,
+      zone: None, // required field
+      kept: 0,
+      minimum: -9223372036854775808,
+      maximum: 9223372036854775807,
+      accepts_changes: false,
+    }
+  }
+}
+
+pub struct CreateCalendarBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CreateCalendarBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CreateCalendar::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_unit(&mut self, unit: CalendarUnit) {
+    self.fbb_.push_slot::<CalendarUnit>(CreateCalendar::VT_UNIT, unit, CalendarUnit::Day);
+  }
+  #[inline]
+  pub fn add_zone(&mut self, zone: ::flatbuffers::WIPOffset<TimeZone<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TimeZone>>(CreateCalendar::VT_ZONE, zone);
+  }
+  #[inline]
+  pub fn add_kept(&mut self, kept: u32) {
+    self.fbb_.push_slot::<u32>(CreateCalendar::VT_KEPT, kept, 0);
+  }
+  #[inline]
+  pub fn add_minimum(&mut self, minimum: i64) {
+    self.fbb_.push_slot::<i64>(CreateCalendar::VT_MINIMUM, minimum, -9223372036854775808);
+  }
+  #[inline]
+  pub fn add_maximum(&mut self, maximum: i64) {
+    self.fbb_.push_slot::<i64>(CreateCalendar::VT_MAXIMUM, maximum, 9223372036854775807);
+  }
+  #[inline]
+  pub fn add_accepts_changes(&mut self, accepts_changes: bool) {
+    self.fbb_.push_slot::<bool>(CreateCalendar::VT_ACCEPTS_CHANGES, accepts_changes, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CreateCalendarBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    CreateCalendarBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<CreateCalendar<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, CreateCalendar::VT_NAME,"name");
+    self.fbb_.required(o, CreateCalendar::VT_ZONE,"zone");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for CreateCalendar<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("CreateCalendar");
+      ds.field("name", &self.name());
+      ds.field("unit", &self.unit());
+      ds.field("zone", &self.zone());
+      ds.field("kept", &self.kept());
+      ds.field("minimum", &self.minimum());
+      ds.field("maximum", &self.maximum());
+      ds.field("accepts_changes", &self.accepts_changes());
+      ds.finish()
+  }
+}
+pub enum SetZoneOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 51. Changes the time zone of a calendar after its next period.
+pub struct SetZone<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for SetZone<'a> {
+  type Inner = SetZone<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> SetZone<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_ZONE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_NONCE: ::flatbuffers::VOffsetT = 8;
+  pub const VT_TIME: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    SetZone { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args SetZoneArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<SetZone<'bldr>> {
+    let mut builder = SetZoneBuilder::new(_fbb);
+    builder.add_time(args.time);
+    builder.add_nonce(args.nonce);
+    if let Some(x) = args.zone { builder.add_zone(x); }
+    builder.add_namespace(args.namespace);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(SetZone::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn zone(&self) -> TimeZone<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TimeZone>>(SetZone::VT_ZONE, None).unwrap()}
+  }
+  /// A random number other than 0, the same in all attempts.
+  #[inline]
+  pub fn nonce(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SetZone::VT_NONCE, Some(0)).unwrap()}
+  }
+  /// Set by the server: the cluster's time.
+  #[inline]
+  pub fn time(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SetZone::VT_TIME, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for SetZone<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .visit_field::<u64>("nonce", Self::VT_NONCE, false)?
+     .visit_field::<u64>("time", Self::VT_TIME, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct SetZoneArgs<'a> {
+    pub namespace: u32,
+    pub zone: Option<::flatbuffers::WIPOffset<TimeZone<'a>>>,
+    pub nonce: u64,
+    pub time: u64,
+}
+impl<'a> Default for SetZoneArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    SetZoneArgs {
+      namespace: 0,
+      zone: None, // required field
+      nonce: 0,
+      time: 0,
+    }
+  }
+}
+
+pub struct SetZoneBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SetZoneBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(SetZone::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_zone(&mut self, zone: ::flatbuffers::WIPOffset<TimeZone<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TimeZone>>(SetZone::VT_ZONE, zone);
+  }
+  #[inline]
+  pub fn add_nonce(&mut self, nonce: u64) {
+    self.fbb_.push_slot::<u64>(SetZone::VT_NONCE, nonce, 0);
+  }
+  #[inline]
+  pub fn add_time(&mut self, time: u64) {
+    self.fbb_.push_slot::<u64>(SetZone::VT_TIME, time, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SetZoneBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    SetZoneBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<SetZone<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, SetZone::VT_ZONE,"zone");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for SetZone<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("SetZone");
+      ds.field("namespace", &self.namespace());
+      ds.field("zone", &self.zone());
+      ds.field("nonce", &self.nonce());
+      ds.field("time", &self.time());
+      ds.finish()
+  }
+}
+pub enum DescribeNamespaceOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 52. A linearizable read of a namespace and its calendar.
+pub struct DescribeNamespace<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DescribeNamespace<'a> {
+  type Inner = DescribeNamespace<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DescribeNamespace<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DescribeNamespace { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DescribeNamespaceArgs
+  ) -> ::flatbuffers::WIPOffset<DescribeNamespace<'bldr>> {
+    let mut builder = DescribeNamespaceBuilder::new(_fbb);
+    builder.add_namespace(args.namespace);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(DescribeNamespace::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DescribeNamespace<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DescribeNamespaceArgs {
+    pub namespace: u32,
+}
+impl<'a> Default for DescribeNamespaceArgs {
+  #[inline]
+  fn default() -> Self {
+    DescribeNamespaceArgs {
+      namespace: 0,
+    }
+  }
+}
+
+pub struct DescribeNamespaceBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DescribeNamespaceBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(DescribeNamespace::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DescribeNamespaceBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DescribeNamespaceBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DescribeNamespace<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DescribeNamespace<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DescribeNamespace");
+      ds.field("namespace", &self.namespace());
+      ds.finish()
+  }
+}
+pub enum NamespaceInfoOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to calls 50 to 52.
+pub struct NamespaceInfo<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for NamespaceInfo<'a> {
+  type Inner = NamespaceInfo<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> NamespaceInfo<'a> {
+  pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_CALENDAR: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    NamespaceInfo { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args NamespaceInfoArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<NamespaceInfo<'bldr>> {
+    let mut builder = NamespaceInfoBuilder::new(_fbb);
+    if let Some(x) = args.calendar { builder.add_calendar(x); }
+    if let Some(x) = args.settings { builder.add_settings(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn settings(&self) -> Namespace<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Namespace>>(NamespaceInfo::VT_SETTINGS, None).unwrap()}
+  }
+  #[inline]
+  pub fn calendar(&self) -> Option<Calendar<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Calendar>>(NamespaceInfo::VT_CALENDAR, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for NamespaceInfo<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<Namespace>>("settings", Self::VT_SETTINGS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<Calendar>>("calendar", Self::VT_CALENDAR, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct NamespaceInfoArgs<'a> {
+    pub settings: Option<::flatbuffers::WIPOffset<Namespace<'a>>>,
+    pub calendar: Option<::flatbuffers::WIPOffset<Calendar<'a>>>,
+}
+impl<'a> Default for NamespaceInfoArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    NamespaceInfoArgs {
+      settings: None, // required field
+      calendar: None,
+    }
+  }
+}
+
+pub struct NamespaceInfoBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> NamespaceInfoBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<Namespace<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Namespace>>(NamespaceInfo::VT_SETTINGS, settings);
+  }
+  #[inline]
+  pub fn add_calendar(&mut self, calendar: ::flatbuffers::WIPOffset<Calendar<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Calendar>>(NamespaceInfo::VT_CALENDAR, calendar);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> NamespaceInfoBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    NamespaceInfoBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<NamespaceInfo<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, NamespaceInfo::VT_SETTINGS,"settings");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for NamespaceInfo<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("NamespaceInfo");
+      ds.field("settings", &self.settings());
+      ds.field("calendar", &self.calendar());
+      ds.finish()
+  }
+}
 pub enum ClusterExtensionOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -15388,6 +16423,7 @@ impl<'a> ClusterExtension<'a> {
   pub const VT_FURTHER_INVITATIONS: ::flatbuffers::VOffsetT = 6;
   pub const VT_SPLITS: ::flatbuffers::VOffsetT = 8;
   pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_CALENDARS: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -15399,6 +16435,7 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.calendars { builder.add_calendars(x); }
     builder.add_min_shards(args.min_shards);
     if let Some(x) = args.splits { builder.add_splits(x); }
     if let Some(x) = args.further_invitations { builder.add_further_invitations(x); }
@@ -15436,6 +16473,14 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterExtension::VT_MIN_SHARDS, Some(0)).unwrap()}
   }
+  /// Absent if there are none.
+  #[inline]
+  pub fn calendars(&self) -> Option<CalendarList<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CalendarList>>(ClusterExtension::VT_CALENDARS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -15448,6 +16493,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, SplitShard>>>("splits", Self::VT_SPLITS, false)?
      .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
      .finish();
     Ok(())
   }
@@ -15457,6 +16503,7 @@ pub struct ClusterExtensionArgs<'a> {
     pub further_invitations: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, FurtherInvitation>>>,
     pub splits: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, SplitShard>>>,
     pub min_shards: u32,
+    pub calendars: Option<::flatbuffers::WIPOffset<CalendarList<'a>>>,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -15466,6 +16513,7 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
       further_invitations: None,
       splits: None,
       min_shards: 0,
+      calendars: None,
     }
   }
 }
@@ -15492,6 +16540,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
     self.fbb_.push_slot::<u32>(ClusterExtension::VT_MIN_SHARDS, min_shards, 0);
   }
   #[inline]
+  pub fn add_calendars(&mut self, calendars: ::flatbuffers::WIPOffset<CalendarList<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CalendarList>>(ClusterExtension::VT_CALENDARS, calendars);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterExtensionBuilder {
@@ -15513,6 +16565,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.field("further_invitations", &self.further_invitations());
       ds.field("splits", &self.splits());
       ds.field("min_shards", &self.min_shards());
+      ds.field("calendars", &self.calendars());
       ds.finish()
   }
 }
@@ -16395,7 +17448,8 @@ impl ::core::fmt::Debug for SavedName<'_> {
 pub enum ReadCatalogOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
-/// Call 11. A linearizable read of the meta shard, with up to 1,000 session names.
+/// Calls 11 and 53. A linearizable read of the meta shard, with up to 1,000 session names. Call 11 is refused if a namespace
+/// has a calendar. A client that sends call 53 also saves the calendars, which it reads with call 52.
 pub struct ReadCatalog<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }

@@ -18,6 +18,7 @@ use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
 use crate::wire::calls::AnyCall;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
+use crate::wire::calls::calendars;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
@@ -153,6 +154,20 @@ impl AnyCall {
             AnyCall::Admit(call) => Spec::write(Access::Admission(call), Route::Gateway, FormatLevel::CALLS)
                 .reply_bytes(CLUSTER_STATE_BYTES_MAX),
             AnyCall::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
+            AnyCall::CreateCalendar(call) => {
+                Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta, FormatLevel::CALENDARS)
+                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            }
+            AnyCall::SetZone(call) => {
+                Spec::write(Access::Namespace(Manage, call.id), Route::Meta, FormatLevel::CALENDARS)
+                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            }
+            AnyCall::DescribeNamespace(call) => {
+                Spec::read(Access::Namespace(Read, call.0), Route::Meta, FormatLevel::CALENDARS)
+                    .reply_bytes(calendars::REPLY_BYTES_MAX)
+            }
+            AnyCall::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
+                .reply_bytes(CatalogReply::BYTES_MAX),
         }
     }
 }

@@ -41,6 +41,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a blocking client has sockets and deadlines")]
 
+mod calendars;
 mod connection;
 mod descriptor;
 mod dial;
@@ -350,7 +351,7 @@ impl Client {
         let wanted = namespace.clone();
         match self.create_namespace(namespace) {
             Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
-                self.namespaces()?.into_iter().find(|known| known.is_compatible_with(&wanted)).ok_or(refusal)
+                super::find_compatible(self.describe_namespaces()?, &wanted).ok_or(refusal)
             }
             result => result,
         }

@@ -39,7 +39,7 @@ impl Client {
         Items { listing: Listing::new(self.scope(), prefix.as_ref()), client: self }
     }
 
-    fn report<R: Report>(&mut self, mut report: R) -> Result<R::Output, ClientError> {
+    pub(super) fn report<R: Report>(&mut self, mut report: R) -> Result<R::Output, ClientError> {
         let selected = self.scope();
         loop {
             let (scope, op) = report.request();

@@ -18,6 +18,7 @@ use crate::types::operation::Operations;
 use crate::types::session::{Credentials, InputProgress, Opened};
 use crate::types::update::Update;
 use crate::wire::calls::AnyCall;
+use crate::wire::calls::calendars::SetZone;
 use crate::wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
 use crate::wire::spec::Route;
 
@@ -453,6 +454,9 @@ impl Request {
             Op::CloseTracked { input } => close(input),
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
+            Op::Call(AnyCall::SetZone(call)) if call.nonce == 0 => {
+                Request::Call(Box::new(SetZone { nonce: opening.0, ..call }.into()))
+            }
             Op::Call(call) => Request::Call(Box::new(call)),
             Op::Cluster(op) => Request::Cluster(op),
             Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {

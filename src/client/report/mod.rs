@@ -6,11 +6,13 @@
 //! | `top_of_periods` | the keys with the highest sums over several periods | `top` |
 //! | `rank` | a key's position among the highest counts | `rank` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
+//! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
 //!
 //! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each request is
 //! linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its requests.
 
 mod items;
+mod namespaces;
 mod periods;
 mod rank;
 mod scan;
@@ -23,11 +25,12 @@ mod tests;
 pub(super) use items::Listing;
 #[doc(hidden)]
 pub use items::{Cursor, Page, PageReport};
+pub(super) use namespaces::described;
 pub use rank::Rank;
 pub use series::{PeriodCount, Series};
 pub use top::TopOfPeriods;
 #[doc(hidden)]
-pub use {rank::RankReport, scan::Scan, series::SeriesReport, top::TopReport};
+pub use {namespaces::NamespacesReport, rank::RankReport, scan::Scan, series::SeriesReport, top::TopReport};
 
 use super::core::{Answer, Op};
 use super::{ClientError, Scope};

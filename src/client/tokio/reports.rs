@@ -37,7 +37,7 @@ impl Client {
         Items { client: self.clone(), listing: Listing::new(self.scope, prefix.as_ref()) }
     }
 
-    async fn report<R: Report>(&self, mut report: R) -> Result<R::Output, ClientError> {
+    pub(super) async fn report<R: Report>(&self, mut report: R) -> Result<R::Output, ClientError> {
         loop {
             let ((scope, op), (sender, shards)) = (report.request(), oneshot::channel());
             let result = self.within(scope).run(op, Some(sender)).await;

@@ -133,6 +133,10 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Call(AnyCall::CreateUser(call)) => {
             format!("create user {} with {:?}", call.user.name, call.user.rights)
         }
+        Request::Call(AnyCall::CreateCalendar(call)) => format!("create namespace {:?}", call.name),
+        Request::Call(AnyCall::SetZone(call)) => {
+            format!("set the time zone of {} to {}", namespace(call.id), call.zone)
+        }
         Request::Call(AnyCall::Admit(call)) => format!("join as {:?}", call.description.clients),
         Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
         Request::Call(call) => call.name().into(),

@@ -21,6 +21,7 @@ use crate::types::update::{Bounds, Update};
 use crate::wire::client::{IncrementReply, IncrementRequest, OperateRequest};
 
 pub(crate) struct PendingIncrement {
+    namespace: NamespaceId,
     reply: IncrementReply,
     ends: PartEnds,
     update: Update,
@@ -63,7 +64,16 @@ impl PendingIncrement {
         let has_bounds = !request.unbounded
             && scope.namespace != NamespaceId::DEFAULT
             && view.namespaces.all().was_created_with_bounds(scope.namespace);
-        Self { reply, ends, update: request.update, has_bounds, deltas, want_values, refused: Refusals::default() }
+        Self {
+            namespace: scope.namespace,
+            reply,
+            ends,
+            update: request.update,
+            has_bounds,
+            deltas,
+            want_values,
+            refused: Refusals::default(),
+        }
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
@@ -103,7 +113,7 @@ impl PendingIncrement {
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
         let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
-        Self { reply, ends, update, has_bounds: false, deltas, want_values: true, refused }
+        Self { namespace: scope.namespace, reply, ends, update, has_bounds: false, deltas, want_values: true, refused }
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
@@ -169,7 +179,10 @@ impl PendingIncrement {
     }
 
     #[inline]
-    pub(crate) fn reply(mut self, to: &mut Responder<'_>) {
+    pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &ClusterView) {
+        if let Some(end) = self.reply.limit.as_mut().and_then(|limit| limit.resets_at.as_mut()) {
+            *end = view.namespaces.period_end(self.namespace, *end);
+        }
         self.ends.sort(&mut self.reply.parts);
         match to.envelope.is_framed {
             true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),

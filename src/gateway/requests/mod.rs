@@ -24,6 +24,7 @@ pub(crate) mod scan;
 mod sessions;
 mod status;
 mod users;
+mod zones;
 
 use super::routing::PartSender;
 use super::routing::key_order::KeyParts;
@@ -50,6 +51,7 @@ use scan::PendingScan;
 use sessions::{PendingAttach, PendingRegister, PendingResolve, PendingSessionList};
 use status::PendingStatus;
 use users::UsersChange;
+use zones::ZoneCall;
 
 /// The state of a request that has started, by its kind.
 pub(crate) enum RequestState {
@@ -66,6 +68,8 @@ pub(crate) enum RequestState {
     SessionList(PendingSessionList),
     Attach(PendingAttach),
     Resolve(PendingResolve),
+    /// A call without parts, until the runtime has read its time zone.
+    AwaitsZone(ZoneCall),
     Call(PendingCall),
     Users(Box<UsersChange>),
     Finalize(Finalization),
@@ -121,6 +125,9 @@ impl RequestState {
             Request::Call(AnyCall::Admit(call)) => {
                 cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))
             }
+            Request::Call(call @ (AnyCall::CreateCalendar(_) | AnyCall::SetZone(_))) => {
+                Self::AwaitsZone(ZoneCall(Box::new(call)))
+            }
             Request::Call(call) if call.spec().route == Route::MetaThenAllStores => {
                 Self::Users(Box::new(UsersChange::start(sender, call)))
             }
@@ -151,7 +158,7 @@ impl RequestState {
             Self::Increment(increment) => increment.merge(part, answer),
             Self::Get(get) => get.merge(part, answer),
             Self::TopK(round) => round.merge(shard, answer),
-            Self::AwaitsRound { .. } => {}
+            Self::AwaitsRound { .. } | Self::AwaitsZone(_) => {}
             Self::Scan(scan) => scan.merge(answer),
             Self::Register(register) => register.merge(&answer),
             Self::SessionList(list) => list.merge(answer),
@@ -179,7 +186,7 @@ impl RequestState {
             | Self::Namespaces(PendingNamespaces { refused, .. })
             | Self::Status(PendingStatus { refused, .. }) => refused.code,
             // It ends by itself only if another node has answered a part that was never sent.
-            Self::AwaitsRound { .. } => Some(ErrorCode::Unavailable),
+            Self::AwaitsRound { .. } | Self::AwaitsZone(_) => Some(ErrorCode::Unavailable),
             // These kinds write their own errors.
             Self::TopK(_)
             | Self::Register(_)

@@ -2,12 +2,14 @@
 
 use crate::gateway::ClientOrigin;
 use crate::gateway::tests::*;
+use crate::types::calendar::CalendarUnit;
 use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
+use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyCall, PlanCluster};
 use crate::wire::client::OperateOptions;

@@ -14,3 +14,4 @@ pub(crate) mod sd_notify;
 pub(crate) mod signals;
 pub(crate) mod task_io;
 pub mod tasks;
+pub(crate) mod time_zones;

@@ -22,9 +22,10 @@ use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::store::output::Broadcast;
-use crate::store::part::{PartReply, PartRequest};
+use crate::store::part::{PartReply, PartRequest, Ticket};
 use crate::store::scrub::{ScrubReport, ScrubTarget};
 use crate::tls::Tunnel;
+use crate::types::calendar::UtcOffsets;
 use crate::types::ids::StoreId;
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
@@ -44,6 +45,8 @@ pub enum MeshMessage {
     Control(ControlMessage),
     /// A client that speaks the Redis protocol, and what it has sent so far. The receiving store serves it.
     RedisClient(Box<MovedSocket>, Vec<u8>),
+    /// From the store's own reader of time zones: the offsets that a request waits for.
+    Zone(Ticket, Option<UtcOffsets>),
 }
 
 /// What the scrubber has to read of a store.

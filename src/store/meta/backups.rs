@@ -30,6 +30,20 @@ pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalo
     })
 }
 
+/// An older client would save a calendar namespace as if it reset every quarter hour.
+pub(crate) fn read_catalog_without_calendars(
+    store: &mut Store,
+    position: usize,
+    call: &ReadCatalog,
+) -> Handled<ReadCatalog> {
+    let cluster = store.replicas[position].machine.cluster();
+    if cluster.is_some_and(|cluster| !cluster.namespaces().calendars().is_empty()) {
+        let text = "this version of dkc cannot back up namespaces with calendar periods; upgrade dkc";
+        return Err(CallError::Refused(ErrorCode::Refused, text.to_owned()));
+    }
+    read_catalog(store, position, call)
+}
+
 pub(crate) fn restore_names(meta: &mut MetaShard, call: &RestoreNames) -> Handled<RestoreNames> {
     let registry = &mut meta.registry;
     let new = call.names.iter().filter(|saved| !registry.knows(&saved.name)).count();

@@ -9,11 +9,13 @@
 //! | `messages` | where control messages go, and what a store reports |
 //! | `cluster_clock` | what time it is, by the clocks of most nodes |
 //! | `backups` | what a backup reads here, and which session names a restore adds |
+//! | `calendars` | what the calls about calendar namespaces do |
 //! | `clears` | what the clear of a namespace does to session names |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
 //! | `users` | what the calls about users do |
 
 pub(super) mod backups;
+pub(super) mod calendars;
 mod clears;
 pub(super) mod cluster_clock;
 pub(super) mod cluster_view;

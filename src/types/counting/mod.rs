@@ -1,5 +1,6 @@
 //! The data model: keys, namespaces, and the ways to change and read counters.
 
+pub mod calendar;
 pub mod consistency;
 pub mod event;
 pub mod keys;

@@ -3,6 +3,7 @@
 //! A namespace can have *periods*: its counts reset each minute, hour, day or other span, and some finished periods
 //! are kept. The default namespace has the number 0 and no settings.
 
+use crate::types::calendar::SLOT_SECONDS;
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
 use crate::types::update::Bounds;
 
@@ -13,7 +14,7 @@ pub struct Namespace {
     pub id: NamespaceId,
     /// Its name.
     pub name: String,
-    /// If its counts reset.
+    /// If its counts reset. For a calendar namespace, see [`NamespaceInfo`](crate::types::calendar::NamespaceInfo).
     pub periods: Option<Periods>,
     /// The lowest and the highest count of each key, unless an increment has bounds of its own.
     pub bounds: Bounds,
@@ -26,6 +27,12 @@ impl Namespace {
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.periods.is_none() && self.bounds == Bounds::NONE
+    }
+
+    /// Whether its periods can be the slots of a [calendar](crate::types::calendar).
+    #[must_use]
+    pub fn may_have_calendar(&self) -> bool {
+        self.periods.is_some_and(|periods| periods.seconds == SLOT_SECONDS && periods.kept >= 86_400 / SLOT_SECONDS)
     }
 
     /// Its counters, and if it has periods, those of the present one.

@@ -88,6 +88,10 @@ pub struct ReadCatalog {
     pub after: Vec<u8>,
 }
 
+/// [`ReadCatalog`] from a client that also saves calendars. Only this call works in a cluster that has any.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadFullCatalog(pub ReadCatalog);
+
 /// The reply to [`ReadCatalog`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogReply {
@@ -139,6 +143,10 @@ impl Call for ReadRange {
 }
 
 impl Call for ReadCatalog {
+    type Reply = CatalogReply;
+}
+
+impl Call for ReadFullCatalog {
     type Reply = CatalogReply;
 }
 
@@ -223,6 +231,16 @@ impl Payload for ReadCatalog {
     fn decode(bytes: &[u8]) -> Result<ReadCatalog, PayloadError> {
         let table: fb::ReadCatalog<'_> = root(bytes, 1)?;
         Ok(ReadCatalog { after: limited(table.after(), "bytes of a session name", SESSION_NAME_BYTES_MAX)? })
+    }
+}
+
+impl Payload for ReadFullCatalog {
+    fn encode(&self) -> Vec<u8> {
+        self.0.encode()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<ReadFullCatalog, PayloadError> {
+        ReadCatalog::decode(bytes).map(ReadFullCatalog)
     }
 }
 

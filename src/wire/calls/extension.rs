@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use flatbuffers::FlatBufferBuilder;
 
 use super::users::UserList;
-use super::{Payload, fb, finish};
+use super::{Payload, calendars, fb, finish};
+use crate::types::calendar::Calendars;
 use crate::types::ids::{EntryId, Index, NodeNumber, ShardId, Term};
 use crate::types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
 use crate::wire::payload::{PayloadError, root};
@@ -22,6 +23,8 @@ pub struct ClusterExtension {
     pub splits: BTreeMap<ShardId, EntryId>,
     /// The lowest number of shards that operators want.
     pub min_shards: u32,
+    /// The calendars of namespaces.
+    pub calendars: Calendars,
 }
 
 impl Payload for ClusterExtension {
@@ -32,7 +35,9 @@ impl Payload for ClusterExtension {
         let splits = self.splits.iter().map(|(shard, entry)| fb::SplitShard::new(entry.index.0, entry.term.0, shard.0));
         let splits = (!self.splits.is_empty()).then(|| builder.create_vector_from_iter(splits));
         let users = Some(self.users.create(&mut builder));
-        let args = fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards: self.min_shards };
+        let calendars = (!self.calendars.is_empty()).then(|| calendars::create_list(&mut builder, &self.calendars));
+        let args =
+            fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards: self.min_shards, calendars };
         let table = fb::ClusterExtension::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -48,6 +53,7 @@ impl Payload for ClusterExtension {
         Ok(ClusterExtension {
             splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
             min_shards: table.min_shards(),
+            calendars: table.calendars().map(calendars::decode_list).transpose()?.unwrap_or_default(),
             users: table.users().map(UserList::of_table).transpose()?.unwrap_or_default(),
             further_invitations: further.iter().map(|one| (one.invitation(), NodeNumber(one.node()))).collect(),
         })

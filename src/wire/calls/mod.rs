@@ -10,6 +10,7 @@
 
 pub mod admission;
 pub mod backups;
+pub mod calendars;
 pub mod extension;
 mod locate;
 mod plan;
@@ -28,7 +29,8 @@ use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
-use backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
+use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
+use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
 /// The request or the reply of a call.
@@ -132,6 +134,10 @@ calls! {
     13 => ResetWindows,
     20 => Admit,
     31 => LocateShards,
+    50 => CreateCalendar,
+    51 => SetZone,
+    52 => DescribeNamespace,
+    53 => ReadFullCatalog,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -68,22 +68,26 @@ pub(crate) fn create_reply<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     namespaces: &[Namespace],
 ) -> WIPOffset<fb::NamespacesReply<'a>> {
-    let create = |Namespace { id, name, periods, bounds, cleared }: &Namespace| {
-        let (period_seconds, periods_kept) = Periods::numbers(*periods);
-        let args = fb::NamespaceArgs {
-            namespace: id.0,
-            name: Some(builder.create_string(name)),
-            period_seconds,
-            periods_kept,
-            minimum: bounds.minimum,
-            maximum: bounds.maximum,
-            cleared: cleared.0,
-        };
-        fb::Namespace::create(builder, &args)
-    };
-    let tables: Vec<_> = namespaces.iter().map(create).collect();
+    let tables: Vec<_> = namespaces.iter().map(|namespace| create_namespace(builder, namespace)).collect();
     let args = fb::NamespacesReplyArgs { namespaces: Some(builder.create_vector(&tables)) };
     fb::NamespacesReply::create(builder, &args)
+}
+
+pub(crate) fn create_namespace<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    Namespace { id, name, periods, bounds, cleared }: &Namespace,
+) -> WIPOffset<fb::Namespace<'a>> {
+    let (period_seconds, periods_kept) = Periods::numbers(*periods);
+    let args = fb::NamespaceArgs {
+        namespace: id.0,
+        name: Some(builder.create_string(name)),
+        period_seconds,
+        periods_kept,
+        minimum: bounds.minimum,
+        maximum: bounds.maximum,
+        cleared: cleared.0,
+    };
+    fb::Namespace::create(builder, &args)
 }
 
 pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request<'_>, PayloadError> {
@@ -123,19 +127,20 @@ pub(crate) fn decode_reply(table: fb::NamespacesReply<'_>) -> Result<Vec<Namespa
     if tables.len() > NAMESPACES_MAX {
         return Err(PayloadError::too_large("namespaces", tables.len(), NAMESPACES_MAX));
     }
-    let namespace = |one: fb::Namespace<'_>| {
-        Ok(Namespace {
-            id: NamespaceId(one.namespace()),
-            name: checked_name(one.name())?,
-            periods: Periods::of_numbers(one.period_seconds(), one.periods_kept()),
-            bounds: Bounds { minimum: one.minimum(), maximum: one.maximum() },
-            cleared: Revision(one.cleared()),
-        })
-    };
-    tables.iter().map(namespace).collect()
+    tables.iter().map(decode_namespace).collect()
 }
 
-fn checked_name(name: Option<&str>) -> Result<String, PayloadError> {
+pub(crate) fn decode_namespace(one: fb::Namespace<'_>) -> Result<Namespace, PayloadError> {
+    Ok(Namespace {
+        id: NamespaceId(one.namespace()),
+        name: checked_name(one.name())?,
+        periods: Periods::of_numbers(one.period_seconds(), one.periods_kept()),
+        bounds: Bounds { minimum: one.minimum(), maximum: one.maximum() },
+        cleared: Revision(one.cleared()),
+    })
+}
+
+pub(crate) fn checked_name(name: Option<&str>) -> Result<String, PayloadError> {
     let name = name.unwrap_or_default();
     if name.len() > NAMESPACE_NAME_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a namespace's name", name.len(), NAMESPACE_NAME_BYTES_MAX));

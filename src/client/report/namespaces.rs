@@ -1,0 +1,66 @@
+//! Namespaces with their calendars. The list of namespaces has no calendars, so each takes a request.
+
+use super::{Report, ShardStarts};
+use crate::client::core::{Answer, Op, Operation};
+use crate::client::{ClientError, Namespace, NamespaceInfo, Scope};
+use crate::types::error::ErrorCode;
+use crate::wire::calls::calendars::DescribeNamespace;
+use crate::wire::client::NamespacesRequest;
+
+/// Reads the calendars of namespaces. It leaves out a namespace that it finds dropped.
+#[derive(Debug)]
+pub struct NamespacesReport {
+    namespaces: Vec<NamespaceInfo>,
+    /// The positions of the namespaces that are still to be read, ascending. Empty before the list is read.
+    unread: Vec<usize>,
+}
+
+impl NamespacesReport {
+    /// All namespaces that the user may read.
+    #[must_use]
+    pub fn all() -> NamespacesReport {
+        NamespacesReport { namespaces: Vec::new(), unread: Vec::new() }
+    }
+
+    /// Only these namespaces. `Err` is the result, if it needs no request.
+    pub fn of(namespaces: Vec<Namespace>) -> Result<NamespacesReport, Vec<NamespaceInfo>> {
+        let unread: Vec<_> = (0..namespaces.len()).filter(|at| namespaces[*at].may_have_calendar()).collect();
+        let namespaces = namespaces.into_iter().map(NamespaceInfo::from).collect();
+        if unread.is_empty() { Err(namespaces) } else { Ok(NamespacesReport { namespaces, unread }) }
+    }
+}
+
+impl Report for NamespacesReport {
+    type Output = Vec<NamespaceInfo>;
+
+    fn request(&self) -> (Scope, Op) {
+        let describe = |at: &usize| DescribeNamespace(self.namespaces[*at].namespace.id).into_op();
+        (Scope::default(), self.unread.last().map_or(Op::Namespaces(NamespacesRequest::List), describe))
+    }
+
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        _: &ShardStarts,
+    ) -> Result<Option<Self::Output>, ClientError> {
+        let Some(at) = self.unread.pop() else {
+            return Ok(NamespacesReport::of(result?.into_namespaces()?).map(|report| *self = report).err());
+        };
+        match described(&self.namespaces[at].namespace, result.and_then(DescribeNamespace::output)) {
+            Err(error) if error.code() == Some(ErrorCode::NoNamespace) => _ = self.namespaces.remove(at),
+            info => self.namespaces[at] = info?,
+        }
+        Ok(self.unread.is_empty().then(|| std::mem::take(&mut self.namespaces)))
+    }
+}
+
+/// Interprets the result of [`DescribeNamespace`]. A cluster that does not support the call has no calendars.
+pub(in crate::client) fn described(
+    namespace: &Namespace,
+    result: Result<NamespaceInfo, ClientError>,
+) -> Result<NamespaceInfo, ClientError> {
+    match result {
+        Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(namespace.clone().into()),
+        result => result,
+    }
+}

@@ -1,0 +1,44 @@
+//! The tokio client's methods for [calendar periods](crate::types::calendar).
+
+use super::Client;
+use crate::client::report::{NamespacesReport, described};
+use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
+#[cfg(doc)]
+use crate::types::error::ErrorCode;
+
+impl Client {
+    /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
+    pub async fn create_calendar(&self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
+        self.call(settings).await
+    }
+
+    /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.
+    ///
+    /// # Errors
+    /// [`ErrorCode::Refused`]: the namespace has no calendar, or the zone is unknown.
+    pub async fn set_zone(&self, namespace: &Namespace, zone: &str) -> Result<NamespaceInfo, ClientError> {
+        self.call(SetZone::new(namespace.id, zone)).await
+    }
+
+    /// Reads the calendar of a namespace. It sends no request if the namespace cannot have one.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn describe_namespace(&self, namespace: &Namespace) -> Result<NamespaceInfo, ClientError> {
+        if !namespace.may_have_calendar() {
+            return Ok(namespace.clone().into());
+        }
+        described(namespace, self.call(DescribeNamespace(namespace.id)).await)
+    }
+
+    /// Like [`Client::namespaces`], with their calendars.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn describe_namespaces(&self) -> Result<Vec<NamespaceInfo>, ClientError> {
+        self.report(NamespacesReport::all()).await
+    }
+}

@@ -1,0 +1,44 @@
+//! Calls that name a time zone. The runtime reads the zone's offsets, and the gateway puts them into the call. So they
+//! are in the log, and no other node needs a tz database.
+//!
+//! A call whose zone was not found goes on without offsets. The meta shard refuses it, unless it changes nothing.
+
+use super::RequestState;
+use super::calls::PendingCall;
+use crate::gateway::routing::PartSender;
+use crate::gateway::view::ClusterView;
+use crate::types::calendar::UtcOffsets;
+use crate::wire::calls::AnyCall;
+use crate::wire::calls::calendars::{CreateCalendar, SetZone};
+use crate::wire::frame::FrameKind;
+
+/// A [`CreateCalendar`] or a [`SetZone`] that was not sent yet.
+pub(crate) struct ZoneCall(pub(super) Box<AnyCall>);
+
+impl ZoneCall {
+    /// The zone to read, unless the client has sent the offsets.
+    pub(crate) fn missing_zone(&self) -> Option<&str> {
+        match &*self.0 {
+            AnyCall::CreateCalendar(CreateCalendar { zone, offsets: None, .. })
+            | AnyCall::SetZone(SetZone { zone, offsets: None, .. }) => Some(zone),
+            _ => None,
+        }
+    }
+
+    /// Sends the call to the meta shard, as one part.
+    pub(crate) fn send(
+        &self,
+        sender: &mut PartSender<'_>,
+        view: &ClusterView,
+        read: Option<UtcOffsets>,
+    ) -> RequestState {
+        let call = match (*self.0).clone() {
+            AnyCall::CreateCalendar(call) => CreateCalendar { offsets: call.offsets.or(read), ..call }.into(),
+            AnyCall::SetZone(call) => {
+                SetZone { offsets: call.offsets.or(read), time: view.unix_time(sender.now), ..call }.into()
+            }
+            call => call,
+        };
+        RequestState::Call(PendingCall::start(sender, call, FrameKind::CallReply))
+    }
+}
