@@ -35,6 +35,7 @@ const COMMITS_NEED_ALL_VOTERS: Mutant = Mutant {
 
 /// Bugs that the simulator must find with a single node.
 pub const NODE: &[Mutant] = &[
+    Mutant { name: "calendar-ignored", what: "a gateway does not round a time to the start of its calendar period" },
     Mutant { name: "windows-not-reset", what: "restored counts stay in the time windows" },
     Mutant { name: "new-time-deletes", what: "periods are deleted by a time that has not held yet" },
     Mutant { name: "retry-applied-again", what: "a request that was already applied is applied again" },
@@ -573,7 +574,6 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a new controller counts silence since the start of its process",
     },
     Mutant { name: "own-pause-taken-for-silence", what: "a controller that was paused takes all other nodes for dead" },
-    Mutant { name: "calendar-ignored", what: "a gateway does not round a time to the start of its calendar period" },
     Mutant { name: "calendar-resets-after-a-slot", what: "a reply says that a month ends after a quarter hour" },
     Mutant {
         name: "new-zone-applies-at-once",

@@ -4,6 +4,7 @@ use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::registry::SessionRegistry;
+use crate::types::calendar::Calendars;
 use crate::types::cluster::ClusterSettings;
 use crate::types::ids::{
     ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
@@ -138,6 +139,8 @@ pub struct Catalog {
     pub last_namespace: NamespaceId,
     /// The namespaces, without the default one.
     pub namespaces: Vec<Namespace>,
+    /// Their calendars.
+    pub calendars: Calendars,
     /// The periods that expired while the file was written. Their blocks are incomplete.
     pub expired: Vec<(NamespaceId, u64)>,
     /// The last session that was opened.
@@ -152,11 +155,13 @@ impl Catalog {
     /// The catalog of a stopped replica of the meta shard. Its open sessions are in doubt.
     #[must_use]
     pub fn of_replica(freshness: Freshness, cluster: &ClusterState, registry: &SessionRegistry) -> Catalog {
+        let calendar = |one: &Namespace| Some((one.id, cluster.namespaces().calendars().get(&one.id)?.clone()));
         Catalog {
             freshness,
             settings: *cluster.settings(),
             last_namespace: cluster.namespaces().last(),
             namespaces: cluster.namespaces().staying().cloned().collect(),
+            calendars: cluster.namespaces().staying().filter_map(calendar).collect(),
             expired: Vec::new(),
             last_session: registry.last_session(),
             names: registry.saved_names(&[]).collect(),
@@ -232,7 +237,7 @@ impl Encode for Range {
     }
 }
 
-/// Without the names and the users, which have envelopes of their own.
+/// Without the calendars, the names and the users, which have envelopes of their own.
 impl Encode for Catalog {
     fn put(&self, out: &mut Vec<u8>) {
         self.freshness.put(out);

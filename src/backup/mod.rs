@@ -33,6 +33,7 @@
 //! 6 users    a `UserList` of schema/client.fbs
 //! 7 end      blocks │ keys
 //! 8 block    a block of which some keys have a deadline
+//! 9 calendars  a `CalendarList` of schema/client.fbs; after the catalog, if a namespace has calendar periods
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```

@@ -7,8 +7,10 @@ use super::block;
 use super::content::{Block, Catalog, Header, Range, Totals};
 use super::envelope::{self, EnvelopeReader, ReadError};
 use crate::cluster::codec::Encode;
+use crate::types::calendar::Calendars;
 use crate::types::ids::KeyHash;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
+use crate::types::namespace::Namespace;
 use crate::types::session::SavedName;
 use crate::wire::calls::Payload;
 use crate::wire::calls::users::UserList;
@@ -99,6 +101,9 @@ impl<R: Read> Reader<R> {
         self.require(is_valid, "the list of namespaces is invalid")?;
         loop {
             match self.envelopes.read()? {
+                envelope::CALENDARS if catalog.calendars.is_empty() => {
+                    catalog.calendars = self.calendars(&catalog.namespaces)?
+                }
                 envelope::NAMES => self.add_names(&mut catalog.names)?,
                 envelope::USERS if catalog.users.is_none() => {
                     let list: Result<UserList, _> = Payload::decode(&self.envelopes.content);
@@ -109,6 +114,13 @@ impl<R: Read> Reader<R> {
                 kind => return Err(self.unexpected(kind)),
             }
         }
+    }
+
+    fn calendars(&self, namespaces: &[Namespace]) -> Result<Calendars, ReadError> {
+        let all: Calendars =
+            Payload::decode(&self.envelopes.content).map_err(|_| self.envelopes.damaged("a calendar is invalid"))?;
+        let fit = all.keys().all(|id| namespaces.iter().any(|one| one.id == *id && one.may_have_calendar()));
+        self.require(fit, "a calendar has no namespace").map(|()| all)
     }
 
     fn add_names(&self, names: &mut Vec<SavedName>) -> Result<(), ReadError> {
@@ -142,7 +154,7 @@ impl<R: Read> Reader<R> {
 
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
-            envelope::HEADER..=envelope::BLOCK_WITH_DEADLINES => self.envelopes.damaged("an envelope is out of order"),
+            envelope::HEADER..=envelope::CALENDARS => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

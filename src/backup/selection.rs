@@ -17,7 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::content::{Block, Catalog, Freshness, Range, Table};
 use super::summary::Summary;
 use crate::mutant::mutant;
+use crate::types::calendar::{Calendar, Calendars};
 use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::limits::NAMESPACE_PERIODS_MAX;
 use crate::types::namespace::{Namespace, NamespaceList};
 use crate::types::session::{SavedName, namespace_of_session};
 use crate::types::update::Bounds;
@@ -70,6 +72,8 @@ pub struct Selection<'a> {
     /// The namespaces to restore, by their numbers in the files, without the default one. If the catalog lacks a
     /// namespace that has keys, it is called `salvaged-N`.
     pub namespaces: BTreeMap<NamespaceId, Namespace>,
+    /// Their calendars.
+    pub calendars: Calendars,
 }
 
 impl<'a> Selection<'a> {
@@ -95,7 +99,9 @@ impl<'a> Selection<'a> {
         catalogs.sort_by_key(|(position, catalog)| Reverse(preference(&files[*position], &catalog.freshness)));
         let catalog = best(catalogs.into_iter(), prefer, |(_, catalog)| catalog.freshness);
         let namespaces = namespaces(files, catalog.map(|(_, catalog)| catalog));
-        Ok(Selection { files, spans: spans(files, prefer), catalog, namespaces })
+        let calendar = |one: &Namespace| Some((one.id, calendar(files, catalog.map(|(_, catalog)| catalog), one)?));
+        let calendars = namespaces.values().filter_map(calendar).collect();
+        Ok(Selection { files, spans: spans(files, prefer), catalog, namespaces, calendars })
     }
 
     /// Whether another selection among the same files takes the same.
@@ -263,4 +269,18 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
         !list.was_dropped(*id)
     });
     namespaces
+}
+
+/// The calendar of a namespace. If no catalog has it, only its slots are known. They can be too many for periods of a
+/// fixed length; then it gets a calendar that fits its tables.
+fn calendar(files: &[Summary], catalog: Option<&Catalog>, namespace: &Namespace) -> Option<Calendar> {
+    if let Some(catalog) = catalog.filter(|catalog| namespace.id <= catalog.last_namespace) {
+        return catalog.calendars.get(&namespace.id).cloned();
+    }
+    let slots = namespace
+        .periods
+        .filter(|slots| namespace.may_have_calendar() && slots.kept as usize >= NAMESPACE_PERIODS_MAX)?;
+    let tables = files.iter().flat_map(|file| file.tables.keys()).filter(|table| table.scope.namespace == namespace.id);
+    let starts: BTreeSet<_> = tables.map(|table| slots.start(table.scope.period)).collect();
+    Calendar::fitting("Salvaged", slots, &Vec::from_iter(starts))
 }

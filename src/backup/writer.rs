@@ -60,6 +60,9 @@ impl<W: Write> Writer<W> {
         self.write_block()?;
         if let Some(catalog) = catalog {
             self.envelopes.write(envelope::CATALOG, &catalog.encode())?;
+            if !catalog.calendars.is_empty() {
+                self.envelopes.write(envelope::CALENDARS, &Payload::encode(&catalog.calendars))?;
+            }
             for names in catalog.names.chunks(ENVELOPE_NAMES_MAX) {
                 self.envelopes.write(envelope::NAMES, &names.to_vec().encode())?;
             }

@@ -2,9 +2,12 @@
 
 use crate::cluster::namespaces::*;
 use crate::mutant::assert_caught;
+use crate::types::calendar::{CalendarUnit, UtcOffsets};
 use crate::types::cluster::ClusterChange::{
     ClearNamespace, CreateNamespace, DropNamespace, DropPlainNamespace, SetNamespace, SettleNamespaces,
 };
+use crate::types::limits::{CALENDAR_BYTES_MAX, CALENDARS_MAX, TIME_ZONE_CHANGES_MAX, TIME_ZONE_NAME_BYTES_MAX};
+use crate::wire::calls::calendars::CreateCalendar;
 
 const FIRST: NamespaceId = NamespaceId(1);
 
@@ -145,4 +148,36 @@ fn wrong_changes_are_noticed() {
     assert_caught("settings-of-namespaces-change", a_repeated_request_changes_nothing);
     assert_caught("late-changes-of-settings-applied", a_late_retry_does_not_undo_a_later_change);
     assert_caught("names-free-before-shards-know", a_name_is_free_only_when_all_shards_have_dropped_its_namespace);
+}
+
+#[test]
+fn a_calendar_counts_its_periods_and_not_its_slots() {
+    let (mut all, months) = (Namespaces::default(), CreateCalendar::new("a", CalendarUnit::Month, "UTC"));
+    all.allow_changes();
+    assert_eq!([all.create_calendar(&months), all.create_calendar(&months)], [Ok(true), Ok(false)]);
+    let slots = all.all()[0].clone();
+    assert!(apply(&mut all, &CreateNamespace(slots)).is_err());
+    assert_eq!(apply(&mut all, &set_kept(NAMESPACE_PERIODS_MAX as u32 - 2, 1)), Ok(true));
+    assert_eq!(apply(&mut all, &CreateNamespace(named("b"))), Ok(true));
+    assert!(apply(&mut all, &set_kept(NAMESPACE_PERIODS_MAX as u32 - 1, 2)).is_err());
+    assert!(all.create_calendar(&months).is_err(), "the retention has changed");
+    let ensure = CreateCalendar { accepts_changes: true, ..months };
+    assert_eq!(all.create_calendar(&ensure), Ok(false));
+    assert!(all.create_calendar(&CreateCalendar { unit: CalendarUnit::Day, ..ensure }).is_err());
+    assert_eq!(apply(&mut all, &DropNamespace(FIRST)), Ok(true));
+    assert_eq!(apply(&mut all, &SettleNamespaces(Revision(9))), Ok(true));
+    assert!(all.calendars().is_empty());
+}
+
+#[test]
+fn the_largest_calendars_fit_their_limit() {
+    let offsets = UtcOffsets::new((0..TIME_ZONE_CHANGES_MAX as u32).map(|time| (time, 4))).unwrap();
+    let calendar = Calendar::new(CalendarUnit::Month, 1, &"A".repeat(TIME_ZONE_NAME_BYTES_MAX), offsets);
+    let mut all = with(named("a"));
+    for number in 0..=CALENDARS_MAX {
+        let created = all.create_calendar(&CreateCalendar::restoring(&number.to_string(), Bounds::NONE, &calendar));
+        assert_eq!(created.is_ok(), number < CALENDARS_MAX);
+    }
+    assert!(Payload::encode(all.calendars()).len() <= CALENDARS_MAX * CALENDAR_BYTES_MAX);
+    assert_eq!(apply(&mut all, &set_maximum(1, 1)), Ok(true));
 }

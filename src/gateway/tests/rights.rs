@@ -8,7 +8,7 @@ use crate::types::namespace::NamespaceChange;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
-use crate::wire::calls::backups::{ReadCatalog, ReadRange, ResetWindows, RestoreNames};
+use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyCall, PlanCluster};
@@ -136,11 +136,11 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     ] {
         add(needs, &|e, out| e.namespaces(out, 1, &request));
     }
-    calls().iter().for_each(|(needs, call)| add(*needs, &|e, out| e.call(out, 1, call)));
+    calls(id, name).iter().for_each(|(needs, call)| add(*needs, &|e, out| e.call(out, 1, call)));
     all
 }
 
-fn calls() -> Vec<(Needs, AnyCall)> {
+fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyCall)> {
     let user = User { name: "app".into(), rights: Rights::of(Right::Read), ..User::default() };
     vec![
         (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
@@ -153,6 +153,10 @@ fn calls() -> Vec<(Needs, AnyCall)> {
         (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
         (Needs::Everywhere(Right::Read), ReadRange::default().into()),
         (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),
+        (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
+        (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),
+        (Needs::InNamespace(Right::Manage), SetZone { nonce: 1, ..SetZone::new(id, "UTC") }.into()),
+        (Needs::InNamespace(Right::Read), DescribeNamespace(id).into()),
         (Needs::Anywhere(Right::Admin), RestoreNames { session: SessionId(1), names: Vec::new() }.into()),
         (Needs::Anywhere(Right::Admin), ResetWindows { namespaces: vec![OWN] }.into()),
     ]
@@ -179,7 +183,7 @@ fn expected(held: Right, needs: Needs, id: NamespaceId, frame: &[u8]) -> Option<
         Right::Read | Right::Monitor => right == held,
     };
     let is_foreign = held != Right::Admin && matches!(id, FOREIGN | NamespaceId::DEFAULT);
-    let is_about_counters = frame[5] != FrameKind::Namespaces as u8;
+    let is_about_counters = frame[5] != FrameKind::Namespaces as u8 && frame[5] != FrameKind::Call as u8;
     let forbidden_unless = |is_allowed: bool| (!is_allowed).then_some(ErrorCode::Forbidden);
     match needs {
         Needs::Nothing | Needs::Login => None,
@@ -212,7 +216,7 @@ fn the_table_has_every_kind_of_request() {
     let of_clients =
         (FrameKind::Hello as u8 + 1..FrameKind::PeerHello as u8).filter(|kind| FrameKind::from_u8(*kind).is_some());
     assert_eq!(kinds, of_clients.collect());
-    let tested: BTreeSet<&str> = calls().iter().map(|(_, call)| call.name()).collect();
+    let tested: BTreeSet<&str> = calls(OWN, "own").iter().map(|(_, call)| call.name()).collect();
     assert_eq!(tested, AnyCall::KINDS.iter().map(|(_, name)| *name).collect(), "add the new call to `calls`");
 }
 

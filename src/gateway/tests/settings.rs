@@ -1,5 +1,7 @@
 //! Changes of namespaces at format level 4: a real store with its controller, and two gateways.
 
+mod calendars;
+
 use crate::gateway::tests::*;
 use crate::store::StoreConfig;
 use crate::types::namespace::{Limit, NamespaceChange};
@@ -52,8 +54,7 @@ fn code_of(reply: &Reply) -> ErrorCode {
 }
 
 impl Server {
-    /// Creates the namespace as soon as the store is ready.
-    fn with(periods: Option<Periods>, bounds: impl Into<Bounds>) -> Server {
+    fn start() -> Server {
         let description = NodeDescription { node: NodeId(1), stores: 1, ..NodeDescription::default() };
         let mut cluster = ClusterHost::of_stores(map(), 1, FormatLevel::NEWEST, |config| StoreConfig {
             founders: Arc::new([description.clone()]),
@@ -64,7 +65,12 @@ impl Server {
         cluster.settle();
         // It waits for the controller's first entry.
         assert!(cluster.run_until(|cluster| cluster.hosts[0].store.is_ready()) <= 1_000_000);
-        let mut server = Server { gateways: gateways(), cluster, lost: None, at: None };
+        Server { gateways: gateways(), cluster, lost: None, at: None }
+    }
+
+    /// Creates the namespace as soon as the store is ready.
+    fn with(periods: Option<Periods>, bounds: impl Into<Bounds>) -> Server {
+        let mut server = Server::start();
         let namespace = Namespace { name: "a".into(), periods, bounds: bounds.into(), ..Namespace::default() };
         assert_eq!(code_of(&server.change(&NamespacesRequest::Create(namespace))), ErrorCode::Ok);
         server.list(STALE);

@@ -136,6 +136,9 @@ impl World {
                     let odds = if self.namespaces.is_empty() || self.is_about_namespaces { 3 } else { 16 };
                     self.prng.chance(1, odds)
                 };
+                if asks_namespaces && let Some(op) = self.choose_calendar_call() {
+                    return self.submit_call(position, op);
+                }
                 let (counters, ask) = match asks_namespaces {
                     true => (CountersAsked::default(), ClientRequest::Namespaces(self.choose_namespaces_request())),
                     false => (self.choose_counters(false), self.workload.next(&mut self.prng)),
@@ -165,6 +168,12 @@ impl World {
         let op = ask.operation(Delivery::ExactlyOnce);
         let number = self.model.ask(ask);
         self.submit(position, op, OpPurpose::Op(number))
+    }
+
+    /// Sends an operation that changes no count, and ignores its result.
+    pub(super) fn submit_call(&mut self, position: usize, op: Op) -> Result<(), String> {
+        self.start_client(position);
+        self.submit(position, op, OpPurpose::Awaited)
     }
 
     /// In a healed world, a new client runs operations that change no count. Returns the last answer, unless one has failed.

@@ -20,6 +20,7 @@ use crate::types::ids::FormatLevel;
 use crate::types::namespace::NamespaceList;
 use crate::types::prng::Prng;
 use crate::types::update::Update;
+use crate::wire::calls::{self, AnyCall};
 use crate::wire::client::{FinalizeReply, Readiness};
 
 /// The levels of a world.
@@ -209,7 +210,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::FIRST
                     }
                     MetaPart::Level(raised) => raised,
-                    MetaPart::Call(_) => FormatLevel::CALLS,
+                    MetaPart::Call(call) => {
+                        <AnyCall as calls::Payload>::decode(call).map_or(FormatLevel::CALLS, |call| call.spec().level)
+                    }
                     MetaPart::Cluster(bytes)
                         if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
                     {

@@ -2,6 +2,7 @@
 
 use super::World;
 use crate::client::core::{Answer, Op};
+use crate::client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
 use crate::types::namespace::{Namespace, NamespaceChange, Periods, Scope};
@@ -25,10 +26,40 @@ fn create(name: usize) -> NamespacesRequest {
     NamespacesRequest::Create(Namespace { name: NAMES[name].into(), periods, ..Namespace::default() })
 }
 
+/// The name of the calendar namespace.
+const DAYS: &str = "by the day";
+const DAY_SECONDS: u64 = 86_400;
+/// 100 s after a world begins, the zone of [`DAYS`] skips a midnight: it changes from UTC+1:45 to UTC+2:45.
+const SKIPPED_MIDNIGHT: u32 = 1_700_000_100;
+
+fn create_days() -> CreateCalendar {
+    let offsets = UtcOffsets::new([(0, 7), (SKIPPED_MIDNIGHT, 11)]);
+    CreateCalendar { offsets, ..CreateCalendar::new(DAYS, CalendarUnit::Day, "Simulated") }
+}
+
+/// When a day of [`DAYS`] begins. It does not use the calendar that it checks.
+fn day_start(UnixSeconds(time): UnixSeconds) -> UnixSeconds {
+    let midnight = |offset: u64| time.saturating_sub((time + offset) % DAY_SECONDS);
+    let change = u64::from(SKIPPED_MIDNIGHT);
+    UnixSeconds(if time < change { midnight(6_300) } else { midnight(9_900).max(change) })
+}
+
 impl World {
     /// Whether the cluster can have namespaces, at least after an upgrade.
     pub(super) fn has_namespaces(&self) -> bool {
         self.levels.last >= FormatLevel::TIMES
+    }
+
+    /// A third of the worlds that can have calendars have one.
+    fn has_calendar(&self) -> bool {
+        self.levels.last >= FormatLevel::CALENDARS && self.seed.is_multiple_of(3)
+    }
+
+    /// Sometimes creates the calendar namespace, also before an upgrade, or sets its zone again.
+    pub(super) fn choose_calendar_call(&mut self) -> Option<Op> {
+        let known = self.namespaces.iter().find(|namespace| namespace.name == DAYS).map(|namespace| namespace.id);
+        let set_zone = |id| SetZone { offsets: create_days().offsets, ..SetZone::new(id, "Renamed") }.into();
+        (self.has_calendar() && self.prng.chance(1, 4)).then(|| Op::Call(known.map_or(create_days().into(), set_zone)))
     }
 
     /// In most worlds there are namespaces before the first fault.
@@ -38,6 +69,9 @@ impl World {
             return Ok(());
         }
         self.is_healed = true;
+        if self.has_calendar() && !self.applications.is_empty() {
+            self.submit_call(0, Op::Call(create_days().into()))?;
+        }
         for _ in 0..CREATION_EVENTS_MAX {
             if self.raw_clients[0].waiting.is_empty() {
                 let missing = NAMES.iter().position(|name| self.namespaces.iter().all(|known| known.name != *name));
@@ -124,7 +158,7 @@ impl World {
         if self.namespaces.is_empty() || self.prng.chance(1, if self.is_about_namespaces { 10 } else { 2 }) {
             return CountersAsked::default();
         }
-        let Namespace { id, periods, .. } = self.choose_namespace();
+        let Namespace { id, name, periods, .. } = self.choose_namespace();
         let plain = CountersAsked { namespace: id, period: Some(0), scope: Scope { namespace: id, at: None } };
         let Some(periods) = periods else { return plain };
         if is_repeatable {
@@ -132,7 +166,8 @@ impl World {
         }
         let back = u64::from(periods.seconds) * self.prng.below(u64::from(periods.kept) + 3);
         let at = UnixSeconds(self.wall_seconds().saturating_sub(back).max(1));
-        CountersAsked { period: Some(periods.number(at)), scope: Scope { namespace: id, at: Some(at) }, ..plain }
+        let start = if name == DAYS { day_start(at) } else { at };
+        CountersAsked { period: Some(periods.number(start)), scope: Scope { namespace: id, at: Some(at) }, ..plain }
     }
 
     /// A request was answered. Clients learn of namespaces from that.

@@ -6,6 +6,7 @@ use super::admission::{Admitted, GrantedSecrets};
 use super::backups::{CatalogReply, RangePosition, RangeReply};
 use super::users::{UserList, UsersChanged};
 use super::*;
+use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
 use crate::types::keys::PackedKeys;
@@ -71,6 +72,24 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
     check(&AnyCall::from(RestoreNames { session: SessionId(1), names }));
     check(&AnyCall::from(ResetWindows { namespaces: vec![NamespaceId(0), NamespaceId(2)] }));
+}
+
+#[test]
+fn calendars_round_trip_and_survive_damage() {
+    let calendar = Calendar::new(CalendarUnit::Week, 3, "Etc/GMT+1", UtcOffsets::new([(0, -4), (9, 8)]).unwrap());
+    check(&AnyCall::from(CreateCalendar::restoring("a", (..=7).into(), &calendar)));
+    check(&AnyCall::from(SetZone { nonce: 1, ..SetZone::new(NamespaceId(2), "UTC") }));
+    check(&AnyCall::from(DescribeNamespace(NamespaceId(2))));
+    check(&NamespaceInfo::new(Namespace::default(), Some(calendar.clone())));
+    check(&Calendars::from([(NamespaceId(2), calendar)]));
+}
+
+#[test]
+fn the_name_of_a_zone_cannot_leave_the_tz_database() {
+    for zone in ["", "/UTC", "../UTC", "Europe/../../UTC", "localtime", "right/UTC", "UTC\n"] {
+        let bytes = CreateCalendar::new("a", CalendarUnit::Day, zone).encode();
+        assert_eq!(CreateCalendar::decode(&bytes).map_err(|error| error.code), Err(ErrorCode::Refused), "{zone}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod bench;
 pub(crate) mod bounds;
+pub(crate) mod calendars;
 pub(crate) mod count;
 pub(crate) mod deadlines;
 pub(crate) mod exports;

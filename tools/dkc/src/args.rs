@@ -12,7 +12,7 @@ pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
-pub use scope::{At, NamespaceCommand, ScopeArgs, ScopeUse};
+pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use users::UserCommand;
 pub use watch::WatchArgs;
 

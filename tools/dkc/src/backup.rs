@@ -12,13 +12,14 @@ use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::backup::{Catalog, Freshness, Header, Totals, Walk, Writer, mark_names_in_doubt};
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, Scope};
+use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
+use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::limits::SESSION_NAMES_MAX;
 use dkc::types::namespace::PartScope;
-use dkc::wire::calls::backups::{CatalogReply, ReadCatalog};
+use dkc::wire::calls::backups::{CatalogReply, ReadCatalog, ReadFullCatalog};
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
 use std::collections::BTreeSet;
@@ -62,7 +63,7 @@ fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> 
 
 fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Result<Totals> {
     let local_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok();
-    let before = read_catalog(client)?;
+    let (before, _) = read_catalog(client)?;
     // A cluster has no time until enough of its clocks agree.
     let start = before.time.or(local_time.map(|time| UnixSeconds(time.as_secs())));
     let header = Header { cluster: before.cluster, routing_seed: before.routing_seed, salvaged: None };
@@ -72,7 +73,8 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     progress.finish_and_clear();
     let expired = expired_periods(client, &periods?)?;
 
-    let CatalogReply { cluster, applied, settings, last_namespace, namespaces, mut names, .. } = read_catalog(client)?;
+    let (after, calendars) = read_catalog(client)?;
+    let CatalogReply { cluster, applied, settings, last_namespace, namespaces, mut names, .. } = after;
     ensure!(cluster == header.cluster, "another cluster has answered; check --endpoints");
     mark_names_in_doubt(&before.names, &mut names);
     let in_doubt = backups::warn_of_names_in_doubt(&names);
@@ -85,22 +87,44 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     if users.is_none() {
         warn("the backup has no users: that needs the login of an admin");
     }
-    let catalog = Catalog { freshness, settings, last_namespace, namespaces, expired, last_session, names, users };
+    let catalog =
+        Catalog { freshness, settings, last_namespace, namespaces, calendars, expired, last_session, names, users };
     Ok(writer.finish(Some(&catalog))?)
 }
 
 /// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
-fn read_catalog(client: &mut Client) -> anyhow::Result<CatalogReply> {
-    let mut all = client.call(ReadCatalog { after: Vec::new() })?;
+fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)> {
+    let mut has_calendars = false;
+    let mut read = |after: &[u8]| match client.call(ReadFullCatalog(ReadCatalog { after: after.to_vec() })) {
+        Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
+            client.call(ReadCatalog { after: after.to_vec() })
+        }
+        result => result.inspect(|_| has_calendars = true),
+    };
+    let mut all = read(&[])?;
     while !all.is_last {
         let after = all.names.last().map(|last| last.name.clone()).unwrap_or_default();
-        let mut next = client.call(ReadCatalog { after: after.clone() })?;
+        let mut next = read(&after)?;
         let advances = next.names.first().map_or(next.is_last, |first| first.name > after);
         ensure!(advances && all.names.len() < 2 * SESSION_NAMES_MAX, "the list of session names does not end");
         all.names.append(&mut next.names);
         all = CatalogReply { time: all.time, last_session: all.last_session, names: all.names, ..next };
     }
-    Ok(all)
+    let calendars = if has_calendars { read_calendars(client, &mut all.namespaces)? } else { Calendars::new() };
+    Ok((all, calendars))
+}
+
+/// Reads the calendars of namespaces. Removes a namespace that was dropped meanwhile.
+fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Result<Calendars, ClientError> {
+    let mut calendars = Calendars::new();
+    let ids: Vec<_> = namespaces.iter().filter(|one| one.may_have_calendar()).map(|one| one.id).collect();
+    for id in ids {
+        match client.call(DescribeNamespace(id)) {
+            Err(error) if error.code() == Some(ErrorCode::NoNamespace) => namespaces.retain(|one| one.id != id),
+            info => calendars.extend(info?.calendar.map(|calendar| (id, calendar))),
+        }
+    }
+    Ok(calendars)
 }
 
 /// Writes all keys. Returns the tables that are periods.

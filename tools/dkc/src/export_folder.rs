@@ -71,8 +71,11 @@ struct FolderExport<'a> {
 impl FolderExport<'_> {
     /// Writes the present period of a namespace, and its kept periods that have keys.
     fn add_namespace(&mut self, client: &mut Client, namespace: &Namespace) -> anyhow::Result<()> {
-        let table = |period| Table { namespace: Some(namespace.clone()), period, is_json: false };
-        let Some(retention) = Retention::of(client, namespace)? else {
+        let retention = Retention::of(client, namespace)?;
+        let calendar = retention.as_ref().and_then(|retention| retention.calendar.clone());
+        let table =
+            |period| Table { namespace: Some(namespace.clone()), calendar: calendar.clone(), period, is_json: false };
+        let Some(retention) = retention else {
             return in_scope(client, namespace.scope(), |client| self.add(client, table(None)));
         };
         let files_before = self.files.len();

@@ -5,6 +5,7 @@ pub(crate) mod health;
 pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;
+pub(crate) mod periods;
 pub(crate) mod recent;
 pub(crate) mod series;
 pub(crate) mod shell;

@@ -128,9 +128,16 @@ fn write(content: &Content, fault: Fault) -> Vec<u8> {
 pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let header = Header { routing_seed: 7, ..Header::default() };
     let range = Range { last: KeyHash(u64::MAX), ..Range::default() };
-    let views = Namespace { id: NamespaceId(1), name: "views".to_owned(), ..Namespace::default() };
+    let calendar = crate::seeds::calendar();
+    let views = Namespace {
+        id: NamespaceId(1),
+        name: "views".to_owned(),
+        periods: Some(calendar.slots()),
+        ..Namespace::default()
+    };
     let names = vec![SavedName { name: b"job".to_vec(), session: SessionId(3), closed: None }];
-    let catalog = Catalog { last_namespace: views.id, namespaces: vec![views], names, ..Catalog::default() };
+    let calendars = [(views.id, calendar)].into();
+    let catalog = Catalog { last_namespace: views.id, calendars, namespaces: vec![views], names, ..Catalog::default() };
     // The default table, and two keys: "ab" with 1, and "ac" with -2.
     let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 2, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
     // "ad" with 1, and a deadline.
@@ -142,6 +149,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         (8, expiring),
         (2, Range { first: KeyHash(1 << 63), ..range }.encode()),
         (4, catalog.encode()),
+        (9, dkc::wire::calls::Payload::encode(&catalog.calendars)),
         (5, catalog.names.encode()),
         (7, vec![2, 3]),
     ];

@@ -3,6 +3,7 @@
 //! `cargo run -p dkc-fuzz` writes them to `corpus/`, which also has the inputs that fuzzers have found since. Run it
 //! again after a change of a format.
 
+use dkc::client::{Calendar, CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use dkc::cluster::ClusterMap;
 use dkc::peer_wire::{self, PeerHello};
 use dkc::raft::heartbeats::Beat;
@@ -203,11 +204,23 @@ fn requests() -> Vec<Message> {
                 User { name: "web".into(), rights: Rights { may: vec![Right::Count], namespaces }, ..User::default() };
             e.call(out, 23, &CreateUser { user, last_drop: Default::default() }.into());
         }),
+        message("create-calendar", |e, out| {
+            e.call(out, 24, &CreateCalendar::restoring("usage", (..=700).into(), &calendar()).into())
+        }),
+        message("set-zone", |e, out| {
+            let mut call = SetZone::new(NamespaceId(1), "UTC");
+            call.nonce = 1;
+            e.call(out, 25, &call.into());
+        }),
         message("join-cluster", |e, out| {
             let mac = SessionSecret(SECRET).invitation_mac(5, None);
             e.join_cluster(out, 18, &Invitation { number: 5, replaces: None, mac }, &description());
         }),
     ]
+}
+
+pub(crate) fn calendar() -> Calendar {
+    Calendar::new(CalendarUnit::Month, 12, "CET", UtcOffsets::new([(0, 4), (86_000, 8)]).expect("valid"))
 }
 
 fn description() -> NodeDescription {

@@ -180,7 +180,13 @@ impl Console {
         let state = self.own.logins.cluster();
         let default = may_read(user, None).then(|| json!({ "id": NamespaceId::DEFAULT, "name": "" }));
         let named = state.namespaces().staying().filter(|namespace| may_read(user, Some(&namespace.name)));
-        let named = named.map(|namespace| json!({ "id": namespace.id, "name": escape(namespace.name.as_bytes()) }));
+        let named = named.map(|namespace| {
+            let mut object = json!({ "id": namespace.id, "name": escape(namespace.name.as_bytes()) });
+            if let Some(calendar) = state.namespaces().calendars().get(&namespace.id) {
+                (object["every"], object["zone"]) = (json!(calendar.unit.name()), json!(calendar.zone));
+            }
+            object
+        });
         Response::json(default.into_iter().chain(named).collect::<Value>().to_string())
     }
 

@@ -594,7 +594,8 @@ function highestKeys(list) {
         list.keys === null || list.sum === null
             ? ""
             : `${counted(list.keys, "key")}, sum ${WHOLE.format(BigInt(list.sum))}`;
-    const period = list.since === null ? "" : `since ${showTime(list.since * 1000)}`;
+    const since = list.since === null ? "" : `since ${showTime(list.since * 1000)}`;
+    const period = chosen?.every ? `${chosen.every === "day" ? "today" : `this ${chosen.every}`} in ${chosen.zone}` : since;
     const name = chosen?.name ?? "";
     const scope = name && ` -n ${/^\w[\w.:-]*$/.test(name) ? name : "NAMESPACE"}`;
     const rows = list.rows.length > 0 ? bars(list, "") : empty(`No keys yet. Count one: \`dkc${scope} incr hello\``);

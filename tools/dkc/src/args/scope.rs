@@ -3,6 +3,7 @@
 use super::nodes::whole_time;
 use super::{Command, SessionCommand, UsageError, UserCommand};
 use clap::Subcommand;
+use dkc::client::CalendarUnit;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
 use jiff::civil::date;
@@ -16,8 +17,9 @@ pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
     #[arg(short = 'n', long, global = true, value_name = "NAME", value_parser = parse_name)]
     pub namespace: Option<String>,
-    /// A past period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in UTC) or
-    /// 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m, 1d or yesterday
+    /// A past period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
+    /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m,
+    /// 1d or yesterday
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
@@ -27,8 +29,19 @@ pub struct ScopeArgs {
 pub enum At {
     /// A point in time.
     Time(UnixSeconds),
+    /// A date or a time without an offset, as if it were in UTC.
+    Local(UnixSeconds),
     /// A length of time before now.
     Ago(Duration),
+}
+
+/// The length of periods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Every {
+    /// A number of seconds.
+    Fixed(u32),
+    /// Calendar periods.
+    Calendar(CalendarUnit),
 }
 
 /// Commands for namespaces.
@@ -36,16 +49,19 @@ pub enum At {
 pub enum NamespaceCommand {
     /// Create a namespace
     ///
-    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a period, finished periods
-    /// that are kept, lowest and highest count.
+    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a period (or
+    /// a calendar, such as `month in UTC`), finished periods that are kept, lowest and highest count.
     Create {
         /// Its name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Reset the counts after each period, such as 10s, 1m, 1h, 1d or 1w. Periods begin at whole multiples of that time
-        /// since 1970, in UTC: days at midnight, weeks on Thursdays
+        /// Reset the counts every `day`, `week` (from Monday) or `month` of --zone. Or after a fixed time, such as 10s, 1m,
+        /// 1h, 1d or 1w: these periods begin at multiples of that time since 1970 in UTC, so 1w begins on Thursdays
         #[arg(long, value_name = "TIME", value_parser = parse_every)]
-        every: Option<Duration>,
+        every: Option<Every>,
+        /// The time zone of `day`, `week` and `month`, such as Europe/Berlin; UTC by default
+        #[arg(long, value_name = "ZONE", requires = "every")]
+        zone: Option<String>,
         /// How many finished periods can be read; the others are deleted
         #[arg(long, value_name = "PERIODS", requires = "every", default_value_t = 1)]
         keep: u32,
@@ -57,7 +73,7 @@ pub enum NamespaceCommand {
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
     },
-    /// Change the limits or the retention of a namespace, and keep its counts
+    /// Change the limits, the retention or the time zone of a namespace, and keep its counts
     ///
     /// What is not given stays as it is. When the command returns, the change holds on every node. A count that is outside
     /// the new limits stays, and can only move towards them. The length of a period never changes.
@@ -75,6 +91,9 @@ pub enum NamespaceCommand {
         /// deleted periods
         #[arg(long, group = "settings", value_name = "PERIODS")]
         keep: Option<u32>,
+        /// The time zone of calendar periods. The server reads its rules again. They apply after the next period
+        #[arg(long, group = "settings", value_name = "ZONE")]
+        zone: Option<String>,
     },
     /// Print all namespaces with their settings
     List,
@@ -182,9 +201,11 @@ fn parse_limit(text: &str, none: i64) -> Result<i64, String> {
     if text == "none" { Ok(none) } else { text.parse().map_err(|_| "expected a whole number, or none".into()) }
 }
 
-fn parse_every(text: &str) -> Result<Duration, String> {
+fn parse_every(text: &str) -> Result<Every, String> {
     let every = whole_time(text).filter(|every| (1..=NAMESPACE_PERIOD_SECONDS_MAX.into()).contains(&every.as_secs()));
-    every.ok_or_else(|| "expected a time from 1s to 366d, such as 1m, 1h or 1d".into())
+    let fixed = every.map(|every| Every::Fixed(every.as_secs() as u32));
+    let every = CalendarUnit::named(text).map(Every::Calendar).or(fixed);
+    every.ok_or_else(|| "expected day, week, month, or a time from 1s to 366d, such as 1m, 1h or 1d".into())
 }
 
 fn parse_at(text: &str) -> Result<At, String> {
@@ -194,11 +215,11 @@ fn parse_at(text: &str) -> Result<At, String> {
         // A plus sign would suggest the future.
         _ => whole_time(text).filter(|_| !text.starts_with('+')),
     };
-    ago.map_or_else(|| parse_time(text).map(At::Time), |ago| Ok(At::Ago(ago)))
+    ago.map_or_else(|| parse_time(text), |ago| Ok(At::Ago(ago)))
 }
 
-/// Parses a date or a time of RFC 3339 or RFC 9557. Without an offset or a time zone it is in UTC.
-fn parse_time(text: &str) -> Result<UnixSeconds, String> {
+/// Parses a date or a time of RFC 3339 or RFC 9557.
+fn parse_time(text: &str) -> Result<At, String> {
     const EXPECTED: &str = "expected a date such as 2026-12-24, a time such as 2026-12-24T18:30 or \
         2026-12-24T18:30:00-08:00, or how long ago, such as 1d";
     // The parser would skip annotations such as [u-ca=hebrew].
@@ -214,7 +235,9 @@ fn parse_time(text: &str) -> Result<UnixSeconds, String> {
         let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
         local.duration_since(date(1970, 1, 1).into()).as_secs() - i64::from(offset.seconds())
     };
-    Ok(UnixSeconds(seconds.try_into().unwrap_or(0)))
+    let time = UnixSeconds(seconds.try_into().unwrap_or(0));
+    let is_local = pieces.offset().is_none() && pieces.time_zone_annotation().is_none();
+    Ok(if is_local { At::Local(time) } else { At::Time(time) })
 }
 
 #[cfg(test)]
@@ -230,16 +253,16 @@ mod tests {
     #[test]
     fn a_time_means_what_its_offset_says() {
         for (text, seconds) in [
-            ("1970-01-02", 86_400),
-            ("1970-01-02T01:30", 86_400 + 5_400),
             ("1970-01-02 01:30:00.9Z", 86_400 + 5_400),
             ("1970-01-01T23:30:00-08:00", 86_400 + 27_000),
             ("1970-01-02T08:00:00+09:00", 86_400 - 3_600),
             ("1970-01-02T01:00[+01:00]", 86_400),
             ("1970-01-02T00:00[UTC]", 86_400),
-            ("1960-05-05", 0),
         ] {
             assert_eq!(at(text), At::Time(UnixSeconds(seconds)), "{text}");
+        }
+        for (text, seconds) in [("1970-01-02", 86_400), ("1970-01-02T01:30", 86_400 + 5_400), ("1960-05-05", 0)] {
+            assert_eq!(at(text), At::Local(UnixSeconds(seconds)), "{text}");
         }
     }
 

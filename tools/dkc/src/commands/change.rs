@@ -2,6 +2,8 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::expiry::{TTL_FIELD, whole_seconds};
+use crate::commands::namespace::selected_calendar;
+use crate::output::periods;
 use crate::output::{Row, add_bytes};
 use crate::requests;
 use crate::requests::periods::{at_option, in_each_period, in_one_period, selected_namespace};
@@ -11,9 +13,9 @@ use anyhow::Context;
 use dkc::client::blocking::Client;
 use dkc::client::{BoundedCount, ClientError, IncrementOptions, Incremented, Limit, TimeToLive};
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
 use dkc::types::update::Bounds;
 use indicatif::HumanCount;
-use jiff::Timestamp;
 use serde_json::json;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -28,7 +30,7 @@ pub(crate) struct AtLimit {
     /// Only the bound that the increment would have crossed.
     bound: Bounds,
     /// The end of the period.
-    resets_at: Option<Timestamp>,
+    resets_at: Option<UnixSeconds>,
     /// The time until the key expires.
     time_left: Option<Duration>,
 }
@@ -36,7 +38,6 @@ pub(crate) struct AtLimit {
 impl AtLimit {
     fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit, time_left: Option<Duration>) -> AtLimit {
         let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
-        let resets_at = resets_at.and_then(|end| Timestamp::from_second(end.0.try_into().ok()?).ok());
         AtLimit {
             count,
             bound: if is_too_low { (bounds.minimum..).into() } else { (..=bounds.maximum).into() },
@@ -47,7 +48,8 @@ impl AtLimit {
 
     /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
     pub(crate) fn report(&self, out: &mut impl Write, format: Format, key: &[u8]) -> io::Result<()> {
-        let end = match (self.resets_at, self.time_left) {
+        let resets_at = self.resets_at.map(|end| periods::time(end, selected_calendar().as_ref()));
+        let end = match (&resets_at, self.time_left) {
             (Some(end), _) => format!("; the period ends at {end}"),
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
             (None, None) => String::new(),
@@ -62,8 +64,8 @@ impl AtLimit {
             Bounds { minimum: i64::MIN, maximum } => object["max"] = json!(maximum),
             Bounds { minimum, .. } => object["min"] = json!(minimum),
         }
-        if let Some(end) = self.resets_at {
-            object["resets_at"] = json!(end.to_string());
+        if let Some(end) = resets_at {
+            object["resets_at"] = json!(end);
         }
         if let Some(left) = self.time_left {
             object[TTL_FIELD] = json!(left.as_millis());

@@ -1,19 +1,21 @@
 //! `dkc namespace`, and the options that say which counters the other commands are about.
 
-use crate::args::{At, Format, NamespaceCommand, ScopeArgs, UsageError};
+use crate::args::{At, Every, Format, NamespaceCommand, ScopeArgs, UsageError};
+use crate::commands::change::failed_after;
 use crate::output::csv_field;
 use crate::output::keys::escape;
 use crate::output::shell;
 use crate::requests::periods::{at_option, time_of};
 use anyhow::bail;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, NamespaceChange, Periods, Scope};
+use dkc::client::{Calendar, ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope};
+use dkc::types::calendar::UTC;
 use dkc::types::error::ErrorCode;
 use dkc::types::session::SESSION_NAMESPACE_MARK;
 use dkc::types::update::Bounds;
 use serde_json::{Value, json};
 use std::io::{self, Write};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 /// The options of this run that name its counters, as they are written in a command.
 static OPTIONS: OnceLock<String> = OnceLock::new();
@@ -30,6 +32,13 @@ pub(crate) fn is_at_relative() -> bool {
     IS_AT_RELATIVE.get() == Some(&true)
 }
 
+static CALENDAR: Mutex<Option<Calendar>> = Mutex::new(None);
+
+/// The calendar of the namespace that was selected last.
+pub(crate) fn selected_calendar() -> Option<Calendar> {
+    CALENDAR.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
 /// Makes all later calls of the client about the counters that the command line names.
 ///
 /// # Errors
@@ -42,15 +51,17 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs) -> anyhow::Result<()
         };
     };
     let namespace = find(client, name)?;
+    let calendar = client.describe_namespace(&namespace)?.calendar;
     let scope = match (args.at, namespace.periods) {
         (None, _) => namespace.scope(),
-        (Some(at), Some(periods)) => namespace.at(time_of(client, namespace.id, periods, at)?),
+        (Some(at), Some(periods)) => namespace.at(time_of(client, namespace.id, periods, calendar.as_ref(), at)?),
         (Some(_), None) => bail!("namespace {} has no periods, so --at does not fit", escape(name.as_bytes())),
     };
     // A printed command may be run much later, when `--at 1d` would mean another period.
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
     let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
+    *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;
     client.select(scope);
     Ok(())
 }
@@ -90,26 +101,59 @@ pub(crate) fn run(
     command: &NamespaceCommand,
 ) -> anyhow::Result<()> {
     match command {
-        NamespaceCommand::Create { name, every, keep, min, max } => {
-            let periods = every.map(|every| Periods { seconds: every.as_secs() as u32, kept: *keep });
+        NamespaceCommand::Create { name, every, zone, keep, min, max } => {
             let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
-            let wanted = Namespace { name: name.clone(), periods, bounds, ..Namespace::default() };
-            let created = client.create_namespace(wanted).map_err(|error| failed(error, "created"))?;
-            write(out, format, &created)?;
+            let mut create_fixed = |seconds| {
+                let periods = Periods::of_numbers(seconds, *keep);
+                client.create_namespace(Namespace { name: name.clone(), periods, bounds, ..Namespace::default() })
+            };
+            let created = match (*every, zone.as_deref()) {
+                (Some(Every::Calendar(unit)), zone) => {
+                    let mut wanted = CreateCalendar::new(name, unit, zone.unwrap_or(UTC));
+                    (wanted.kept, wanted.bounds) = (*keep, bounds);
+                    client.create_calendar(wanted)
+                }
+                (_, Some(_)) => bail!(UsageError("--zone needs --every day, week or month".to_owned())),
+                (Some(Every::Fixed(seconds)), None) => create_fixed(seconds).map(Into::into),
+                (None, None) => create_fixed(0).map(Into::into),
+            };
+            write(out, format, &created.map_err(|error| failed(error, "created"))?)?;
         }
-        NamespaceCommand::Set { name, min, max, keep } => {
-            let (namespace, change) =
-                (find(client, name)?, NamespaceChange { minimum: *min, maximum: *max, kept: *keep });
-            let changed = client.set_namespace(&namespace, change).map_err(|error| failed(error, "changed"))?;
-            write(out, format, &changed)?;
+        NamespaceCommand::Set { name, min, max, keep, zone } => {
+            let change = NamespaceChange { minimum: *min, maximum: *max, kept: *keep };
+            write(out, format, &set(client, name, change, zone.as_deref())?)?;
         }
         NamespaceCommand::List => {
-            client.namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
+            client.describe_namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
         }
         NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace)?,
         NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace)?,
     }
     Ok(())
+}
+
+/// The zone and the other settings take a request each.
+fn set(client: &mut Client, name: &str, change: NamespaceChange, zone: Option<&str>) -> anyhow::Result<NamespaceInfo> {
+    let mut namespace = find(client, name)?;
+    if let Some(zone) = zone {
+        client.set_zone(&namespace, zone).map_err(|error| failed(error, "changed"))?;
+    }
+    if change != NamespaceChange::default() {
+        let done = if zone.is_some() { "changed, except for its time zone" } else { "changed" };
+        let result = client.set_namespace(&namespace, change);
+        namespace = result.map_err(|error| failed_after(zone.is_some(), failed(error, done)))?;
+    }
+    client.describe_namespace(&namespace).map_err(|error| failed_after(true, error.into()))
+}
+
+/// Creates a namespace of a backup or an export.
+pub(crate) fn create_saved(
+    client: &mut Client,
+    saved: &Namespace,
+    calendar: Option<&Calendar>,
+) -> Result<Namespace, ClientError> {
+    let Some(calendar) = calendar else { return client.create_namespace(saved.clone()) };
+    Ok(client.create_calendar(CreateCalendar::restoring(&saved.name, saved.bounds, calendar))?.namespace)
 }
 
 /// Changes namespaces one after another, until one fails.
@@ -123,7 +167,7 @@ fn change_each(
             let namespace = find(client, name)?;
             Ok(change(client, &namespace)?)
         };
-        find_and_change().map_err(|error| crate::commands::change::failed_after(done > 0, error))?;
+        find_and_change().map_err(|error| failed_after(done > 0, error))?;
     }
     Ok(())
 }
@@ -143,16 +187,19 @@ fn time(seconds: u32) -> String {
     format!("{}{unit}", seconds / length)
 }
 
-fn write(out: &mut impl Write, format: Format, namespace: &Namespace) -> io::Result<()> {
+fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Result<()> {
+    let (namespace, calendar) = (&info.namespace, info.calendar.as_ref());
     let Namespace { name, periods, bounds, .. } = namespace;
     let (seconds, kept) = Periods::numbers(*periods);
+    let kept = calendar.map_or(kept, |calendar| calendar.kept);
+    let every = calendar.map(|calendar| format!("{} in {}", calendar.unit.name(), calendar.zone));
     let (min, max) = (bounds.minimum, bounds.maximum);
     match format {
         Format::Text => {
             let mut text = escape(name.as_bytes());
             if periods.is_some() {
                 let unit = if kept == 1 { "period" } else { "periods" };
-                text += &format!("\tresets every {}, keeps {kept} {unit}", time(seconds));
+                text += &format!("\tresets every {}, keeps {kept} {unit}", every.unwrap_or_else(|| time(seconds)));
             }
             if min > i64::MIN {
                 text += &format!("\tat least {min}");
@@ -162,15 +209,17 @@ fn write(out: &mut impl Write, format: Format, namespace: &Namespace) -> io::Res
             }
             writeln!(out, "{text}")
         }
-        Format::Csv => writeln!(out, "{},{seconds},{kept},{min},{max}", csv_field(name)),
-        Format::Json => writeln!(out, "{}", settings_of(namespace)),
+        Format::Csv => writeln!(out, "{},{},{kept},{min},{max}", csv_field(name), every.unwrap_or(seconds.to_string())),
+        Format::Json => writeln!(out, "{}", settings_of(namespace, calendar)),
     }
 }
 
 /// The name and the settings of a namespace as JSON.
-pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace) -> Value {
+pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace, calendar: Option<&Calendar>) -> Value {
     let mut object = json!({"name": name});
-    if let Some(Periods { seconds, kept }) = periods {
+    if let Some(Calendar { unit, zone, kept, .. }) = calendar {
+        (object["every"], object["zone"], object["keep"]) = (json!(unit.name()), json!(zone), json!(kept));
+    } else if let Some(Periods { seconds, kept }) = periods {
         (object["every_seconds"], object["keep"]) = (json!(seconds), json!(kept));
     }
     if bounds.minimum > i64::MIN {

@@ -1,6 +1,7 @@
 //! `dkc get`, `dkc top` and `dkc rank`.
 
 use crate::args::{Format, UsageError};
+use crate::commands::namespace::selected_calendar;
 use crate::commands::watch;
 use crate::output::live::{Reading, SIZE_DEFAULT, describe_age};
 use crate::output::{self, recent, terminal};
@@ -92,7 +93,7 @@ pub(crate) fn series(
     let [key] = keys else { return Err(UsageError("--periods takes one key".to_owned()).into()) };
     let series = client.series(key, periods).map_err(explain_periods)?;
     let width = io::stdout().is_terminal().then(|| terminal::size().unwrap_or(SIZE_DEFAULT).0);
-    Ok(output::series::write(out, format, key, &series, width)?)
+    Ok(output::series::write(out, format, key, &series, selected_calendar().as_ref(), width)?)
 }
 
 /// Runs `dkc rank`.

@@ -4,7 +4,7 @@ use super::manifest::{self, Summary, Table};
 use super::note_unused_scope;
 use crate::args::{Format, ImportArgs, UsageError};
 use crate::commands::expiry::check_level_of_deadlines;
-use crate::commands::namespace::settings_of;
+use crate::commands::namespace::{create_saved, settings_of};
 use crate::import::{self, Content};
 use crate::output::csv_field;
 use crate::output::keys::escape;
@@ -184,21 +184,26 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
     if tables().next().is_none() {
         return Ok(created);
     }
-    let existing = client.namespaces()?;
-    for (exported, _) in tables() {
-        let same_name = existing.iter().find(|namespace| namespace.name == exported.name);
-        if same_name.is_some_and(|namespace| settings_of(namespace) != settings_of(exported)) {
-            let (name, settings) = (escape(exported.name.as_bytes()), settings_of(exported));
+    let existing = client.describe_namespaces()?;
+    for (exported, table) in tables() {
+        let same_name = existing.iter().find(|info| info.namespace.name == exported.name);
+        let settings = settings_of(exported, table.calendar.as_ref());
+        if same_name.is_some_and(|info| settings_of(&info.namespace, info.calendar.as_ref()) != settings) {
+            let name = escape(exported.name.as_bytes());
             let text = format!("namespace {name} exists with other settings; the export has {settings}");
             return Err(ClientError::Refused { code: ErrorCode::Refused, text }.into());
         }
     }
     for (exported, table) in tables() {
         if !created.contains_key(&exported.name) {
-            created.insert(exported.name.clone(), client.create_namespace(exported.clone())?);
+            created.insert(exported.name.clone(), create_saved(client, exported, table.calendar.as_ref())?);
         }
         let retention = Retention::of(client, &created[&exported.name])?;
-        if retention.zip(table.period).is_some_and(|(kept, start)| kept.periods.number(start) > kept.present) {
+        let Some((kept, start)) = retention.zip(table.period) else { continue };
+        if kept.calendar.is_some() && kept.start_of(start) != start {
+            bail!("{}, begins at another time in the cluster; drop the namespace first", table.description());
+        }
+        if kept.periods.number(start) > kept.present {
             bail!("{}, has not begun by the cluster's clock; check the clocks of its nodes", table.description());
         }
     }

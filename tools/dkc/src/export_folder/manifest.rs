@@ -6,6 +6,8 @@
 //! | `file` | the name of the file |
 //! | `name`, `every_seconds`, `keep`, `min`, `max` | its namespace; missing for the default one |
 //! | `at` | the start of its period, in seconds since 1970 |
+//! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so that older versions refuse it |
+//! | `offsets` | in the first line of a calendar: each change of the UTC offset, as Unix time and quarter hours |
 //! | `rows`, `bytes`, `xxh128` | its content; `xxhsum -H2` prints the same hash |
 //! | `files` | the number of lines of the whole manifest, so that a truncated one is noticed |
 //! | `line_crc32` | the checksum of this object without this field, as compact JSON with sorted fields |
@@ -15,9 +17,9 @@
 use crate::commands::namespace::{of_settings, settings_of};
 use crate::import::Content;
 use crate::output::keys::escape;
-use crate::output::recent::utc;
+use crate::output::periods;
 use anyhow::{Context, bail, ensure};
-use dkc::client::Namespace;
+use dkc::client::{Calendar, CalendarUnit, Namespace, UtcOffsets};
 use dkc::types::ids::UnixSeconds;
 use serde_json::{Value, json};
 
@@ -32,6 +34,7 @@ const CHECK_FIELDS: [&str; 5] = ["rows", "bytes", "xxh128", "files", LINE_CHECKS
 pub(super) struct Table {
     /// `None` for the default namespace.
     pub(super) namespace: Option<Namespace>,
+    pub(super) calendar: Option<Calendar>,
     /// The start of the period, if the namespace has periods.
     pub(super) period: Option<UnixSeconds>,
     /// Whether the file can hold deadlines.
@@ -41,7 +44,9 @@ pub(super) struct Table {
 impl Table {
     pub(super) fn description(&self) -> String {
         let Some(namespace) = &self.namespace else { return "the default namespace".to_owned() };
-        let period = self.period.map_or_else(String::new, |start| format!(", period since {}", utc(start)));
+        let period = self.period.map_or_else(String::new, |start| {
+            format!(", period since {}", periods::start(start, self.calendar.as_ref()))
+        });
         format!("namespace {}{period}", escape(namespace.name.as_bytes()))
     }
 
@@ -51,7 +56,8 @@ impl Table {
     }
 
     pub(super) fn to_json(&self, number: usize) -> Value {
-        let mut object = self.namespace.as_ref().map_or_else(|| json!({}), settings_of);
+        let mut object =
+            self.namespace.as_ref().map_or_else(|| json!({}), |one| settings_of(one, self.calendar.as_ref()));
         object["file"] = json!(self.file_name(number));
         if let Some(start) = self.period {
             object["at"] = json!(start.0);
@@ -70,6 +76,12 @@ pub(super) struct Summary {
 pub(super) fn encode(files: &[(Table, Summary)]) -> String {
     let line = |(number, (table, Summary { rows, content })): (usize, &(Table, Summary))| {
         let mut object = table.to_json(number);
+        if let Some(calendar) = &table.calendar {
+            object["every_seconds"] = json!(u32::MAX);
+            if files[..number].last().is_none_or(|(before, _)| before.namespace != table.namespace) {
+                object["offsets"] = json!(calendar.offsets.changes());
+            }
+        }
         (object["rows"], object["bytes"]) = (json!(rows), json!(content.bytes));
         (object["xxh128"], object["files"]) = (json!(format!("{:032x}", content.hash)), json!(files.len()));
         object[LINE_CHECKSUM] = json!(checksum(&object));
@@ -98,9 +110,10 @@ pub(super) fn decode(text: &str) -> anyhow::Result<Vec<(Table, Option<Summary>)>
         |(line, number): (&str, usize)| serde_json::from_str(line).context(format!("line {number} is not JSON"));
     let objects: Vec<Value> = text.lines().zip(1..).map(parse).collect::<anyhow::Result<_>>()?;
     let has_checks = objects.iter().any(|object| CHECK_FIELDS.iter().any(|field| object.get(field).is_some()));
+    let mut offsets = None;
     let entry = |(number, object): (usize, &Value)| {
         let summary = has_checks.then(|| decode_summary(object, objects.len())).transpose();
-        let entry = summary.and_then(|summary| Ok((decode_table(object, number)?, summary)));
+        let entry = summary.and_then(|summary| Ok((decode_table(object, number, &mut offsets)?, summary)));
         entry.with_context(|| format!("line {}", number + 1))
     };
     objects.iter().enumerate().map(entry).collect()
@@ -117,9 +130,22 @@ fn decode_summary(object: &Value, lines: usize) -> anyhow::Result<Summary> {
     Ok(Summary { rows, content: Content { bytes, hash } })
 }
 
-fn decode_table(object: &Value, number: usize) -> anyhow::Result<Table> {
+/// `offsets` are the last that a line had.
+fn decode_calendar(object: &Value, offsets: &mut Option<UtcOffsets>) -> Option<Calendar> {
+    if let Some(changes) = object.get("offsets") {
+        *offsets = UtcOffsets::new(serde_json::from_value::<Vec<_>>(changes.clone()).ok()?);
+    }
+    let (unit, kept) = (CalendarUnit::named(object["every"].as_str()?)?, object["keep"].as_u64()?.try_into().ok()?);
+    let zone = object["zone"].as_str().filter(|zone| zone.bytes().all(|byte| byte.is_ascii_graphic()))?;
+    Some(Calendar::new(unit, kept, zone, offsets.clone()?))
+}
+
+fn decode_table(object: &Value, number: usize, offsets: &mut Option<UtcOffsets>) -> anyhow::Result<Table> {
     let is_json = object["file"] == format!("{number}.jsonl");
-    let table = Table { namespace: of_settings(object), period: object["at"].as_u64().map(UnixSeconds), is_json };
+    let calendar = decode_calendar(object, offsets);
+    ensure!(calendar.is_some() == object.get("every").is_some(), "its calendar is invalid");
+    let table =
+        Table { namespace: of_settings(object), calendar, period: object["at"].as_u64().map(UnixSeconds), is_json };
     let file = table.file_name(number);
     ensure!(object["file"] == file, "it should name {file}");
     ensure!(table.namespace.is_some() == (number > 0), "only the first line has no namespace");
@@ -138,7 +164,7 @@ mod tests {
         let minutes = Namespace { name: "é\"".into(), periods, ..Namespace::default() };
         let tables = [
             Table { is_json: true, ..Table::default() },
-            Table { namespace: Some(minutes), period: Some(UnixSeconds(120)), is_json: false },
+            Table { namespace: Some(minutes), calendar: None, period: Some(UnixSeconds(120)), is_json: false },
         ];
         tables.map(|table| (table, Summary { rows: 3, content: Content { bytes: 12, hash: u128::MAX - 5 } })).into()
     }

@@ -12,12 +12,12 @@
 
 use crate::commands::namespace::{is_at_relative, session_name};
 use crate::commands::session;
-use crate::output::recent::utc;
+use crate::output::periods;
 use crate::requests::periods::{Retention, at_option, selected_namespace};
 use crate::warn;
 use anyhow::bail;
-use dkc::client::Namespace;
 use dkc::client::blocking::Client;
+use dkc::client::{Calendar, Namespace};
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::client::NamedState;
 
@@ -58,12 +58,11 @@ pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoi
     let namespace = selected_namespace(client)?.unwrap_or_default();
     let mut period = None;
     if let Some(retention) = Retention::of(client, &namespace)? {
-        let number = client.scope().at.map_or(retention.present, |at| retention.periods.number(at));
-        let mut start = retention.periods.start(number);
+        let mut start = retention.start_of(client.scope().at.unwrap_or(retention.periods.start(retention.present)));
         if let (Naming::Content(content), false) = (naming, choice == PeriodChoice::Absolute) {
             let mut earlier = earlier_imports(client, &namespace, content)?;
             earlier.retain(|import| !retention.has_expired(import.period));
-            start = period_to_use(start, choice, &earlier)?;
+            start = period_to_use(start, choice, &earlier, retention.calendar.as_ref())?;
         }
         client.select(namespace.at(start.0));
         period = Some(start);
@@ -105,6 +104,7 @@ fn period_to_use(
     selected: UnixSeconds,
     choice: PeriodChoice,
     earlier: &[EarlierImport],
+    calendar: Option<&Calendar>,
 ) -> anyhow::Result<UnixSeconds> {
     if earlier.iter().any(|import| import.period == selected) {
         return Ok(selected);
@@ -114,8 +114,9 @@ fn period_to_use(
     let Some(&EarlierImport { period, is_complete: false }) = candidates.max_by_key(|import| import.period) else {
         return Ok(selected);
     };
-    let unfinished = format!("an import of this file into the period since {} is unfinished", utc(period));
-    let instead = format!("to import it into the period since {}, use {}", utc(selected), at_option(selected));
+    let shown = |start| periods::start(start, calendar);
+    let unfinished = format!("an import of this file into the period since {} is unfinished", shown(period));
+    let instead = format!("to import it into the period since {}, use {}", shown(selected), at_option(selected));
     if choice == PeriodChoice::Relative {
         bail!("nothing was counted: {unfinished}; to resume it, use {}; {instead}", at_option(period));
     }

@@ -64,7 +64,12 @@ fn write_text(
     writeln!(out, "{}", backups::origin(&summary.header))?;
     writeln!(out, "intact: {}, {size}, digest {:016x}", counted(keys, "key"), summary.totals.digest)?;
     for (name, scope, keys) in tables {
-        writeln!(out, "  {}: {}", backups::table(*name, *scope), counted(*keys, "key"))?;
+        writeln!(
+            out,
+            "  {}: {}",
+            backups::table(*name, *scope, selection.calendars.get(&scope.namespace)),
+            counted(*keys, "key")
+        )?;
     }
     if let keys @ 1.. = keys_with_deadline(summary, selection) {
         writeln!(out, "{} with a deadline; a restore adds none whose deadline has passed", counted(keys, "key"))?;
@@ -119,7 +124,7 @@ fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &Tables<'_>) ->
         "keys_with_deadline": keys_with_deadline(summary, selection),
         "has_all_hashes": !selection.has_gaps(),
         "ranges": summary.ranges.iter().map(range).collect::<Value>(),
-        "namespaces": selection.namespaces.values().map(settings_of).collect::<Value>(),
+        "namespaces": selection.namespaces.values().map(|one| settings_of(one, selection.calendars.get(&one.id))).collect::<Value>(),
         "tables": tables.iter().map(table).collect::<Value>(),
         "session_names": names.count(),
         "sessions_in_doubt": in_doubt.collect::<Value>(),

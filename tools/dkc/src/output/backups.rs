@@ -1,9 +1,11 @@
 //! Describes backups for people: their sources, their tables, and what may be missing.
 
 use crate::output::keys::escape;
+use crate::output::periods;
 use crate::output::recent::utc;
 use crate::warn;
 use dkc::backup::{Freshness, Header};
+use dkc::client::Calendar;
 use dkc::types::ids::KeyHash;
 use dkc::types::namespace::PartScope;
 use dkc::types::session::SavedName;
@@ -58,11 +60,11 @@ pub(crate) fn completeness(freshness: &Freshness) -> String {
 }
 
 /// A namespace by its name, and a period.
-pub(crate) fn table(name: Option<&str>, scope: PartScope) -> String {
+pub(crate) fn table(name: Option<&str>, scope: PartScope, calendar: Option<&Calendar>) -> String {
     let namespace =
         name.map_or("the default namespace".into(), |name| format!("namespace {}", escape(name.as_bytes())));
     match scope.period_start() {
-        Some(start) => format!("{namespace}, period since {}", utc(start)),
+        Some(start) => format!("{namespace}, period since {}", periods::start(start, calendar)),
         None => namespace,
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::args::Format;
 use crate::output::add_bytes;
+use crate::output::periods::{date, time};
+use dkc::client::Calendar;
 use dkc::client::report::Series;
-use dkc::types::ids::UnixSeconds;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
@@ -19,9 +19,14 @@ pub(crate) fn write(
     format: Format,
     key: &[u8],
     series: &Series,
+    calendar: Option<&Calendar>,
     width: Option<usize>,
 ) -> io::Result<()> {
-    let rows: Vec<_> = series.periods.iter().map(|period| (time(period.start), period.count)).collect();
+    let label = |start| match (format, width, calendar) {
+        (Format::Text, Some(_), Some(calendar)) => date(start, calendar),
+        _ => time(start, calendar),
+    };
+    let rows: Vec<_> = series.periods.iter().map(|period| (label(period.start), period.count)).collect();
     let sum = series.sum();
     match (format, width) {
         (Format::Text, Some(width)) => chart(&rows, sum, width).iter().try_for_each(|line| writeln!(out, "{line}")),
@@ -38,12 +43,6 @@ pub(crate) fn write(
             writeln!(out, "{},\"sum\":{sum}}}", object.to_string().strip_suffix('}').expect("an object"))
         }
     }
-}
-
-/// A time in UTC that `--at` accepts.
-fn time(UnixSeconds(second): UnixSeconds) -> String {
-    let time = i64::try_from(second).ok().and_then(|second| Timestamp::from_second(second).ok());
-    time.unwrap_or(Timestamp::MAX).to_string()
 }
 
 /// A line for each period, and one for the sum. Negative counts have shaded bars.
@@ -67,10 +66,11 @@ fn chart(rows: &[(String, i64)], sum: i128, width: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dkc::types::ids::UnixSeconds;
 
     fn drawn(seconds: u64, counts: &[i64], width: usize) -> Vec<String> {
         let rows: Vec<_> =
-            (0..).zip(counts).map(|(number, count)| (time(UnixSeconds(number * seconds)), *count)).collect();
+            (0..).zip(counts).map(|(number, count)| (time(UnixSeconds(number * seconds), None), *count)).collect();
         chart(&rows, counts.iter().copied().map(i128::from).sum(), width)
     }
 

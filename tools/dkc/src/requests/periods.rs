@@ -4,21 +4,23 @@ use crate::args::{At, UsageError};
 use crate::warn;
 use anyhow::Context;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, Periods, Scope};
+use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::wire::client::GetReply;
 use jiff::Timestamp;
-use std::ops::RangeInclusive;
 use std::time::SystemTime;
 
 /// The key that is read to learn the present period. It need not exist.
 const PROBE_KEY: &str = "period";
+const DAY_SECONDS: u64 = 86_400;
 
 /// The periods of a namespace that can be read now.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Retention {
     pub(crate) periods: Periods,
+    /// With a calendar, a period has the number of its first slot.
+    pub(crate) calendar: Option<Calendar>,
     /// The number of the present period.
     pub(crate) present: u64,
 }
@@ -28,17 +30,35 @@ impl Retention {
     pub(crate) fn of(client: &mut Client, namespace: &Namespace) -> Result<Option<Retention>, ClientError> {
         let Some(periods) = namespace.periods else { return Ok(None) };
         let start = named_period(&probe(client, namespace.id)?)?;
-        Ok(Some(Retention { periods, present: periods.number(start) }))
+        let calendar = client.describe_namespace(namespace)?.calendar;
+        Ok(Some(Retention { periods, calendar, present: periods.number(start) }))
+    }
+
+    /// The start of the period that a time belongs to.
+    pub(crate) fn start_of(&self, time: UnixSeconds) -> UnixSeconds {
+        self.calendar.as_ref().map_or(self.periods.start(self.periods.number(time)), |calendar| calendar.start(time, 0))
+    }
+
+    /// The number of the oldest period.
+    pub(crate) fn oldest(&self) -> u64 {
+        match &self.calendar {
+            Some(calendar) => self.periods.number(calendar.oldest(self.periods.start(self.present))),
+            None => self.present.saturating_sub(self.periods.kept.into()),
+        }
     }
 
     /// The numbers of the periods, from the oldest to the present one.
-    pub(crate) fn numbers(self) -> RangeInclusive<u64> {
-        self.present.saturating_sub(self.periods.kept.into())..=self.present
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
+        let next = move |&number: &u64| {
+            let end = |calendar: &Calendar| self.periods.number(calendar.start(self.periods.start(number), 1));
+            (number < self.present).then(|| self.calendar.as_ref().map_or(0, end).max(number + 1))
+        };
+        std::iter::successors(Some(self.oldest()), next)
     }
 
     /// Whether the period of this time is not kept any more.
-    pub(crate) fn has_expired(self, time: UnixSeconds) -> bool {
-        self.periods.number(time) < *self.numbers().start()
+    pub(crate) fn has_expired(&self, time: UnixSeconds) -> bool {
+        self.periods.number(time) < self.oldest()
     }
 }
 
@@ -51,12 +71,26 @@ fn named_period(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
     reply.period.ok_or_else(|| ClientError::Protocol { reason: "the reply does not name its period".to_owned() })
 }
 
-/// The time that `--at` means in a namespace with periods.
-pub(crate) fn time_of(client: &mut Client, id: NamespaceId, periods: Periods, at: At) -> Result<u64, ClientError> {
-    match at {
-        At::Time(time) => Ok(time.0),
-        At::Ago(ago) => Ok(cluster_time(&probe(client, id)?, periods)?.saturating_sub(ago.as_secs())),
-    }
+/// The time that `--at` means in a namespace with periods. With a calendar, it is the start of the period.
+pub(crate) fn time_of(
+    client: &mut Client,
+    id: NamespaceId,
+    periods: Periods,
+    calendar: Option<&Calendar>,
+    at: At,
+) -> Result<u64, ClientError> {
+    let mut now = || cluster_time(&probe(client, id)?, periods).map(UnixSeconds);
+    let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
+    let time = match (at, calendar.map(|calendar| &calendar.offsets)) {
+        (At::Local(time), Some(offsets)) => offsets.day_start(days(time.0)),
+        // A day can have 23 or 25 hours.
+        (At::Ago(ago), Some(offsets)) if ago.as_secs().is_multiple_of(DAY_SECONDS) => {
+            offsets.day_start(offsets.day_of(now()?) - days(ago.as_secs()))
+        }
+        (At::Time(time) | At::Local(time), _) => time,
+        (At::Ago(ago), _) => UnixSeconds(now()?.0.saturating_sub(ago.as_secs())),
+    };
+    Ok(calendar.map_or(time, |calendar| calendar.start(time, 0)).0)
 }
 
 /// The cluster's time, in seconds since 1970.

@@ -5,6 +5,7 @@ use crate::output::keys::{self, escape};
 use anyhow::{Context, ensure};
 use dkc::backup::{Block, Selection};
 use dkc::client::Namespace;
+use dkc::types::calendar::Calendars;
 use dkc::types::ids::NamespaceId;
 use std::collections::BTreeSet;
 
@@ -14,6 +15,8 @@ pub(super) struct Part {
     pub(super) has_default: bool,
     /// The other namespaces, with their numbers in the backup.
     pub(super) namespaces: Vec<Namespace>,
+    /// The calendars in the backup.
+    pub(super) calendars: Calendars,
     /// Only this period.
     pub(super) at: Option<At>,
     /// Only keys that begin with these bytes.
@@ -32,18 +35,18 @@ impl Part {
         let keys: BTreeSet<_> =
             args.keys.iter().map(|key| keys::from_argument(key, args.escaped)).collect::<Result<_, _>>()?;
         let (name, at) = (args.scope.namespace.clone(), args.scope.at);
-        let all = selection.namespaces.values();
+        let (all, calendars) = (selection.namespaces.values(), selection.calendars.clone());
         let Some(name) = name else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
             let namespaces = all.filter(|_| prefix.is_none() && keys.is_empty()).cloned().collect();
-            return Ok(Part { has_default: true, namespaces, at, prefix, keys });
+            return Ok(Part { has_default: true, namespaces, calendars, at, prefix, keys });
         };
         let shown = escape(name.as_bytes());
         let namespace = all.into_iter().find(|namespace| namespace.name == name);
         let namespace = namespace
             .with_context(|| format!("the backup has no namespace {shown}; `dkc inspect backup` lists all"))?;
         ensure!(at.is_none() || namespace.periods.is_some(), "namespace {shown} has no periods, so --at does not fit");
-        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], at, prefix, keys })
+        Ok(Part { has_default: false, namespaces: vec![namespace.clone()], calendars, at, prefix, keys })
     }
 
     fn has_namespace(&self, id: NamespaceId) -> bool {

@@ -2,6 +2,7 @@
 
 use super::part::Part;
 use crate::args::RestoreArgs;
+use crate::commands::namespace::create_saved;
 use crate::output::backups::{self, counted};
 use crate::output::keys::escape;
 use crate::output::shell;
@@ -11,7 +12,8 @@ use crate::warn;
 use anyhow::{Context, bail};
 use dkc::backup::Walk;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, Scope};
+use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
+use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::namespace::PartScope;
@@ -25,6 +27,8 @@ type TableKey = (NamespaceId, u64);
 pub(super) struct Target {
     /// The namespaces of the cluster, by their numbers in the backup. With the default one, if that is restored.
     pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,
+    /// Their calendars, by the same numbers.
+    calendars: Calendars,
     /// The only period that is restored.
     pub(super) period: Option<u64>,
     /// The periods that the cluster cannot take, each with its description and its number of keys.
@@ -36,14 +40,19 @@ impl Target {
     pub(super) fn find(client: &mut Client, part: &Part) -> anyhow::Result<Target> {
         let existing = client.namespaces()?;
         let find = |saved: &Namespace| Some((saved.id, existing.iter().find(|one| one.name == saved.name)?.clone()));
-        let namespaces = part.namespaces.iter().filter_map(find).collect();
-        let mut target = Target { namespaces, period: None, left_out: BTreeMap::new() };
+        let namespaces: BTreeMap<_, _> = part.namespaces.iter().filter_map(find).collect();
+        let mut calendars = Calendars::new();
+        for (id, namespace) in &namespaces {
+            calendars.extend(client.describe_namespace(namespace)?.calendar.map(|calendar| (*id, calendar)));
+        }
+        let mut target = Target { namespaces, calendars, period: None, left_out: BTreeMap::new() };
         if part.has_default {
             target.namespaces.insert(NamespaceId::DEFAULT, Namespace::default());
             return Ok(target);
         }
         if let (Some(at), Some(Namespace { id, periods: Some(periods), .. })) = (part.at, target.only_namespace()) {
-            target.period = Some(periods.number(UnixSeconds(time_of(client, *id, *periods, at)?)));
+            let time = time_of(client, *id, *periods, target.calendars.values().next(), at)?;
+            target.period = Some(periods.number(UnixSeconds(time)));
         }
         Ok(target)
     }
@@ -70,13 +79,17 @@ impl Target {
             let Some(existing) = self.namespaces.get(&saved.id) else { continue };
             let name = escape(saved.name.as_bytes());
             let argument = as_argument(&saved.name);
-            if existing.periods.map(|periods| periods.seconds) != saved.periods.map(|periods| periods.seconds) {
+            let (calendar, saved_calendar) = (self.calendars.get(&saved.id), part.calendars.get(&saved.id));
+            let unit = |calendar: Option<&Calendar>| calendar.map(|calendar| calendar.unit);
+            if !existing.is_compatible_with(saved) || unit(calendar) != unit(saved_calendar) {
                 return Err(refused(format!(
                     "namespace {name} has another length of period than in the backup; use another cluster, or delete \
                      the namespace and all its keys with `dkc namespace drop {argument}`"
                 )));
             }
-            let options = other_settings(existing, saved).join(" ");
+            let (present, mut options) = (as_options(existing, calendar), as_options(saved, saved_calendar));
+            options.retain(|option| !present.contains(option));
+            let options = options.join(" ");
             if !options.is_empty() {
                 warn(&format!("namespace {name} keeps its present settings; in the backup it has {options}"));
             }
@@ -133,7 +146,9 @@ impl Target {
     pub(super) fn create_namespaces(&mut self, client: &mut Client, part: &Part) -> anyhow::Result<()> {
         for saved in &part.namespaces {
             if let std::collections::btree_map::Entry::Vacant(entry) = self.namespaces.entry(saved.id) {
-                let created = client.create_namespace(saved.clone());
+                let calendar = part.calendars.get(&saved.id);
+                self.calendars.extend(calendar.map(|calendar| (saved.id, calendar.clone())));
+                let created = create_saved(client, saved, calendar);
                 let created = created.with_context(|| format!("namespace {}", escape(saved.name.as_bytes())))?;
                 entry.insert(created);
             }
@@ -158,7 +173,17 @@ impl Target {
             let Some(retention) = retentions.get(&table.namespace).filter(|_| self.scope(table).is_some()) else {
                 continue;
             };
-            if table.period < *retention.numbers().start() {
+            let start = retention.periods.start(table.period);
+            if retention.start_of(start) != start {
+                if !args.partial {
+                    bail!(refused(format!(
+                        "{}, is no period of the cluster's namespace, because the time zones differ; drop the \
+                         namespace first, or leave the period out with --partial",
+                        self.describe(table)
+                    )));
+                }
+                self.leave_out(table, "is from another time zone");
+            } else if table.period < retention.oldest() {
                 if !args.partial && !args.missing {
                     self.check_expired_in_backup(part, table, retention.present)?;
                 }
@@ -177,16 +202,17 @@ impl Target {
 
     /// Refuses to leave out a period that the retention of the backup would still keep.
     fn check_expired_in_backup(&self, part: &Part, table: PartScope, present: u64) -> Result<(), ClientError> {
+        let calendar = part.calendars.get(&table.namespace);
         if let Some(saved) = part.namespaces.iter().find(|saved| saved.id == table.namespace)
             && let Some(periods) = saved.periods
-            && table.period >= present.saturating_sub(periods.kept.into())
+            && table.period >= (Retention { periods, calendar: calendar.cloned(), present }).oldest()
         {
             return Err(refused(format!(
                 "{}, is not kept, because the retention is lower than in the backup; raise it with \
                  `dkc namespace set --keep={} {}`, or leave the period out with --partial; if this cluster has already \
                  deleted the period, only another cluster can take it",
                 self.describe(table),
-                periods.kept,
+                calendar.map_or(periods.kept, |calendar| calendar.kept),
                 as_argument(&saved.name)
             )));
         }
@@ -197,7 +223,7 @@ impl Target {
     pub(super) fn has_expired(&mut self, client: &mut Client, table: PartScope) -> Result<bool, ClientError> {
         if !self.is_left_out(table)
             && let Some(retention) = Retention::of(client, &self.namespaces[&table.namespace])?
-            && table.period < *retention.numbers().start()
+            && table.period < retention.oldest()
         {
             self.leave_out(table, "has expired during the restore");
         }
@@ -237,7 +263,7 @@ impl Target {
     }
 
     fn describe(&self, table: PartScope) -> String {
-        backups::table(Some(&self.namespaces[&table.namespace].name), table)
+        backups::table(Some(&self.namespaces[&table.namespace].name), table, self.calendars.get(&table.namespace))
     }
 }
 
@@ -246,13 +272,11 @@ fn as_argument(name: &str) -> String {
     format!("{}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
 }
 
-/// The settings of a saved namespace that differ, as options of `dkc namespace set`.
-fn other_settings(existing: &Namespace, saved: &Namespace) -> Vec<String> {
-    let options = |Namespace { bounds, periods, .. }: &Namespace| {
-        let kept = periods.map_or(0, |periods| periods.kept);
-        [format!("--min={}", bounds.minimum), format!("--max={}", bounds.maximum), format!("--keep={kept}")]
-    };
-    options(saved).into_iter().filter(|option| !options(existing).contains(option)).collect()
+/// The settings of a namespace, as options of `dkc namespace set`.
+fn as_options(Namespace { bounds, periods, .. }: &Namespace, calendar: Option<&Calendar>) -> Vec<String> {
+    let kept = calendar.map_or(Periods::numbers(*periods).1, |calendar| calendar.kept);
+    let options = [format!("--min={}", bounds.minimum), format!("--max={}", bounds.maximum), format!("--keep={kept}")];
+    options.into_iter().chain(calendar.map(|calendar| format!("--zone={}", calendar.zone))).collect()
 }
 
 pub(super) fn refused(text: String) -> ClientError {

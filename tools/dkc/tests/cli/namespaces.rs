@@ -1,5 +1,7 @@
 //! Tests `dkc namespace` and the commands within a namespace.
 
+mod calendars;
+
 use std::path::Path;
 use std::process::{Command, Output};
 

@@ -45,7 +45,7 @@ pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path)
     let fixed = fs::read_to_string(sources.join("control")).context("cannot read the control file")?;
     let control = format!(
         "{fixed}Version: {VERSION}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {size}\n\
-         Depends: {}, systemd | systemd-standalone-sysusers | systemd-sysusers\n\
+         Depends: {}, tzdata, systemd | systemd-standalone-sysusers | systemd-sysusers\n\
          Provides: libdkc-dev (= {VERSION}), libdkc0 (= {VERSION})\n",
         shared_libraries(root, folder)?
     );
