@@ -6,6 +6,7 @@ use super::envelope;
 use super::*;
 use crate::cluster::codec::Encode;
 use crate::mutant::assert_caught;
+use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
 use crate::types::ids::{
     ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
     UnixSeconds,
@@ -298,6 +299,16 @@ fn dropped_cleared_and_expired_tables_are_left_out_and_unknown_namespaces_get_a_
     let names: Vec<&str> = selection.namespaces.values().map(|namespace| namespace.name.as_str()).collect();
     assert_eq!(names, ["cleared", "cleared later", "salvaged-6", "salvaged-6+"]);
     assert!(selection.has_unknown_sessions());
+}
+
+#[test]
+fn months_stay_months_without_a_catalog() {
+    let lost = Calendar::new(CalendarUnit::Month, 12, "East", UtcOffsets::new([(0, 4)]).unwrap());
+    let (now, slots) = (UnixSeconds(1_700_000_000), lost.slots());
+    let scope = PartScope { namespace: NamespaceId(1), periods: Some(slots), period: slots.number(lost.start(now, 0)) };
+    let counts = counts(&[Table { scope, ..Table::default() }], 1);
+    let files = summaries(&[&file(&[(range(0, u64::MAX, freshness(1, 1)), counts)], None)]);
+    assert_eq!(Selection::of(&files).unwrap().calendars[&scope.namespace].period(now), lost.period(now));
 }
 
 #[test]

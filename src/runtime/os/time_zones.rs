@@ -50,7 +50,11 @@ fn start() -> Option<SyncSender<Read>> {
             reply(offsets.ok());
         }
     };
-    Builder::new().name("time-zones".into()).spawn(run).ok().map(|_| sender)
+    let started = Builder::new().name("time-zones".into()).spawn(run);
+    started
+        .inspect_err(|error| tracing::warn!(%error, "cannot start the thread that reads time zones"))
+        .ok()
+        .map(|_| sender)
 }
 
 fn folder() -> PathBuf {

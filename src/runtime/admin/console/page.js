@@ -14,7 +14,7 @@
  * @typedef {{node: number, uptime_micros: number, cluster_id: string, summary: string, findings: Finding[],
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
  *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[]}} Cluster
- * @typedef {{id: number, name: string}} Namespace
+ * @typedef {{id: number, name: string, every?: string, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, age_micros: number}} KeyList
  * @typedef {{highest: KeyList, trending: KeyList | {error: string} | null}} Keys
