@@ -12,9 +12,9 @@
 use std::cmp::Ordering;
 
 use super::recent::Recent;
-use super::table::Cursor;
 use super::table::checkpoint::TableRestore;
-use super::top::Selection;
+use super::table::{Cursor, Table};
+use super::top::{CandidateSet, Selection};
 use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
 use crate::archive::{
     ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, NO_DEADLINE, PageImage, SlicePiece,
@@ -180,14 +180,18 @@ impl Counters {
     }
 }
 
+const SURPLUS_PAGE: &str = "pages are missing, overlapping or repeated";
+
 /// Restores counters from the pages of a checkpoint.
 pub struct CountersRestore {
     setup: CountersConfig,
-    pages: TableRestore,
+    /// The pages so far and their highest keys. `None` after the last page.
+    loading: Option<(TableRestore, Selection)>,
+    /// The complete table, or why there is none.
+    loaded: Result<(Table, CandidateSet), &'static str>,
     applied: AppliedUpTo,
     /// The lowest count, if below 0.
     lowest: i64,
-    best: Selection,
     slices: Vec<SlicePiece>,
 }
 
@@ -202,9 +206,9 @@ impl CountersRestore {
         let hashing = Hashing::of_shard(&setup, route);
         let pages = TableRestore::new(hashing, setup.pool.clone(), setup.page_keys_max, setup.compression);
         CountersRestore {
-            best: Selection::new(&setup),
+            loading: Some((pages, Selection::new(&setup))),
+            loaded: Err("the last pages are missing"),
             setup,
-            pages,
             applied: AppliedUpTo::default(),
             lowest: 0,
             slices: Vec::new(),
@@ -222,14 +226,15 @@ impl CountersRestore {
         keys: usize,
         counters: impl Iterator<Item = (&'a [u8], S)>,
     ) -> Result<(), &'static str> {
-        let (lowest, best) = (&mut self.lowest, &mut self.best);
+        let (pages, best) = self.loading.as_mut().ok_or(SURPLUS_PAGE)?;
+        let lowest = &mut self.lowest;
         let counters = counters.map(|(key, state)| (key, state.into()));
         let counters = counters.inspect(|(key, state): &(&[u8], KeyState)| {
             *lowest = (*lowest).min(state.count);
             best.offer(state.count, key);
         });
-        let start = self.pages.push(extent, applied, keys, counters)?;
-        self.applied.parts.push((start, applied));
+        let start = pages.push(extent, applied, keys, counters)?;
+        self.end_page(start, applied);
         Ok(())
     }
 
@@ -238,18 +243,31 @@ impl CountersRestore {
     /// # Errors
     /// It is malformed or not the next page, or its counters cannot belong to it.
     pub fn image(&mut self, image: &ArchivedPageImage) -> Result<(), &'static str> {
-        let start = self.pages.push_image(image, |key, state| {
+        let (pages, best) = self.loading.as_mut().ok_or(SURPLUS_PAGE)?;
+        let start = pages.push_image(image, |key, state| {
             self.lowest = self.lowest.min(state.count);
-            self.best.offer(state.count, key);
+            best.offer(state.count, key);
         })?;
-        self.applied.parts.push((start, Index(image.applied.to_native())));
+        self.end_page(start, Index(image.applied.to_native()));
         Ok(())
+    }
+
+    /// Completes the table with its last page. A checkpoint may have thousands of tables: their selections must not pile up
+    /// in memory, nor be admitted in one step.
+    fn end_page(&mut self, start: Cursor, applied: Index) {
+        self.applied.parts.push((start, applied));
+        if let Some((pages, best)) = self.loading.take_if(|(pages, _)| pages.missing_before(None).is_none()) {
+            self.loaded = pages.finish().map(|mut table| {
+                let candidates = best.finish(&self.setup, &mut table);
+                (table, candidates)
+            });
+        }
     }
 
     /// Whether the table has all its pages.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.pages.missing_before(None).is_none()
+        self.loading.is_none()
     }
 
     /// Adds empty pages in the place of lost ones: up to the page `until`, or to the end of the table. Returns the parts of
@@ -264,9 +282,11 @@ impl CountersRestore {
         range: (KeyHash, KeyHash),
     ) -> Result<Vec<(KeyHash, KeyHash)>, &'static str> {
         let mut hashes = Vec::new();
-        while let Some(extent) = self.pages.missing_before(until) {
+        while let Some((pages, _)) = &self.loading
+            && let Some(extent) = pages.missing_before(until)
+        {
+            hashes.extend(pages.hashes_of(extent, range));
             self.page(extent, applied, 0, std::iter::empty::<(&[u8], i64)>())?;
-            hashes.extend(self.pages.hashes_of(extent, range));
         }
         Ok(hashes)
     }
@@ -295,8 +315,7 @@ impl CountersRestore {
     /// # Errors
     /// The pages do not form a complete table.
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
-        let mut table = self.pages.finish()?;
-        let candidates = self.best.finish(&self.setup, &mut table);
+        let (table, candidates) = self.loaded?;
         let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
         let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());

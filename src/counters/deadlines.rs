@@ -68,6 +68,11 @@ impl BlockDeadlines {
         visited
     }
 
+    /// Forgets all bounds. Keeps the memory, because a page's only deadline may be replaced by every write.
+    pub(super) fn clear(&mut self) {
+        self.bounds.clear();
+    }
+
     /// The lowest bound.
     pub(super) fn earliest(&self) -> UnixMillis {
         self.bounds.iter().copied().min().unwrap_or(NEVER)

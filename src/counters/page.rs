@@ -60,7 +60,7 @@ pub(super) struct Page {
     index: HashTable<u16, IndexMemory>,
     arena: Arena,
     deadlines: PageDeadlines,
-    /// `None` if no key has a deadline.
+    /// `None` if no key has had a deadline since the page was last repacked.
     block_deadlines: Option<Box<BlockDeadlines>>,
     prefix: u64,
     depth: u32,
@@ -320,7 +320,11 @@ impl Page {
     fn remove_from_sums(&mut self, state: KeyState) {
         self.sum -= i128::from(state.count);
         self.deadlines.remove(state.deadline);
-        self.block_deadlines.take_if(|_| self.deadlines.is_empty());
+        if self.deadlines.is_empty()
+            && let Some(blocks) = &mut self.block_deadlines
+        {
+            blocks.clear();
+        }
     }
 
     /// Adds a table entry to the index.

@@ -62,11 +62,8 @@ impl Selection {
         (set.admission, set.certification) = (self.boundary.clone(), self.boundary);
         let skipped = if mutant!("candidates-of-some-pages") { self.pairs.len() / 2 } else { 0 };
         for (_, key) in self.pairs.iter().take(self.pairs.len() - skipped) {
-            // A salvage goes on after a refused page. Its keys were offered, but may be missing or belong to another page.
-            let found = table.find(table.hashing().hash(key), key);
-            if let Some(entry_ref) = found.filter(|entry_ref| !table.entry(*entry_ref).member) {
-                set.admit(table, entry_ref);
-            }
+            let entry_ref = table.find(table.hashing().hash(key), key);
+            set.admit(table, entry_ref.expect("a restore checks that each key is in its page, or ends"));
         }
         set
     }
