@@ -20,6 +20,14 @@ pub struct Batch {
     deltas: Vec<i64>,
     /// Once a conditional operation was added: all of the batch as operations.
     operations: Option<Box<Operations>>,
+    /// Only in a batch from an [`EventBatch`](super::EventBatch).
+    events: Option<Box<EventIds>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct EventIds {
+    ids: PackedKeys,
+    ttl_seconds: u32,
 }
 
 /// Why an increment was not added to a [`Batch`].
@@ -57,6 +65,11 @@ impl Batch {
         Batch { update, ..Batch::default() }
     }
 
+    /// An empty batch for [`Batch::push_event`].
+    pub(super) fn of_events(update: Update, ttl_seconds: u32) -> Batch {
+        Batch { events: Some(Box::new(EventIds { ids: PackedKeys::default(), ttl_seconds })), ..Batch::of(update) }
+    }
+
     /// Returns the batch, and leaves an empty one that does the same to its keys.
     #[must_use]
     pub fn take(&mut self) -> Batch {
@@ -87,6 +100,16 @@ impl Batch {
             return self.push_cases(key, delta, &[addition(delta)]);
         }
         check_key(&self.keys, key)?;
+        self.keys.push(key);
+        self.deltas.push(delta);
+        Ok(())
+    }
+
+    /// Adds an increment with an id, whose length was checked.
+    pub(super) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
+        let ids = &mut self.events.as_mut().expect("the batch is from `of_events`").ids;
+        check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>())?;
+        ids.push(id);
         self.keys.push(key);
         self.deltas.push(delta);
         Ok(())
@@ -152,6 +175,17 @@ impl Batch {
         self.operations.as_deref()
     }
 
+    /// The ids, if the increments are events.
+    #[must_use]
+    pub fn event_ids(&self) -> Option<&PackedKeys> {
+        self.events().map(|(ids, _)| ids)
+    }
+
+    /// The ids and their TTL in seconds.
+    pub(super) fn events(&self) -> Option<(&PackedKeys, u32)> {
+        self.events.as_ref().map(|events| (&events.ids, events.ttl_seconds))
+    }
+
     /// Number of increments.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -169,7 +203,7 @@ impl Batch {
         self.keys.bytes.clear();
         self.keys.ends.clear();
         self.deltas.clear();
-        self.operations = None;
+        (self.operations, self.events) = (None, None);
     }
 
     /// The keys, one for each increment.
@@ -206,6 +240,12 @@ fn addition(delta: i64) -> Case {
 /// Checks the length of a key, and that a request with `keys` and their deltas has room for it.
 #[inline]
 pub(super) fn check_key(keys: &PackedKeys, key: &[u8]) -> Result<(), BatchError> {
+    check_key_beside(keys, key, 0)
+}
+
+/// The same for a request whose other columns have `other_bytes`.
+#[inline]
+fn check_key_beside(keys: &PackedKeys, key: &[u8], other_bytes: usize) -> Result<(), BatchError> {
     /// Bytes for each key beside its own: where it ends, and its delta.
     const COLUMN_BYTES: usize = size_of::<u32>() + size_of::<i64>();
     match key.len() {
@@ -214,7 +254,7 @@ pub(super) fn check_key(keys: &PackedKeys, key: &[u8]) -> Result<(), BatchError>
         length => return Err(BatchError::KeyTooLong(length)),
     }
     let count = keys.len() + 1;
-    let bytes = keys.bytes.len() + key.len() + count * COLUMN_BYTES + FLATBUFFER_TABLE_OVERHEAD_BYTES;
+    let bytes = keys.bytes.len() + key.len() + count * COLUMN_BYTES + other_bytes + FLATBUFFER_TABLE_OVERHEAD_BYTES;
     if count > BATCH_KEYS_MAX || bytes > REQUEST_BYTES_MAX { Err(BatchError::Full) } else { Ok(()) }
 }
 

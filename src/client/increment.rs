@@ -60,15 +60,11 @@ impl IncrementOptions {
     /// What the increment does to its key, apart from the TTL.
     #[must_use]
     pub fn update(self) -> Update {
-        let own = match (self.minimum, self.maximum) {
-            (Some(minimum), Some(maximum)) if self.saturates => return Update::Saturate(Bounds { minimum, maximum }),
-            (Some(minimum), Some(maximum)) => return Update::AddWithin(Bounds { minimum, maximum }),
-            (None, None) if !self.saturates => return Update::Add,
-            (None, None) => OwnBound::Neither,
-            (Some(minimum), None) => OwnBound::Minimum(minimum),
-            (None, Some(maximum)) => OwnBound::Maximum(maximum),
-        };
-        if self.saturates { Update::SaturateInheriting(own) } else { Update::AddInheriting(own) }
+        match Update::adding(self.minimum, self.maximum) {
+            update if !self.saturates => update,
+            Update::AddWithin(bounds) => Update::Saturate(bounds),
+            update => Update::SaturateInheriting(update.own_bound().unwrap_or(OwnBound::Neither)),
+        }
     }
 
     /// Fills in the bounds that a step of `delta` would inherit. The result works below format level 7, but does not follow

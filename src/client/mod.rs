@@ -9,6 +9,7 @@
 //! | [`Options`] | a builder for the options of all clients |
 //! | `Credentials` | the CA and the token for a secure cluster (feature `tls`) |
 //! | [`batch`] | many increments in one request |
+//! | [`EventOptions`], [`EventBatch`] | increments with ids, which count once even if another process sends them again |
 //! | [`report`] | series, the top of several periods, ranks and listings |
 //! | [`request_id`], [`resolved`] | the id of a request, and its outcome, which can be looked up later |
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
@@ -45,6 +46,7 @@ pub mod core;
 mod credentials;
 #[doc(hidden)]
 pub mod epoll_wait;
+mod events;
 pub mod expiry;
 mod increment;
 mod options;
@@ -65,6 +67,7 @@ pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Sc
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
+pub use events::{EventBatch, EventError, EventOptions, EventOutcome};
 pub use expiry::{ExpiringCount, TimeToLive};
 pub use increment::{IncrementOptions, Incremented};
 pub use options::{Options, parse_endpoint};

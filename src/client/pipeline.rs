@@ -140,6 +140,11 @@ impl Pipeline {
     }
 
     pub(super) fn increment(&mut self, batch: &Batch, want_values: bool, stamp: Option<&SessionStamp>) -> u64 {
+        if let Some(ids) = batch.events() {
+            return self.request(Expected::Increments { count: batch.len(), values: true }, |encoder, out, id| {
+                encoder.events(out, id, (batch.keys(), batch.deltas()), ids, batch.update(), stamp);
+            });
+        }
         if let Some(id) = self.operate(batch, stamp, 0) {
             return id;
         }

@@ -23,6 +23,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a client for tokio has sockets and clocks")]
 
 mod calendars;
+mod events;
 mod reports;
 
 pub use reports::Items;

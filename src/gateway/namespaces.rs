@@ -92,6 +92,14 @@ impl KnownNamespaces {
             let text = "a scan of a calendar period must name the period's start; upgrade the client";
             return Err((ErrorCode::Unsupported, text));
         }
+        if scope.periods.is_some()
+            && matches!(request, Request::Increment(request) if request.events.is_some() && request.scope.at.is_none())
+            && !mutant!("event-ids-without-a-time")
+        {
+            let text = "in a namespace with periods, an event id needs the time of the event (`at`); otherwise a \
+                        duplicate would count in the next period";
+            return Err((ErrorCode::Unsupported, text));
+        }
         Ok((scope, bounds))
     }
 

@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 26;
+pub const ENUM_MAX_ERROR_CODE: u8 = 29;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -43,6 +43,9 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
   ErrorCode::NoPeriod,
   ErrorCode::Forbidden,
   ErrorCode::Unauthenticated,
+  ErrorCode::Duplicate,
+  ErrorCode::RefusedBefore,
+  ErrorCode::OtherDelta,
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
@@ -113,9 +116,15 @@ impl ErrorCode {
   pub const Forbidden: Self = Self(25);
   /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
+  /// Outcomes in the answer to EventsRequest only. The key knows the id, so nothing has changed. The event was counted before.
+  pub const Duplicate: Self = Self(27);
+  /// The event was refused before, with OutOfBounds.
+  pub const RefusedBefore: Self = Self(28);
+  /// The id belongs to an event with another delta.
+  pub const OtherDelta: Self = Self(29);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 26;
+  pub const ENUM_MAX: u8 = 29;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -143,6 +152,9 @@ impl ErrorCode {
     Self::NoPeriod,
     Self::Forbidden,
     Self::Unauthenticated,
+    Self::Duplicate,
+    Self::RefusedBefore,
+    Self::OtherDelta,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -173,6 +185,9 @@ impl ErrorCode {
       Self::NoPeriod => Some("NoPeriod"),
       Self::Forbidden => Some("Forbidden"),
       Self::Unauthenticated => Some("Unauthenticated"),
+      Self::Duplicate => Some("Duplicate"),
+      Self::RefusedBefore => Some("RefusedBefore"),
+      Self::OtherDelta => Some("OtherDelta"),
       _ => None,
     }
   }

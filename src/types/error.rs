@@ -71,10 +71,16 @@ pub enum ErrorCode {
     Forbidden = 25,
     /// The port needs a login, the token is wrong, or its user was dropped.
     Unauthenticated = 26,
+    /// The event was counted before. Like the next two codes, it is the outcome of one event, never of a request.
+    Duplicate = 27,
+    /// A bound has refused the event before.
+    RefusedBefore = 28,
+    /// The id of the event is known with another delta.
+    OtherDelta = 29,
 }
 
 impl ErrorCode {
-    const ALL: [ErrorCode; 27] = [
+    const ALL: [ErrorCode; 30] = [
         ErrorCode::Ok,
         ErrorCode::Malformed,
         ErrorCode::TooLarge,
@@ -102,6 +108,9 @@ impl ErrorCode {
         ErrorCode::NoPeriod,
         ErrorCode::Forbidden,
         ErrorCode::Unauthenticated,
+        ErrorCode::Duplicate,
+        ErrorCode::RefusedBefore,
+        ErrorCode::OtherDelta,
     ];
 
     /// The code with this number, if this version knows it.
@@ -120,7 +129,16 @@ impl ErrorCode {
     /// Whether the refusal is true of every copy of the request: none was applied, and none will be.
     #[must_use]
     pub fn settles(self) -> bool {
-        matches!(self, ErrorCode::Overflow | ErrorCode::Fenced | ErrorCode::OutOfBounds | ErrorCode::NoKey)
+        matches!(
+            self,
+            ErrorCode::Overflow
+                | ErrorCode::Fenced
+                | ErrorCode::OutOfBounds
+                | ErrorCode::NoKey
+                | ErrorCode::Duplicate
+                | ErrorCode::RefusedBefore
+                | ErrorCode::OtherDelta
+        )
     }
 
     /// Whether a retry of the same request may succeed later.
@@ -170,6 +188,9 @@ impl ErrorCode {
             ErrorCode::NoPeriod => "the period is not kept, or has not begun",
             ErrorCode::Forbidden => "the user lacks the right for this",
             ErrorCode::Unauthenticated => "the client is not logged in",
+            ErrorCode::Duplicate => "the event was counted before",
+            ErrorCode::RefusedBefore => "the event was refused before",
+            ErrorCode::OtherDelta => "the event id is known with another delta",
         }
     }
 
@@ -200,7 +221,7 @@ impl ErrorCode {
                 "the shard has no leader that can commit at the moment, or waits for the cluster's clock; try again"
             }
             ErrorCode::MemoryFull => {
-                "the memory limit is reached: there is no room for new keys, or for more sessions; raise --memory-max"
+                "the memory limit is reached: there is no room for new keys, event ids or sessions; raise --memory-max"
             }
             ErrorCode::DiskFull => {
                 "the log's disk is full or not writable; free space and try again, or see `dkc status`"
@@ -237,6 +258,11 @@ impl ErrorCode {
             ErrorCode::Forbidden => "the user lacks the right for this; an admin can create a user that has it",
             ErrorCode::Unauthenticated => {
                 "the token is missing or wrong, or its user was dropped; check the credentials"
+            }
+            ErrorCode::Duplicate => "the event was counted before; nothing was changed",
+            ErrorCode::RefusedBefore => "the event was refused before, and stays refused; a new event needs a new id",
+            ErrorCode::OtherDelta => {
+                "the event id is known with another delta; nothing was changed; give each event its own id"
             }
         }
     }

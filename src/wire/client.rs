@@ -15,6 +15,7 @@
 
 pub(super) mod cluster;
 mod encode;
+mod events;
 pub(super) mod namespaces;
 mod operations;
 mod reply;
@@ -25,6 +26,7 @@ pub use crate::types::location::{ShardRange, StoreAddress};
 pub use crate::types::session::{Credentials, InputProgress, NamedSession, NamedState, Opened};
 pub use crate::wire::payload::{Keys, PayloadError};
 pub use encode::Encoder;
+pub use events::EventColumn;
 pub use operations::{OperateOptions, OperateRequest};
 pub(crate) use reply::decode_disk_io;
 pub use reply::{
@@ -250,8 +252,8 @@ pub struct IncrementRequest<'a> {
     pub scope: Scope,
     /// Whether counts may leave the bounds of the namespace.
     pub unbounded: bool,
-    /// The columns as they were received: keys, key ends, deltas.
-    content: [&'a [u8]; 3],
+    /// The ids, if the increments are events. Then `update` neither caps nor deletes.
+    pub events: Option<EventColumn<'a>>,
 }
 
 impl<'a> IncrementRequest<'a> {
@@ -272,11 +274,16 @@ impl<'a> IncrementRequest<'a> {
     /// Size of the keys and deltas in a frame.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.content.iter().map(|column| column.len()).sum()
+        self.columns().iter().map(|column| column.len()).sum()
+    }
+
+    /// Keys, key ends and deltas, as they were received.
+    fn columns(&self) -> [&'a [u8]; 3] {
+        [self.keys.bytes(), self.keys.ends.as_flattened(), self.deltas.as_flattened()]
     }
 
     /// Equal for all copies of a request, so that a retry can be told from another request under the same number. A
-    /// digest of keys, deltas, `want_values` and `update`, or the client's input digest if there is one.
+    /// digest of keys, deltas, ids, `want_values` and `update`, or the client's input digest if there is one.
     #[must_use]
     pub fn digest(&self) -> u64 {
         if let Some(digest) = self.input_digest {
@@ -300,7 +307,8 @@ impl<'a> IncrementRequest<'a> {
                     xxhash_rust::xxh3::xxh3_64(words.map(i64::to_le_bytes).as_flattened())
                 }
             };
-        self.content.iter().fold(seed, |seed, column| xxhash_rust::xxh3::xxh3_64_with_seed(column, seed))
+        let seed = self.events.as_ref().map_or(seed, |events| events.digest(seed));
+        self.columns().iter().fold(seed, |seed, column| xxhash_rust::xxh3::xxh3_64_with_seed(column, seed))
     }
 
     /// The delta at a position of the batch.
@@ -372,6 +380,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::Increment) => decode_increment(root(payload, 1)?),
         Some(FrameKind::Update) => decode_update(root(payload, 1)?),
         Some(FrameKind::Operate) => operations::decode_request(root(payload, 1)?),
+        Some(FrameKind::Events) => events::decode_request(root(payload, 1)?),
         Some(FrameKind::Get) => {
             let table: fb::GetRequest<'_> = root(payload, 1)?;
             let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
@@ -527,11 +536,10 @@ fn increments<'a>(
         return Err(PayloadError::malformed(format!("{} keys, but {} deltas", keys.len(), deltas.len())));
     }
     let stamp = number.map(stamp).transpose()?;
-    let content = [keys.bytes(), keys.ends.as_flattened(), deltas.as_flattened()];
     let update = Update::Add;
     let (scope, unbounded) = (Scope::default(), false);
     let (want_values, input_digest) = (false, None);
-    Ok(IncrementRequest { keys, deltas, want_values, update, stamp, input_digest, scope, unbounded, content })
+    Ok(IncrementRequest { keys, deltas, want_values, update, stamp, input_digest, scope, unbounded, events: None })
 }
 
 /// The number of an update on the wire.

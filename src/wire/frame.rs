@@ -72,6 +72,8 @@ pub enum FrameKind {
     Call = 22,
     /// Conditional operations, which can set deadlines.
     Operate = 23,
+    /// Increments with ids.
+    Events = 24,
     /// The first frame of a store that connects to another. Kinds 64 to 70 are only for stores; clients send none of
     /// them.
     PeerHello = 64,
@@ -89,7 +91,7 @@ pub enum FrameKind {
     PeerPing = 70,
     /// Answers `Hello`.
     Welcome = 129,
-    /// Answers `Increment`, `Update` and `Operate`.
+    /// Answers `Increment`, `Update`, `Operate` and `Events`.
     IncrementReply = 130,
     /// Answers `Get`.
     GetReply = 131,
@@ -138,7 +140,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    const ALL: [FrameKind; 53] = [
+    const ALL: [FrameKind; 54] = [
         FrameKind::Hello,
         FrameKind::Increment,
         FrameKind::Get,
@@ -192,6 +194,7 @@ impl FrameKind {
         FrameKind::PartReply,
         FrameKind::PeerPong,
         FrameKind::Error,
+        FrameKind::Events,
     ];
 
     /// The kind with this number, if this version knows it.

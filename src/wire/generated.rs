@@ -13,10 +13,10 @@ pub mod wire {
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ERROR_CODE: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_ERROR_CODE: u8 = 26;
+pub const ENUM_MAX_ERROR_CODE: u8 = 29;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
+pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 29] = [
   ErrorCode::Ok,
   ErrorCode::Malformed,
   ErrorCode::TooLarge,
@@ -43,6 +43,9 @@ pub const ENUM_VALUES_ERROR_CODE: [ErrorCode; 26] = [
   ErrorCode::NoPeriod,
   ErrorCode::Forbidden,
   ErrorCode::Unauthenticated,
+  ErrorCode::Duplicate,
+  ErrorCode::RefusedBefore,
+  ErrorCode::OtherDelta,
 ];
 
 /// Why a request, or one increment of it, was refused. Numbers are never reused.
@@ -113,9 +116,15 @@ impl ErrorCode {
   pub const Forbidden: Self = Self(25);
   /// The port needs a login, the token is wrong, or its user was dropped. The server closes the connection.
   pub const Unauthenticated: Self = Self(26);
+  /// Outcomes in the answer to EventsRequest only. The key knows the id, so nothing has changed. The event was counted before.
+  pub const Duplicate: Self = Self(27);
+  /// The event was refused before, with OutOfBounds.
+  pub const RefusedBefore: Self = Self(28);
+  /// The id belongs to an event with another delta.
+  pub const OtherDelta: Self = Self(29);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 26;
+  pub const ENUM_MAX: u8 = 29;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Ok,
     Self::Malformed,
@@ -143,6 +152,9 @@ impl ErrorCode {
     Self::NoPeriod,
     Self::Forbidden,
     Self::Unauthenticated,
+    Self::Duplicate,
+    Self::RefusedBefore,
+    Self::OtherDelta,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -173,6 +185,9 @@ impl ErrorCode {
       Self::NoPeriod => Some("NoPeriod"),
       Self::Forbidden => Some("Forbidden"),
       Self::Unauthenticated => Some("Unauthenticated"),
+      Self::Duplicate => Some("Duplicate"),
+      Self::RefusedBefore => Some("RefusedBefore"),
+      Self::OtherDelta => Some("OtherDelta"),
       _ => None,
     }
   }
@@ -5962,6 +5977,285 @@ impl ::core::fmt::Debug for UpdateRequest<'_> {
       ds.finish()
   }
 }
+pub enum EventsRequestOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Events: increments with ids. Kind 24. Needs format level 7. Answered by an IncrementReply (kind 130), whose `values` are
+/// the present counts. An event with a known id changes nothing: its outcome is Duplicate, RefusedBefore, OtherDelta, or
+/// Overflow again.
+pub struct EventsRequest<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for EventsRequest<'a> {
+  type Inner = EventsRequest<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> EventsRequest<'a> {
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KEY_ENDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_DELTAS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_IDS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_ID_ENDS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_ID_TTL_SECONDS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_MINIMUM: ::flatbuffers::VOffsetT = 16;
+  pub const VT_MAXIMUM: ::flatbuffers::VOffsetT = 18;
+  pub const VT_STAMP: ::flatbuffers::VOffsetT = 20;
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 22;
+  pub const VT_AT: ::flatbuffers::VOffsetT = 24;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    EventsRequest { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args EventsRequestArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<EventsRequest<'bldr>> {
+    let mut builder = EventsRequestBuilder::new(_fbb);
+    builder.add_at(args.at);
+    if let Some(x) = args.maximum { builder.add_maximum(x); }
+    if let Some(x) = args.minimum { builder.add_minimum(x); }
+    builder.add_namespace(args.namespace);
+    if let Some(x) = args.stamp { builder.add_stamp(x); }
+    builder.add_id_ttl_seconds(args.id_ttl_seconds);
+    if let Some(x) = args.id_ends { builder.add_id_ends(x); }
+    if let Some(x) = args.ids { builder.add_ids(x); }
+    if let Some(x) = args.deltas { builder.add_deltas(x); }
+    if let Some(x) = args.key_ends { builder.add_key_ends(x); }
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn keys(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(EventsRequest::VT_KEYS, None).unwrap()}
+  }
+  #[inline]
+  pub fn key_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(EventsRequest::VT_KEY_ENDS, None).unwrap()}
+  }
+  #[inline]
+  pub fn deltas(&self) -> ::flatbuffers::Vector<'a, i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, i64>>>(EventsRequest::VT_DELTAS, None).unwrap()}
+  }
+  /// One id for each key, of 1 to 256 bytes. They are packed like the keys.
+  #[inline]
+  pub fn ids(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(EventsRequest::VT_IDS, None).unwrap()}
+  }
+  #[inline]
+  pub fn id_ends(&self) -> ::flatbuffers::Vector<'a, u32> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(EventsRequest::VT_ID_ENDS, None).unwrap()}
+  }
+  /// How long new ids are kept at least, from 1 second to 35 days.
+  #[inline]
+  pub fn id_ttl_seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(EventsRequest::VT_ID_TTL_SECONDS, Some(86400)).unwrap()}
+  }
+  /// The lowest and the highest count. An absent bound is the namespace's.
+  #[inline]
+  pub fn minimum(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(EventsRequest::VT_MINIMUM, None)}
+  }
+  #[inline]
+  pub fn maximum(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(EventsRequest::VT_MAXIMUM, None)}
+  }
+  /// As in IncrementRequest. A retry without a stamp counts once too, but is reported as a duplicate.
+  #[inline]
+  pub fn stamp(&self) -> Option<&'a SessionStamp> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<SessionStamp>(EventsRequest::VT_STAMP, None)}
+  }
+  #[inline]
+  pub fn namespace(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(EventsRequest::VT_NAMESPACE, Some(0)).unwrap()}
+  }
+  /// The time of the events, in seconds since 1970. A namespace with periods refuses 0 (Unsupported).
+  #[inline]
+  pub fn at(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(EventsRequest::VT_AT, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for EventsRequest<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("ids", Self::VT_IDS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("id_ends", Self::VT_ID_ENDS, true)?
+     .visit_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
+     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<u64>("at", Self::VT_AT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct EventsRequestArgs<'a> {
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub key_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub deltas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, i64>>>,
+    pub ids: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub id_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+    pub id_ttl_seconds: u32,
+    pub minimum: Option<i64>,
+    pub maximum: Option<i64>,
+    pub stamp: Option<&'a SessionStamp>,
+    pub namespace: u32,
+    pub at: u64,
+}
+impl<'a> Default for EventsRequestArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    EventsRequestArgs {
+      keys: None, // required field
+      key_ends: None, // required field
+      deltas: None, // required field
+      ids: None, // required field
+      id_ends: None, // required field
+      id_ttl_seconds: 86400,
+      minimum: None,
+      maximum: None,
+      stamp: None,
+      namespace: 0,
+      at: 0,
+    }
+  }
+}
+
+pub struct EventsRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventsRequestBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn add_key_ends(&mut self, key_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_KEY_ENDS, key_ends);
+  }
+  #[inline]
+  pub fn add_deltas(&mut self, deltas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , i64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_DELTAS, deltas);
+  }
+  #[inline]
+  pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_IDS, ids);
+  }
+  #[inline]
+  pub fn add_id_ends(&mut self, id_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(EventsRequest::VT_ID_ENDS, id_ends);
+  }
+  #[inline]
+  pub fn add_id_ttl_seconds(&mut self, id_ttl_seconds: u32) {
+    self.fbb_.push_slot::<u32>(EventsRequest::VT_ID_TTL_SECONDS, id_ttl_seconds, 86400);
+  }
+  #[inline]
+  pub fn add_minimum(&mut self, minimum: i64) {
+    self.fbb_.push_slot_always::<i64>(EventsRequest::VT_MINIMUM, minimum);
+  }
+  #[inline]
+  pub fn add_maximum(&mut self, maximum: i64) {
+    self.fbb_.push_slot_always::<i64>(EventsRequest::VT_MAXIMUM, maximum);
+  }
+  #[inline]
+  pub fn add_stamp(&mut self, stamp: &SessionStamp) {
+    self.fbb_.push_slot_always::<&SessionStamp>(EventsRequest::VT_STAMP, stamp);
+  }
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: u32) {
+    self.fbb_.push_slot::<u32>(EventsRequest::VT_NAMESPACE, namespace, 0);
+  }
+  #[inline]
+  pub fn add_at(&mut self, at: u64) {
+    self.fbb_.push_slot::<u64>(EventsRequest::VT_AT, at, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventsRequestBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    EventsRequestBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<EventsRequest<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, EventsRequest::VT_KEYS,"keys");
+    self.fbb_.required(o, EventsRequest::VT_KEY_ENDS,"key_ends");
+    self.fbb_.required(o, EventsRequest::VT_DELTAS,"deltas");
+    self.fbb_.required(o, EventsRequest::VT_IDS,"ids");
+    self.fbb_.required(o, EventsRequest::VT_ID_ENDS,"id_ends");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for EventsRequest<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("EventsRequest");
+      ds.field("keys", &self.keys());
+      ds.field("key_ends", &self.key_ends());
+      ds.field("deltas", &self.deltas());
+      ds.field("ids", &self.ids());
+      ds.field("id_ends", &self.id_ends());
+      ds.field("id_ttl_seconds", &self.id_ttl_seconds());
+      ds.field("minimum", &self.minimum());
+      ds.field("maximum", &self.maximum());
+      ds.field("stamp", &self.stamp());
+      ds.field("namespace", &self.namespace());
+      ds.field("at", &self.at());
+      ds.finish()
+  }
+}
 pub enum OperateRequestOffset {}
 #[derive(Copy, Clone, PartialEq)]
 
@@ -6276,7 +6570,7 @@ impl<'a> IncrementReply<'a> {
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IncrementReply::VT_OUTCOMES, None)}
   }
   /// New counts, in the order of the request, if the client asked for them. 0 where the outcome is not Ok. UpdateRequest
-  /// says what they are for other outcomes.
+  /// and EventsRequest say what they are for other outcomes.
   #[inline]
   pub fn values(&self) -> Option<::flatbuffers::Vector<'a, i64>> {
     // Safety:

@@ -183,6 +183,7 @@ impl Request<'_> {
         match self {
             Request::Increment(request) => {
                 let level = match request.update {
+                    _ if request.events.is_some() => FormatLevel::EVENT_IDS,
                     Update::Add => first,
                     Update::AddWithin(_) | Update::Saturate(_) | Update::Delete => FormatLevel::UPDATES,
                     Update::AddInheriting(_) | Update::SaturateInheriting(_) => FormatLevel::INHERITED_BOUNDS,

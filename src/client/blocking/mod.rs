@@ -45,6 +45,7 @@ mod calendars;
 mod connection;
 mod descriptor;
 mod dial;
+mod events;
 mod expiry;
 mod fork_safe;
 pub mod health;

@@ -761,6 +761,13 @@ fn check(op: &Op) -> Result<(), SubmitError> {
         Op::Increment { batch, .. } if batch.is_empty() => {
             Err(refused(ErrorCode::Malformed, "the batch is empty".to_owned()))
         }
+        Op::Increment { batch, want_values, delivery }
+            if let Some(ids) = batch.event_ids()
+                && (ids.len() != batch.len() || !*want_values || matches!(delivery, Delivery::Tracked { .. })) =>
+        {
+            let text = "a request with events has an id for each increment, returns counts, and cannot track input";
+            Err(refused(ErrorCode::Malformed, text.to_owned()))
+        }
         // Without any bounds, not even those of the namespace.
         Op::Increment { batch, delivery: Delivery::Tracked { .. }, .. }
             if batch.update() == Update::AddWithin(Bounds::NONE) =>

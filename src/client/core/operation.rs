@@ -25,6 +25,8 @@ use crate::wire::spec::Route;
 /// Estimated bytes that a shard keeps for the outcome of a request, and for each new count that it returns.
 const OUTCOME_BYTES: usize = 192;
 const OUTCOME_INCREMENT_BYTES: usize = 12;
+/// The same for each event.
+const OUTCOME_EVENT_BYTES: usize = 24;
 /// The same for each conditional operation.
 const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
@@ -411,6 +413,7 @@ impl Pending {
 pub(super) fn outcome_bytes(batch: &Batch, want_values: bool) -> usize {
     let each = match batch.operations() {
         Some(_) => OUTCOME_OPERATION_BYTES,
+        None if batch.event_ids().is_some() => OUTCOME_EVENT_BYTES,
         None if want_values => OUTCOME_INCREMENT_BYTES,
         None => 0,
     };
@@ -421,7 +424,10 @@ pub(super) fn outcome_bytes(batch: &Batch, want_values: bool) -> usize {
 pub(super) fn bytes(op: &Op) -> usize {
     let content = match op {
         Op::Increment { batch, .. } => {
-            batch.keys().size_bytes() + size_of_val(batch.deltas()) + batch.operations().map_or(0, Operations::bytes)
+            batch.keys().size_bytes()
+                + size_of_val(batch.deltas())
+                + batch.operations().map_or(0, Operations::bytes)
+                + batch.event_ids().map_or(0, PackedKeys::size_bytes)
         }
         Op::Get { keys, .. } | Op::Resolve { keys: Some(keys), .. } => keys.size_bytes(),
         Op::Open { name } | Op::OpenTracked { name } | Op::ForgetSession { name } => name.len(),

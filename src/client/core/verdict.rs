@@ -7,7 +7,7 @@
 //!
 //! | # | event | other attempts | the request |
 //! |--:|---|---|---|
-//! | 1 | every increment decided: `Ok`, `Overflow`, `Fenced`, `OutOfBounds`, `NoKey` | any | ends with this answer |
+//! | 1 | every increment decided: `Ok`, `Overflow`, `Fenced`, `OutOfBounds`, `NoKey`, or a known event id | any | ends with this answer |
 //! | 2 | `Fenced` as a whole | any | ends refused: nothing was applied, nothing will be |
 //! | 3 | some increments `Unknown`, or refused temporarily | any | is retried as a whole |
 //! | 4 | refused as a whole, temporarily | any | is retried |

@@ -53,6 +53,7 @@ impl Parked {
     pub(crate) fn new(encoder: &mut Encoder, envelope: Envelope, payload: &[u8], request: &Request<'_>) -> Parked {
         let frame = match request {
             Request::Increment(increment) if !envelope.is_framed => {
+                assert!(increment.events.is_none(), "events come in a frame");
                 let (mut keys, mut encoded) = (PackedKeys::default(), Vec::new());
                 increment.keys.iter().for_each(|key| keys.push(key));
                 let (deltas, stamp): (Vec<i64>, _) = (increment.deltas().collect(), increment.stamp.as_ref());

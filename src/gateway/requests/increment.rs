@@ -1,4 +1,4 @@
-//! Writes of keys: increments, other updates, and conditional operations. Each part is encoded as it goes into its shard's
+//! Writes of keys: increments, events, other updates, and conditional operations. Each part is encoded as it goes into its shard's
 //! log (`store/command.rs`). Shards decide independently, so the reply has an outcome for each key.
 
 use super::refusals::{Refusals, error_of};
@@ -14,11 +14,12 @@ use crate::store::command;
 use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
+use crate::types::event::{EventDigest, EventOutcome};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId};
 use crate::types::namespace::PartScope;
 use crate::types::operation::{Outcome, Verdict};
 use crate::types::update::{Bounds, Update};
-use crate::wire::client::{IncrementReply, IncrementRequest, OperateRequest};
+use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateRequest};
 
 pub(crate) struct PendingIncrement {
     namespace: NamespaceId,
@@ -29,8 +30,18 @@ pub(crate) struct PendingIncrement {
     has_bounds: bool,
     /// Of a saturating request; otherwise empty.
     deltas: Vec<i64>,
-    want_values: bool,
+    values: Values,
     refused: Refusals,
+}
+
+/// What a shard reports for each key. The discriminant is how many numbers that takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+enum Values {
+    None = 0,
+    Counts = 1,
+    Events = EventOutcome::WORDS as u8,
+    Operations = Outcome::WORDS as u8,
 }
 
 impl PendingIncrement {
@@ -53,6 +64,9 @@ impl PendingIncrement {
             let positions = rest.split_off(..count as usize);
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
+            if let Some(events) = &request.events {
+                push_events(&mut encoded, &request.keys, events, positions);
+            }
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
             command::begin_part(&mut encoded, update, count, stamped);
@@ -64,6 +78,11 @@ impl PendingIncrement {
         let has_bounds = !request.unbounded
             && scope.namespace != NamespaceId::DEFAULT
             && view.namespaces.all().was_created_with_bounds(scope.namespace);
+        let values = match request.events {
+            Some(_) => Values::Events,
+            None if want_values => Values::Counts,
+            None => Values::None,
+        };
         Self {
             namespace: scope.namespace,
             reply,
@@ -71,7 +90,7 @@ impl PendingIncrement {
             update: request.update,
             has_bounds,
             deltas,
-            want_values,
+            values,
             refused: Refusals::default(),
         }
     }
@@ -113,31 +132,33 @@ impl PendingIncrement {
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
         let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
-        Self { namespace: scope.namespace, reply, ends, update, has_bounds: false, deltas, want_values: true, refused }
+        Self {
+            namespace: scope.namespace,
+            reply,
+            ends,
+            update,
+            has_bounds: false,
+            deltas,
+            values: Values::Operations,
+            refused,
+        }
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
         let PartAnswer::Incremented { index, first_position, overflowed, mut values, limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
-        let PendingIncrement { reply, ends, update, has_bounds, deltas, want_values, .. } = self;
+        let PendingIncrement { reply, ends, update, has_bounds, deltas, values: kind, .. } = self;
         let keys = reply.parts[part].keys;
-        let width = if reply.operations.is_empty() { usize::from(*want_values) } else { Outcome::WORDS };
-        if values.len() != keys as usize * width || overflowed.iter().any(|offset| *offset >= keys) {
+        if values.len() != keys as usize * *kind as usize || overflowed.iter().any(|offset| *offset >= keys) {
             return self.refuse(part, ErrorCode::Unknown);
         }
         // While the settings change, shards may differ. The choice must not depend on which one answers first.
         reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
         reply.parts[part].applied_index = index;
         reply.parts[part].first_position = first_position;
-        if !reply.operations.is_empty() {
-            let order = std::mem::take(&mut reply.order);
-            let positions = ends.positions(&reply.parts, &order, part);
-            for (offset, words) in values.as_chunks().0.iter().enumerate() {
-                note_outcome(reply, positions.position(offset), Outcome::of_words(*words));
-            }
-            reply.order = order;
-            return;
+        if matches!(kind, Values::Events | Values::Operations) {
+            return self.note_outcomes(part, &values);
         }
         // The bounds may have changed since the first attempt, so the bounds that the shard has recorded decide.
         let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
@@ -152,14 +173,32 @@ impl PendingIncrement {
                 (reply.outcomes[position], *added) = (ErrorCode::Overflow as u8, 0);
             }
         }
-        if *want_values && reply.parts.len() == 1 {
+        if *kind == Values::Counts && reply.parts.len() == 1 {
             reply.values = values;
-        } else if *want_values {
+        } else if *kind == Values::Counts {
             reply.values.resize(order.total, 0);
             for (offset, value) in values.into_iter().enumerate() {
                 reply.values[order.position(offset)] = value;
             }
         }
+    }
+
+    /// Puts the outcomes of a part's events or operations into the reply.
+    fn note_outcomes(&mut self, part: usize, words: &[i64]) {
+        let reply = &mut self.reply;
+        let order = std::mem::take(&mut reply.order);
+        let positions = self.ends.positions(&reply.parts, &order, part);
+        if self.values == Values::Events {
+            reply.values.resize(positions.total, 0);
+            for (offset, words) in words.as_chunks().0.iter().enumerate() {
+                note_event(reply, positions.position(offset), EventOutcome::of_words(*words));
+            }
+        } else {
+            for (offset, words) in words.as_chunks().0.iter().enumerate() {
+                note_operation(reply, positions.position(offset), Outcome::of_words(*words));
+            }
+        }
+        reply.order = order;
     }
 
     /// Gives all keys of a part this outcome.
@@ -233,6 +272,16 @@ fn push_increments(encoded: &mut Vec<u8>, request: &IncrementRequest<'_>, positi
     }
 }
 
+/// Encodes the ids at these positions of a request, or all.
+#[inline(never)]
+fn push_events(encoded: &mut Vec<u8>, keys: &Keys<'_>, events: &EventColumn<'_>, positions: Option<&[u32]>) {
+    let digest = |nth: usize| {
+        let position = positions.map_or(nth, |positions| positions[nth] as usize);
+        EventDigest::of(keys.key(position), events.ids.key(position))
+    };
+    command::push_events(encoded, events.ttl_seconds, (0..positions.map_or(keys.len(), <[u32]>::len)).map(digest));
+}
+
 /// The outcome of the increments that a shard has refused because of their keys.
 fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
     match update {
@@ -243,7 +292,7 @@ fn refusal_code(update: Update, namespace_has_bounds: bool) -> ErrorCode {
 }
 
 /// Puts the outcome of the operation at a position of the request into the reply.
-fn note_outcome(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
+fn note_operation(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
     reply.operations[position] = Some(outcome);
     let code = match outcome.verdict {
         Verdict::Applied(_) | Verdict::NoCase => return,
@@ -251,5 +300,20 @@ fn note_outcome(reply: &mut IncrementReply, position: usize, outcome: Outcome) {
         Verdict::Overflow => ErrorCode::Overflow,
     };
     reply.outcomes.resize(reply.operations.len(), ErrorCode::Ok as u8);
+    reply.outcomes[position] = code as u8;
+}
+
+/// Puts the outcome of the event at a position of the request into the reply.
+fn note_event(reply: &mut IncrementReply, position: usize, outcome: EventOutcome) {
+    reply.values[position] = outcome.count;
+    let code = match (outcome.code, outcome.is_new) {
+        (ErrorCode::Ok, true) => return,
+        (ErrorCode::Ok, false) => ErrorCode::Duplicate,
+        (ErrorCode::OutOfBounds, false) => ErrorCode::RefusedBefore,
+        // In a reply, `OtherContent` is a session's refusal of one attempt, and settles nothing.
+        (ErrorCode::OtherContent, _) => ErrorCode::OtherDelta,
+        (code, _) => code,
+    };
+    reply.outcomes.resize(reply.values.len(), ErrorCode::Ok as u8);
     reply.outcomes[position] = code as u8;
 }

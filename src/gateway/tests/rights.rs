@@ -102,6 +102,7 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     let invitation = Invitation { number: 5, replaces: None, mac: SECRET.invitation_mac(5, None) };
     add(InNamespace(Count), &|e, out| e.increment(out, 1, &keys, &[1], true, None));
     add(InNamespace(Count), &|e, out| e.update(out, 1, (&keys, &[0]), Update::Delete, None));
+    add(InNamespace(Count), &|e, out| e.events(out, 1, (&keys, &[1]), (&keys, 60), Update::Add, None));
     for (right, effect) in [(Count, DeadlineEffect::Clear), (Read, DeadlineEffect::Keep)] {
         let mut operations = Operations::default();
         operations.push(b"other", &[]);

@@ -200,6 +200,7 @@ fn divided_parts_equal_those_of_a_gateway_that_knew_of_the_splits() {
             for stamp in [None, Some(&stamp)] {
                 subject.send(|encoder, out| encoder.within(SCOPE).increment(out, 1, &keys, &deltas, true, stamp));
                 subject.send(|encoder, out| encoder.within(SCOPE).update(out, 2, (&keys, &deltas), update, stamp));
+                subject.send(|encoder, out| encoder.events(out, 3, (&keys, &deltas), (&keys, 60), Update::Add, stamp));
             }
             let parts = subject.parts_after(&splits).into_iter();
             let mut sent: Vec<_> = parts.map(|part| (part.ticket.slot, part.shard, part.body)).collect();

@@ -188,7 +188,10 @@ impl Metrics {
         for frame in frames.iter().filter(|frame| frame.answers && frame.connection != ConnectionId::PROBE) {
             oldest = oldest.min(frame.asked.since);
             let kind = usize::from(match frame.asked.kind {
-                kind if kind == FrameKind::Operate as u8 || kind == FrameKind::Update as u8 => {
+                kind if [FrameKind::Update, FrameKind::Operate, FrameKind::Events]
+                    .iter()
+                    .any(|write| *write as u8 == kind) =>
+                {
                     FrameKind::Increment as u8
                 }
                 kind if kind == FrameKind::TopRecent as u8 => FrameKind::TopK as u8,

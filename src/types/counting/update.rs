@@ -126,6 +126,16 @@ impl From<RangeFrom<i64>> for Bounds {
 }
 
 impl Update {
+    /// Adds within these bounds. A missing bound is the namespace's.
+    pub(crate) fn adding(minimum: Option<i64>, maximum: Option<i64>) -> Update {
+        match (minimum, maximum) {
+            (Some(minimum), Some(maximum)) => Update::AddWithin(Bounds { minimum, maximum }),
+            (Some(minimum), None) => Update::AddInheriting(OwnBound::Minimum(minimum)),
+            (None, Some(maximum)) => Update::AddInheriting(OwnBound::Maximum(maximum)),
+            (None, None) => Update::Add,
+        }
+    }
+
     /// The bounds that the request itself names, if it is of a kind that has bounds.
     #[must_use]
     pub fn bounds(self) -> Option<Bounds> {

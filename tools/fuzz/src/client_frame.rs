@@ -142,6 +142,12 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
         Request::Hello(hello) => encoder.hello(out, 1, hello),
         Request::Login(hello, token) => encoder.login(out, 1, hello, Some(*token)),
         Request::Call(call) => encoder.call(out, 1, call),
+        Request::Increment(increment) if let Some(events) = increment.events => {
+            let deltas: Vec<i64> = increment.deltas().collect();
+            let (increments, ids) =
+                ((&packed(&increment.keys), &deltas[..]), (&packed(&events.ids), events.ttl_seconds));
+            encoder.events(out, 1, increments, ids, increment.update, increment.stamp.as_ref());
+        }
         Request::Increment(increment) if increment.update != Update::Add => {
             let deltas: Vec<i64> = increment.deltas().collect();
             let increments = (&packed(&increment.keys), &deltas[..]);
@@ -199,6 +205,7 @@ fn check_same(one: &Request<'_>, other: &Request<'_>) {
             assert!(one.deltas().eq(other.deltas()), "deltas change by being encoded");
             assert_eq!((one.want_values, one.stamp, one.digest()), (other.want_values, other.stamp, other.digest()));
             assert_eq!(one.deltas().len(), one.keys.len(), "one delta for each key");
+            assert!(one.events.is_none_or(|events| events.ids.len() == one.keys.len()), "one id for each key");
         }
         (Request::Operate(one), Request::Operate(other)) => {
             assert_eq!((&one.operations, one.options), (&other.operations, other.options));

@@ -180,6 +180,7 @@ fn requests() -> Vec<Message> {
             let bounds = Bounds { minimum: -5, maximum: 100 };
             e.update(out, 19, (&few, &[3; 3]), Update::AddWithin(bounds), Some(&stamp()));
         }),
+        message("events", |e, out| e.events(out, 24, (&few, &[3; 3]), (&few, 60), Update::Add, Some(&stamp()))),
         message("delete", |e, out| e.update(out, 20, (&few, &[0; 3]), Update::Delete, None)),
         message("set-namespace", |e, out| {
             e.namespaces(out, 21, &NamespacesRequest::Set { id: NamespaceId(1), change: CHANGE, nonce: 7 });

@@ -114,6 +114,9 @@ fn name_of(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::NoPeriod => "NoPeriod",
         ErrorCode::Forbidden => "Forbidden",
         ErrorCode::Unauthenticated => "Unauthenticated",
+        ErrorCode::Duplicate => "Duplicate",
+        ErrorCode::RefusedBefore => "RefusedBefore",
+        ErrorCode::OtherDelta => "OtherDelta",
         _ => return None,
     })
 }

@@ -1,0 +1,161 @@
+//! *Events* are increments that the application names. An event counts once, whoever sends it again within the TTL of its id.
+
+use super::batch::{Batch, BatchError};
+use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
+use crate::types::error::ErrorCode;
+use crate::types::limits::{EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
+use crate::wire::client::IncrementReply;
+use std::time::Duration;
+use thiserror::Error;
+
+/// The options of events. A bound that is not set is the namespace's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventOptions {
+    bounds: IncrementOptions,
+    id_ttl: Option<Duration>,
+}
+
+/// The result of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EventOutcome {
+    /// Whether the event was counted or refused when it first arrived, and the present count.
+    pub count: BoundedCount,
+    /// False for a duplicate, which has changed nothing.
+    pub is_new: bool,
+    /// What has refused a new event.
+    pub limit: Option<Limit>,
+}
+
+/// Events of one period that fit in one request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventBatch {
+    options: EventOptions,
+    batch: Batch,
+}
+
+/// Why an event was not added to an [`EventBatch`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum EventError {
+    /// The batch is full, or the key breaks a limit.
+    #[error(transparent)]
+    Batch(#[from] BatchError),
+    /// An id has at least one byte.
+    #[error("the event id is empty")]
+    IdEmpty,
+    /// An id has at most [`EVENT_ID_BYTES_MAX`] bytes.
+    #[error("the event id has {0} bytes, at most {EVENT_ID_BYTES_MAX} are allowed")]
+    IdTooLong(usize),
+}
+
+impl From<EventError> for ClientError {
+    fn from(error: EventError) -> Self {
+        ClientError::Refused { code: ErrorCode::TooLarge, text: error.to_string() }
+    }
+}
+
+impl EventOptions {
+    /// Sets the lowest new count, instead of the namespace's.
+    #[must_use]
+    pub fn minimum(self, minimum: impl Into<Option<i64>>) -> EventOptions {
+        EventOptions { bounds: self.bounds.minimum(minimum), ..self }
+    }
+
+    /// Sets the highest new count, instead of the namespace's.
+    #[must_use]
+    pub fn maximum(self, maximum: impl Into<Option<i64>>) -> EventOptions {
+        EventOptions { bounds: self.bounds.maximum(maximum), ..self }
+    }
+
+    /// Sets how long new ids are kept at least: 24 hours by default, 35 days at most. It is rounded up to seconds.
+    #[must_use]
+    pub fn id_ttl(self, ttl: impl Into<Option<Duration>>) -> EventOptions {
+        EventOptions { id_ttl: ttl.into(), ..self }
+    }
+
+    /// The result of the event at a position of a batch with these options.
+    ///
+    /// # Errors
+    /// [`ErrorCode::OtherContent`]: the id is known with another delta. Otherwise the count would overflow, or the shard has
+    /// refused its part of the batch.
+    pub fn outcome(self, reply: &IncrementReply, position: usize) -> Result<EventOutcome, ClientError> {
+        let count = *reply.values.get(position).ok_or_else(unexpected_reply)?;
+        let (count, is_new, limit) = match reply.outcome(position) {
+            ErrorCode::Ok => (BoundedCount::Applied(count), true, None),
+            ErrorCode::Duplicate => (BoundedCount::Applied(count), false, None),
+            ErrorCode::OutOfBounds => (BoundedCount::OutOfBounds(count), true, Some(self.bounds.limit(reply.limit))),
+            ErrorCode::RefusedBefore => (BoundedCount::OutOfBounds(count), false, None),
+            code @ ErrorCode::OtherDelta => {
+                return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: code.advice().to_owned() });
+            }
+            code => return Err(ClientError::from_code(code, code.advice().to_owned(), 1)),
+        };
+        Ok(EventOutcome { count, is_new, limit })
+    }
+
+    pub(super) fn outcomes(self, reply: &IncrementReply) -> Vec<Result<EventOutcome, ClientError>> {
+        (0..reply.values.len()).map(|position| self.outcome(reply, position)).collect()
+    }
+
+    pub(super) fn single(self, key: &[u8], delta: i64, id: &[u8]) -> Result<Batch, ClientError> {
+        let mut events = EventBatch::new(self)?;
+        events.push(key, delta, id)?;
+        Ok(events.into())
+    }
+}
+
+impl EventBatch {
+    /// An empty batch.
+    ///
+    /// # Errors
+    /// The TTL is 0 or too long, or the minimum is above the maximum.
+    pub fn new(options: EventOptions) -> Result<EventBatch, ClientError> {
+        let seconds = options.id_ttl.map_or(EVENT_TTL_SECONDS_DEFAULT, whole_seconds);
+        if !(1..=EVENT_TTL_SECONDS_MAX).contains(&seconds) {
+            let days = EVENT_TTL_SECONDS_MAX / 86_400;
+            let text = format!("the TTL of an event id is from 1 second to {days} days, not {seconds} seconds");
+            return Err(ClientError::Refused { code: ErrorCode::TooLarge, text });
+        }
+        let update = options.bounds.empty_batch(std::iter::empty())?.update();
+        Ok(EventBatch { options, batch: Batch::of_events(update, seconds) })
+    }
+
+    /// Adds an event. An id belongs to its key: one id on two keys counts in both.
+    ///
+    /// # Errors
+    /// The key or the id breaks a limit, or the batch is full. The batch is unchanged.
+    pub fn push(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), EventError> {
+        match id.len() {
+            0 => Err(EventError::IdEmpty),
+            1..=EVENT_ID_BYTES_MAX => Ok(self.batch.push_event(key, delta, id)?),
+            length => Err(EventError::IdTooLong(length)),
+        }
+    }
+
+    /// Number of events.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.batch.len()
+    }
+
+    /// Whether there are no events.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.batch.is_empty()
+    }
+
+    /// The options of all its events.
+    #[must_use]
+    pub fn options(&self) -> EventOptions {
+        self.options
+    }
+}
+
+/// For [`Op::Increment`](super::core::Op::Increment), which has to ask for the new counts. Read the reply with
+/// [`EventOptions::outcome`].
+impl From<EventBatch> for Batch {
+    fn from(events: EventBatch) -> Batch {
+        events.batch
+    }
+}

@@ -1,0 +1,159 @@
+//! The request with *events*: increments that have ids. It has a frame kind of its own, so an older server refuses it, and
+//! does not count without the ids.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::encode::session_stamp;
+use super::{Encoder, IncrementRequest, PayloadError, Request, SessionStamp, fb, increments, request_keys, scope};
+use crate::types::error::ErrorCode;
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_MAX};
+use crate::types::update::{OwnBound, Update};
+use crate::wire::frame::FrameKind;
+use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
+
+/// The ids of a request's increments.
+#[derive(Clone, Copy, Debug)]
+pub struct EventColumn<'a> {
+    /// One id for each key, of 1 to [`EVENT_ID_BYTES_MAX`] bytes.
+    pub ids: Keys<'a>,
+    /// How long new ids are kept at least, from 1 to [`EVENT_TTL_SECONDS_MAX`].
+    pub ttl_seconds: u32,
+}
+
+impl EventColumn<'_> {
+    /// Continues the digest of the request's other columns.
+    pub(super) fn digest(&self, seed: u64) -> u64 {
+        let columns = [self.ids.bytes(), self.ids.ends.as_flattened(), &self.ttl_seconds.to_le_bytes()];
+        columns.iter().fold(seed, |seed, column| xxh3_64_with_seed(column, seed))
+    }
+}
+
+impl Encoder {
+    /// A batch of increments with ids. Each key needs one delta and one id.
+    ///
+    /// # Panics
+    /// If `update` caps counts or deletes keys.
+    pub fn events(
+        &mut self,
+        out: &mut Vec<u8>,
+        request_id: u64,
+        (keys, deltas): (&PackedKeys, &[i64]),
+        (ids, id_ttl_seconds): (&PackedKeys, u32),
+        update: Update,
+        stamp: Option<&SessionStamp>,
+    ) {
+        let (minimum, maximum) = match update {
+            Update::Add | Update::AddInheriting(OwnBound::Neither) => (None, None),
+            Update::AddInheriting(OwnBound::Minimum(minimum)) => (Some(minimum), None),
+            Update::AddInheriting(OwnBound::Maximum(maximum)) => (None, Some(maximum)),
+            Update::AddWithin(bounds) => (Some(bounds.minimum), Some(bounds.maximum)),
+            Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => panic!("an event only adds"),
+        };
+        let stamp = stamp.map(session_stamp);
+        let args = fb::EventsRequestArgs {
+            deltas: Some(self.builder.create_vector(deltas)),
+            key_ends: Some(self.builder.create_vector(&keys.ends)),
+            id_ends: Some(self.builder.create_vector(&ids.ends)),
+            keys: Some(create_bytes(&mut self.builder, &keys.bytes)),
+            ids: Some(create_bytes(&mut self.builder, &ids.bytes)),
+            id_ttl_seconds,
+            minimum,
+            maximum,
+            stamp: stamp.as_ref(),
+            namespace: self.scope.namespace.0,
+            at: self.scope_at(),
+        };
+        let root = fb::EventsRequest::create(&mut self.builder, &args);
+        self.finish(out, FrameKind::Events, request_id, root);
+    }
+}
+
+pub(super) fn decode_request(table: fb::EventsRequest<'_>) -> Result<Request<'_>, PayloadError> {
+    let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
+    let request = increments(keys, elements(table.deltas()), table.stamp())?;
+    expect_length("id_ends", table.id_ends().len(), keys.len())?;
+    let (ids, ttl_seconds) = (ids(table.ids().bytes(), elements(table.id_ends()))?, table.id_ttl_seconds());
+    if !(1..=EVENT_TTL_SECONDS_MAX).contains(&ttl_seconds) {
+        let text = format!("the TTL of an event id has from 1 to {EVENT_TTL_SECONDS_MAX} seconds, not {ttl_seconds}");
+        return Err(PayloadError { code: ErrorCode::TooLarge, text });
+    }
+    let update = Update::adding(table.minimum(), table.maximum());
+    if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
+        return Err(PayloadError::malformed("the lowest count is above the highest one"));
+    }
+    let (scope, events) = (scope(table.namespace(), table.at()), Some(EventColumn { ids, ttl_seconds }));
+    Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
+}
+
+fn ids<'a>(bytes: &'a [u8], ends: &'a [[u8; 4]]) -> Result<Keys<'a>, PayloadError> {
+    let mut start = 0;
+    for (position, end) in ends.iter().map(|end| u32::from_le_bytes(*end) as usize).enumerate() {
+        match end.checked_sub(start) {
+            Some(1..=EVENT_ID_BYTES_MAX) => start = end,
+            Some(length) => {
+                let text =
+                    format!("event id {position} has {length} bytes, from 1 to {EVENT_ID_BYTES_MAX} are allowed");
+                return Err(PayloadError { code: ErrorCode::TooLarge, text });
+            }
+            None => return Err(PayloadError::malformed("`id_ends` must ascend")),
+        }
+    }
+    expect_length("ids", bytes.len(), start)?;
+    Keys::new(bytes, ends, BATCH_KEYS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, FRAME_HEADER_BYTES};
+
+    /// Encodes and decodes two events. Returns the update and the digest.
+    fn decoded(ids: &[u8], ends: &[u32], ttl_seconds: u32, update: Update) -> Result<(Update, u64), ErrorCode> {
+        let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };
+        let (ids, mut frame) = (PackedKeys { bytes: ids.to_vec(), ends: ends.to_vec() }, Vec::new());
+        Encoder::new().events(&mut frame, 1, (&keys, &[5, -5]), (&ids, ttl_seconds), update, None);
+        let request = super::super::decode_request(FrameKind::Events as u8, &frame[FRAME_HEADER_BYTES..]);
+        let Request::Increment(request) = request.map_err(|error| error.code)? else { panic!("another request") };
+        let events = request.events.expect("it has ids");
+        assert!(events.ids.iter().eq(ids.iter()) && events.ttl_seconds == ttl_seconds);
+        Ok((request.update, request.digest()))
+    }
+
+    #[test]
+    fn a_missing_bound_differs_from_the_widest_bound() {
+        for minimum in [None, Some(0), Some(i64::MIN)] {
+            for update in [None, Some(0), Some(i64::MAX)].map(|maximum| Update::adding(minimum, maximum)) {
+                assert_eq!(decoded(b"xy", &[1, 2], 1, update).map(|(update, _)| update), Ok(update));
+            }
+        }
+    }
+
+    #[test]
+    fn the_digest_covers_the_ids_and_their_ttl() {
+        let requests = [(b"xyz", 1, 1), (b"xyw", 1, 1), (b"xyz", 2, 1), (b"xyz", 1, 2)];
+        let digests = requests.map(|(ids, end, ttl)| decoded(ids, &[end, 3], ttl, Update::Add).expect("valid"));
+        assert_eq!(BTreeSet::from(digests).len(), requests.len());
+    }
+
+    #[test]
+    fn invalid_ids_ttls_and_bounds_are_refused() {
+        let longest = EVENT_ID_BYTES_MAX as u32;
+        let refusal = |bytes: u32, ends: &[u32], ttl| decoded(&vec![0; bytes as usize], ends, ttl, Update::Add).err();
+        assert_eq!(refusal(longest + 1, &[1, longest + 1], EVENT_TTL_SECONDS_MAX), None);
+        for (end, ttl) in [(1, 1), (longest + 2, 1), (2, 0), (2, EVENT_TTL_SECONDS_MAX + 1)] {
+            assert_eq!(refusal(end, &[1, end], ttl), Some(ErrorCode::TooLarge), "{end} {ttl}");
+        }
+        for ends in [&[3][..], &[1, 2, 3], &[1, 2], &[1, 4], &[4, 3]] {
+            assert_eq!(refusal(3, ends, 1), Some(ErrorCode::Malformed), "{ends:?}");
+        }
+        assert_eq!(decoded(b"xy", &[1, 2], 1, Update::adding(Some(1), Some(0))), Err(ErrorCode::Malformed));
+    }
+
+    #[test]
+    fn the_schema_has_the_default_ttl() {
+        assert_eq!(fb::EventsRequestArgs::default().id_ttl_seconds, EVENT_TTL_SECONDS_DEFAULT);
+    }
+}
