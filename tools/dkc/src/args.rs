@@ -2,6 +2,7 @@
 
 mod backups;
 mod columns;
+mod event;
 mod expiry;
 mod nodes;
 mod scope;
@@ -10,6 +11,7 @@ mod watch;
 
 pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
+pub use event::EventArgs;
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
@@ -141,6 +143,7 @@ pub enum Command {
     ///
     /// The increment counts exactly once, even if it has to be retried. If there is no answer before the timeout, the
     /// exit code is 5, and a request id is printed. With it, `dkc resolve` finds out whether the increment was applied.
+    /// With --id, just run the command again.
     Incr {
         /// The key to count
         key: OsString,
@@ -160,6 +163,8 @@ pub enum Command {
         /// rate limit
         #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl, conflicts_with = "saturate")]
         ttl: Option<Duration>,
+        #[command(flatten)]
+        event: EventArgs,
         /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,

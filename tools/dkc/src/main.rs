@@ -25,9 +25,9 @@ use args::{Args, Command, ExpireArgs, Format, ScopeUse, SessionCommand, TtlArgs,
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use commands::{change, cluster, expiry, namespace, operator, programs, read, resolve, session, status, user};
+use commands::{change, cluster, event, expiry, namespace, operator, programs, read, resolve, session, status, user};
 use dkc::client::blocking::{Client, Surveyor};
-use dkc::client::{ClientError, IncrementOptions, TimeToLive};
+use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
 use dkc::types::error::ErrorCode;
 use dkc_cli::args;
 use interactive::interpreter::Interpreter;
@@ -132,8 +132,12 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
         keys.iter().map(|key| keys::from_argument(key, escaped)).collect()
     };
     match command {
-        Command::Incr { key, delta, min, max, saturate, ttl, escaped } => {
+        Command::Incr { key, delta, min, max, saturate, ttl, event, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
+            if let Some(id) = &event.id {
+                let options = EventOptions::default().minimum(*min).maximum(*max).id_ttl(event.id_ttl);
+                return event::increment(client, &mut out, format, (&key, *delta, id.as_encoded_bytes()), options);
+            }
             let options = IncrementOptions::default().minimum(*min).maximum(*max).saturate(*saturate).ttl(*ttl);
             return increment(client, &mut out, format, (&key, *delta), options);
         }

@@ -16,7 +16,7 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::update::Bounds;
 use indicatif::HumanCount;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -36,7 +36,12 @@ pub(crate) struct AtLimit {
 }
 
 impl AtLimit {
-    fn new(count: i64, delta: i64, Limit { bounds, resets_at }: Limit, time_left: Option<Duration>) -> AtLimit {
+    pub(crate) fn new(
+        count: i64,
+        delta: i64,
+        Limit { bounds, resets_at }: Limit,
+        time_left: Option<Duration>,
+    ) -> AtLimit {
         let is_too_low = i128::from(count) + i128::from(delta) < i128::from(bounds.minimum);
         AtLimit {
             count,
@@ -48,29 +53,42 @@ impl AtLimit {
 
     /// Says why on standard error. Only JSON is printed as well: a script would take a bare number for the new count.
     pub(crate) fn report(&self, out: &mut impl Write, format: Format, key: &[u8]) -> io::Result<()> {
-        let resets_at = self.resets_at.map(|end| periods::time(end, selected_calendar().as_ref()));
-        let end = match (&resets_at, self.time_left) {
+        warn(&self.explain());
+        if format == Format::Json { writeln!(out, "{}", self.json(key)) } else { Ok(()) }
+    }
+
+    fn period_end(&self) -> Option<String> {
+        self.resets_at.map(|end| periods::time(end, selected_calendar().as_ref()))
+    }
+
+    pub(crate) fn explain(&self) -> String {
+        let end = match (self.period_end(), self.time_left) {
             (Some(end), _) => format!("; the period ends at {end}"),
             (None, Some(left)) => format!("; it expires in {} s", whole_seconds(left)),
             (None, None) => String::new(),
         };
-        warn(&(Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end));
-        if format != Format::Json {
-            return Ok(());
-        }
-        let mut object = json!({"count": self.count, "refused": "OutOfBounds"});
+        Limit { bounds: self.bound, resets_at: None }.explain(self.count) + &end
+    }
+
+    pub(crate) fn json_without_limit(key: &[u8], count: i64) -> Value {
+        let mut object = json!({"count": count, "refused": "OutOfBounds"});
         add_bytes(&mut object, "key", key);
+        object
+    }
+
+    pub(crate) fn json(&self, key: &[u8]) -> Value {
+        let mut object = AtLimit::json_without_limit(key, self.count);
         match self.bound {
             Bounds { minimum: i64::MIN, maximum } => object["max"] = json!(maximum),
             Bounds { minimum, .. } => object["min"] = json!(minimum),
         }
-        if let Some(end) = resets_at {
+        if let Some(end) = self.period_end() {
             object["resets_at"] = json!(end);
         }
         if let Some(left) = self.time_left {
             object[TTL_FIELD] = json!(left.as_millis());
         }
-        writeln!(out, "{object}")
+        object
     }
 }
 

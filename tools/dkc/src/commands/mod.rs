@@ -3,6 +3,7 @@
 pub(crate) mod change;
 pub(crate) mod cluster;
 mod disk_io;
+pub(crate) mod event;
 pub(crate) mod expiry;
 pub(crate) mod namespace;
 mod open_nodes;

@@ -1,0 +1,34 @@
+//! The arguments of an increment with an id.
+
+use super::{At, UsageError};
+use dkc::types::limits::EVENT_TTL_SECONDS_MAX;
+use dkc::types::units::parse_seconds;
+use std::ffi::OsString;
+use std::time::Duration;
+
+#[derive(clap::Args, Debug)]
+pub struct EventArgs {
+    /// The id of this event, of 1 to 256 bytes. If KEY has had it before, nothing changes, and the present count is printed
+    /// (JSON: "new" is false). With periods, give the time of the event with --at
+    #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
+    pub id: Option<OsString>,
+    /// How long the id is kept at least: seconds, or 90m, 7d; 24h by default, 35d at most
+    #[arg(long, value_name = "TIME", requires = "id", value_parser = parse_id_ttl)]
+    pub id_ttl: Option<Duration>,
+}
+
+impl EventArgs {
+    /// Refuses a relative time: the same command would count again in a later period.
+    pub(super) fn check_time(&self, at: Option<At>) -> Result<(), UsageError> {
+        if self.id.is_some() && matches!(at, Some(At::Ago(_))) {
+            return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn parse_id_ttl(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(EVENT_TTL_SECONDS_MAX.into());
+    let ttl = parse_seconds(text).map(Duration::from_micros).filter(|ttl| allowed.contains(ttl));
+    ttl.ok_or("expected a time from 1s to 35d, in seconds or such as 90m, 24h or 7d")
+}

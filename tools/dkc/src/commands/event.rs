@@ -1,0 +1,58 @@
+//! `incr --id`: an increment that counts once, however often the command runs.
+
+use crate::args::{Format, UsageError};
+use crate::commands::change::AtLimit;
+use crate::output::{Row, json_of, write_one};
+use crate::{EXIT_REFUSED, not_applied, warn};
+use dkc::client::blocking::Client;
+use dkc::client::{BoundedCount, EventBatch, EventOptions, EventOutcome};
+use dkc::types::error::ErrorCode;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+
+/// Sends an event, and prints the result. Returns the exit code: that of a duplicate is the same as at first.
+///
+/// # Errors
+/// Those of the cluster; also if the id or the options are invalid.
+pub(crate) fn increment(
+    client: &mut Client,
+    out: &mut impl Write,
+    format: Format,
+    (key, delta, id): (&[u8], i64, &[u8]),
+    options: EventOptions,
+) -> anyhow::Result<u8> {
+    // The TTL was checked when it was parsed.
+    let mut events = EventBatch::new(options).map_err(|_| UsageError("--min is above --max".to_owned()))?;
+    events.push(key, delta, id).map_err(|error| UsageError(error.to_string()))?;
+    let result = client.increment_events(events).and_then(|mut outcomes| outcomes.remove(0));
+    let EventOutcome { count, is_new, limit, .. } = result.map_err(not_applied)?;
+    let count = match count {
+        BoundedCount::Applied(count) => count,
+        BoundedCount::OutOfBounds(count) => {
+            let at_limit = limit.map(|limit| AtLimit::new(count, delta, limit, None));
+            warn(&at_limit.as_ref().map_or_else(|| ErrorCode::RefusedBefore.advice().to_owned(), AtLimit::explain));
+            if format == Format::Json {
+                let object = at_limit.map_or_else(|| AtLimit::json_without_limit(key, count), |limit| limit.json(key));
+                // The exit code has to say that it was refused, even if nobody reads the output.
+                let _ = write_json(out, object, is_new).and_then(|()| out.flush());
+            }
+            return Ok(EXIT_REFUSED);
+        }
+    };
+    let row = Row { key, count: Some(count) };
+    if format == Format::Json {
+        write_json(out, json_of(&row), is_new)?;
+    } else {
+        write_one(out, format, &row)?;
+        if !is_new {
+            warn(ErrorCode::Duplicate.advice());
+        }
+    }
+    out.flush()?;
+    Ok(0)
+}
+
+fn write_json(out: &mut impl Write, mut object: Value, is_new: bool) -> io::Result<()> {
+    object["new"] = json!(is_new);
+    writeln!(out, "{object}")
+}
