@@ -279,6 +279,9 @@ impl Batch {
                     Call::Operate => keys.for_each(|key| work.push_operations(key, &mut scratch.operations)),
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
                 }
+                if let Some(id) = work.event_id() {
+                    scratch.ids.push(id);
+                }
             }
             *last_request += 1;
             let next = scratch.encode(*last_request, &request.call);

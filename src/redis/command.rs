@@ -43,7 +43,10 @@ impl<'a> Command<'a> {
     pub(super) fn size(&self) -> Option<Size> {
         match self {
             Command::Add { key, .. } => Some(Size::of_keys([*key].into_iter())),
-            Command::Task { keys, .. } => Some(Size::of_keys(keys.clone().into_iter().flatten())),
+            Command::Task { keys, work, .. } => {
+                let id = Size { keys: 0, bytes: work.event_id().map_or(0, |id| id.len() + size_of::<u32>()) };
+                Some(Size::of_keys(keys.clone().into_iter().flatten()).plus(id))
+            }
             Command::Plan(plan) => Some(plan.size()),
             _ => None,
         }

@@ -134,6 +134,14 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
     entry("zrevrank", -3, Read(One), "sorted-set", "key, member, [WITHSCORE]", "Returns the position of a member."),
     entry("zrange", -4, Read(One), "sorted-set", "key, start, stop, REV, [WITHSCORES]", "Returns the highest scores."),
     entry("dbsize", 1, Read(No), "server", "", "Returns the number of counters."),
+    entry(
+        "dkc.incr",
+        -5,
+        Write(One),
+        "server",
+        "key, increment, ID id, [IDTTL seconds], [IN namespace], [AT unix-seconds], [LBOUND lowest], [UBOUND highest]",
+        "Adds to a count, once for each event id.",
+    ),
     entry("dkc.top", -2, Read(No), "server", "k, [LAST seconds]", "Returns the highest counts, or the trending keys."),
     entry("dkc.session", 1, Write(No), "server", "", "Opens a session for numbered increments."),
     entry(

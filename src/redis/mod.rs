@@ -15,7 +15,7 @@
 //! | `script` | what scripts may do |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
-//! | `task`, `keyspace`, `sorted_set` | which requests a command needs |
+//! | `task`, `keyspace`, `sorted_set`, `event` | which requests a command needs |
 //! | `request` | how requests are encoded, and which commands share one |
 //! | `reply` | how results and errors look |
 //! | `node` | what a session may know about its node |
@@ -37,6 +37,7 @@ mod batch;
 mod command;
 mod command_table;
 mod counter;
+mod event;
 pub mod facts;
 mod keyspace;
 mod local;

@@ -151,7 +151,7 @@ impl<'a> Waves<'a> {
         let table = Resource::Table(arguments.set);
         let (intent, mode) = match work {
             Work::Read(_) => (Mode::IntentRead, Mode::Read),
-            Work::Add(_) | Work::Bounded { .. } | Work::Remove | Work::Numbered { .. } => {
+            Work::Add(_) | Work::Bounded { .. } | Work::Remove | Work::Numbered { .. } | Work::Event(_) => {
                 (Mode::IntentWrite, Mode::Write)
             }
             Work::Plan(plan) => {

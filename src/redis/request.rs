@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
-use crate::types::ids::{NamespaceId, Sequence};
+use crate::types::ids::{NamespaceId, Sequence, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{BATCH_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::types::namespace::{Namespace, Scope};
@@ -115,6 +115,13 @@ pub(super) enum Call {
     /// Conditional operations on counters.
     Operate,
     Numbered(Credentials, u64),
+    Events {
+        namespace: NamespaceId,
+        /// The start of the period.
+        at: Option<UnixSeconds>,
+        update: Update,
+        ttl_seconds: u32,
+    },
     Top {
         namespace: NamespaceId,
         k: u32,
@@ -138,7 +145,7 @@ impl Call {
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        matches!(self, Call::Read(_) | Call::Write(..) | Call::Operate | Call::Numbered(..))
+        matches!(self, Call::Read(_) | Call::Write(..) | Call::Operate | Call::Numbered(..) | Call::Events { .. })
     }
 
     /// Whether one request can serve several commands.
@@ -157,6 +164,8 @@ pub(super) struct RequestScratch {
     deltas: Vec<[u8; 8]>,
     /// The content of a [`Call::Operate`].
     pub(super) operations: Operations,
+    /// The ids of a [`Call::Events`].
+    pub(super) ids: PackedKeys,
     frame: Vec<u8>,
 }
 
@@ -167,6 +176,8 @@ impl RequestScratch {
         self.key_ends.clear();
         self.deltas.clear();
         self.operations.clear();
+        self.ids.bytes.clear();
+        self.ids.ends.clear();
         self.frame.clear();
     }
 
@@ -226,6 +237,10 @@ impl RequestScratch {
             Call::Numbered(credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
+            }
+            Call::Events { namespace, at, update, ttl_seconds } => {
+                encoder.within(Scope { namespace, at });
+                encoder.events(frame, id, (&self.keys, &deltas()), (&self.ids, ttl_seconds), update, None);
             }
             Call::Top { k: 0, .. } => encoder.size(frame, id, Linearizable),
             Call::Top { k, last_seconds: None, .. } => encoder.top_k(frame, id, k, Linearizable),

@@ -7,6 +7,7 @@
 
 use std::ops::ControlFlow;
 
+use super::event::NO_NAMESPACE;
 use super::node::Context;
 use super::reply::{self, Effect, Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call};
@@ -50,10 +51,10 @@ impl Task {
             replies.error(&Failure::lacks(right).text(self.work.effect()));
             return None;
         }
-        let namespace = match arguments.set.map(|name| (name, context.set(name))) {
-            None => NamespaceId::DEFAULT,
+        let set = match arguments.set.map(|name| (name, context.set(name))) {
+            None => None,
             Some(_) if self.is_stale => return Some(Call::Lookup),
-            Some((_, Some(namespace))) => namespace.id,
+            Some((_, Some(namespace))) => Some(namespace),
             Some((_, None)) if !context.has_looked_up => return Some(Call::Lookup),
             Some((name, None)) if matches!(self.work, Work::Add(_)) => {
                 return Some(Call::Create(String::from_utf8_lossy(name).into_owned()));
@@ -63,11 +64,13 @@ impl Task {
                     Work::Read(kind) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
                     Work::Range(_) => replies.array(0),
                     Work::Rank(ref rank) => rank.reply(None, replies),
+                    Work::Event(_) => replies.error(NO_NAMESPACE),
                     _ => replies.integer(0),
                 }
                 return None;
             }
         };
+        let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
         Some(match &mut self.work {
             Work::Add(_) => Call::Write(namespace, Update::Add),
             Work::Plan(plan) => {
@@ -82,6 +85,7 @@ impl Task {
             Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(**credentials, *number),
+            Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
             Work::Read(_) => Call::Read(namespace),
             Work::Keyspace(keyspace) => return keyspace.call(arguments, context, replies),
             Work::Top { k, last_seconds } => Call::Top { namespace, k: *k, last_seconds: *last_seconds },
@@ -192,6 +196,7 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
             reply::bounded(*delta, *update, result, replies);
         }
+        (Work::Event(event), Outcome::Keys(&[result], limit)) => event.reply(result, limit, replies),
         (Work::Plan(plan), Outcome::Keys(results, _)) => plan.reply(results, replies),
         (Work::Read(kind), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {

@@ -3,6 +3,7 @@
 use super::command_table::CommandQuery;
 use super::counter::cache::OperationCache;
 use super::counter::plan::Plan;
+use super::event::Event;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{Effect, ReadKind};
@@ -29,6 +30,8 @@ pub(super) enum Work {
         number: u64,
         credentials: Box<Credentials>,
     },
+    /// Adds to a count, once for each id.
+    Event(Box<Event>),
     Read(ReadKind),
     /// `ZREM`.
     Remove,
@@ -61,14 +64,21 @@ pub(super) enum Work {
 pub(super) enum SharedWrite {
     Update(Update),
     Operation,
+    /// Events with these bounds and this TTL. Each period has its own request.
+    Events(Update, u32),
 }
 
 impl Work {
     pub(super) fn delta(&self) -> i64 {
         match self {
             Work::Add(delta) | Work::Bounded { delta, .. } | Work::Numbered { delta, .. } => *delta,
+            Work::Event(event) => event.delta,
             _ => 0,
         }
+    }
+
+    pub(super) fn event_id(&self) -> Option<&[u8]> {
+        if let Work::Event(event) = self { Some(&event.id) } else { None }
     }
 
     /// The kind of write that its first request is, if other commands can share that request.
@@ -76,6 +86,7 @@ impl Work {
         match self {
             Work::Add(_) => Some(SharedWrite::Update(Update::Add)),
             Work::Bounded { update, .. } => Some(SharedWrite::Update(*update)),
+            Work::Event(event) => Some(SharedWrite::Events(event.update, event.ttl_seconds)),
             Work::Remove => Some(SharedWrite::Update(Update::Delete)),
             Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
             Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
@@ -130,7 +141,7 @@ impl Work {
 
     pub(super) fn effect(&self) -> Effect {
         match self {
-            Work::Add(_) | Work::Bounded { .. } => Effect::Counts,
+            Work::Add(_) | Work::Bounded { .. } | Work::Event(_) => Effect::Counts,
             Work::Plan(plan) => plan.effect(),
             Work::Numbered { .. } => Effect::CountsOnce,
             Work::Remove => Effect::Deletes,

@@ -1,5 +1,6 @@
 //! Parses the words of a command. A command has a standard name only if its standard meaning holds in full.
 
+mod event;
 mod sorted_set;
 
 use super::command::{Command, Local};
@@ -111,6 +112,7 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
         (b"EXISTS", 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::exists())),
         (b"DEL" | b"UNLINK", count @ 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::delete(count))),
         (b"DBSIZE", 0) => task(None, Work::Size),
+        (b"DKC.INCR", 4..) => event::parse(rest),
         (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
         (b"DKC.SESSION", 0) => task(None, Work::OpenSession),
         (b"DKC.RESOLVE", 2) => {

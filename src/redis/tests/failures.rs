@@ -28,7 +28,9 @@ fn plain_commands_get_errors_that_no_library_repeats() {
     let is_repeated = ["-LOADING", "-TRYAGAIN", "-CLUSTERDOWN", "-MOVED", "-ASK", "-READONLY", "-MASTERDOWN", "-BUSY"];
     let mut subject = Subject::new();
     for code in (0..=u8::MAX).filter_map(ErrorCode::from_u8).filter(|code| *code != ErrorCode::Ok) {
-        for command in ["incr a\n", "increx a\n", "expire a 1\n", "zincrby s 1 a\n", "del a\n", "get a\n"] {
+        for command in
+            ["incr a\n", "increx a\n", "dkc.incr a 1 id x\n", "expire a 1\n", "zincrby s 1 a\n", "del a\n", "get a\n"]
+        {
             subject.send(command);
             while !subject.requests.is_empty() {
                 subject.answer(Some(code));

@@ -2,6 +2,7 @@
 
 mod cache;
 mod commands;
+mod events;
 mod expiry;
 mod failures;
 mod pipelines;

@@ -7,7 +7,8 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros, NamespaceId};
 use dkc::types::namespace::Namespace;
 use dkc::types::user::{LoginError, Right, Token};
-use dkc::wire::client::Encoder;
+use dkc::wire::client::{Encoder, decode_request};
+use dkc::wire::frame::FrameKind;
 
 use crate::Fault;
 
@@ -89,7 +90,12 @@ fn talk(input: &[u8], slice: usize) -> (Vec<u8>, bool) {
             unread.drain(..taken);
             out.append(&mut progress.replies);
             match next {
-                Next::Request(frame) => requests.push(frame.request_id),
+                Next::Request(frame) => {
+                    if frame.kind == FrameKind::Events as u8 {
+                        decode_request(frame.kind, frame.payload).expect("the events were checked");
+                    }
+                    requests.push(frame.request_id);
+                }
                 Next::Increments(id, request) => {
                     assert!(request.is_ok(), "the commands were checked: {request:?}");
                     requests.push(id);
@@ -123,6 +129,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed("lines", b"incr a\r\nmget a 'b c'\r\nexists a\r\ndel a b\r\nincrex a byint 5 ubound 100 saturate\r\nquit\r\n"),
         seed("greeting", b"hello 3 auth default x setname y\r\nclient setinfo lib-name z\r\nconfig get save\r\ninfo\r\n"),
         seed("numbered", b"dkc.session\r\nincrby a 1 idmp 1-1-5 7\r\ndkc.resolve 1-1-5 7\r\n"),
+        seed("events", b"dkc.incr a 5 id x idttl 60 ubound 700\r\ndkc.incr a -1 in views lbound 0 id y\r\ndkc.incr a 1 id z at 9\r\n"),
         seed("transaction", b"multi\r\nexec\r\nselect 1\r\nreset\r\ndkc.top 3\r\ndbsize\r\n"),
         seed("sorted-sets", b"zincrby views 2 a\r\nzincrby new 1 a\r\nzscore views a\r\nzmscore new a b\r\nzrevrange views 0 -1 withscores\r\nzcard new\r\nzrem views a\r\n"),
         seed("escapes", b"ping\nincr \"a\\x41\\n\"\nincr 'it\\'s'\nincrby \"q\"5\nconfig get m[a-z]?m*\nexpire a 1\n"),

@@ -1,0 +1,80 @@
+//! `DKC.INCR`: its syntax, and which commands share a request.
+
+use super::*;
+use crate::types::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
+use crate::types::namespace::Periods;
+
+/// The node knows the namespace `hourly`.
+fn subject() -> Subject {
+    let mut subject = Subject::new();
+    subject.create(Namespace { periods: Some(Periods { seconds: 3_600, kept: 1 }), ..named("hourly") });
+    subject.ask("zcard hourly\n");
+    subject
+}
+
+/// The time and the ids of each request that is under way.
+fn sent(subject: &Subject) -> Vec<(Option<u64>, String)> {
+    let describe = |frame: &Vec<u8>| {
+        let Frame { kind, payload, .. } = whole(frame);
+        let Ok(Request::Increment(request)) = decode_request(kind, payload) else { panic!("no increments") };
+        let ids = request.events.map_or(&[][..], |events| events.ids.bytes());
+        (request.scope.at.map(|at| at.0), ids.escape_ascii().to_string())
+    };
+    subject.requests.iter().map(describe).collect()
+}
+
+#[test]
+fn the_events_of_one_period_share_a_request_in_their_order() {
+    let mut subject = subject();
+    let events = [("w", 7_199), ("x", 7_200), ("y", 3_600), ("z", 9_000)];
+    subject.send(events.map(|(id, at)| format!("dkc.incr a 1 at {at} id {id} in hourly\n")).concat());
+    assert_eq!(sent(&subject), [(Some(3_600), "wy".into()), (Some(7_200), "xz".into())]);
+}
+
+#[test]
+fn other_commands_on_the_key_wait_for_an_event() {
+    for next in ["dkc.incr a 1 id y idttl 5", "dkc.incr a 1 id y ubound 5", "incr a", "get a", "set a 1", "dbsize"] {
+        let mut subject = subject();
+        subject.send(format!("dkc.incr a 1 id x\n{next}\n"));
+        assert_eq!(sent(&subject), [(None, "x".into())], "{next}");
+    }
+}
+
+#[test]
+fn a_pipeline_of_the_longest_keys_and_ids_makes_valid_requests() {
+    let mut subject = subject();
+    let command = format!("dkc.incr {} 1 id {}", "k".repeat(KEY_BYTES_MAX), "i".repeat(EVENT_ID_BYTES_MAX));
+    assert!(subject.say(array(&command).repeat(900)).ends_with("*2 :900 :1 "));
+    assert_eq!(subject.batches.len(), 2);
+}
+
+#[test]
+fn a_wrong_event_gets_a_clear_error_and_sends_nothing() {
+    let mut subject = subject();
+    for (words, error) in [
+        ("a 1", "wrong number of arguments"),
+        ("a 1 idttl 5", "needs an ID"),
+        ("a 1 id ''", "from 1 to 256 bytes, not 0"),
+        (&format!("a 1 id {}", "i".repeat(257)), "not 257"),
+        ("'' 1 id x", "the key is empty"),
+        ("a one id x", "not an integer"),
+        ("a 1 id x id y", "syntax error"),
+        ("a 1 id x ubound", "syntax error"),
+        ("a 1 id x ex 5", "syntax error"),
+        ("a 1 id x idttl 0", "IDTTL takes"),
+        ("a 1 id x idttl 3024001", "IDTTL takes"),
+        ("a 1 id x lbound 2 ubound 1", "LBOUND is above"),
+        ("a 1 id x in hourly", "time of the event with AT"),
+        ("a 1 id x in hourly at -1", "AT takes"),
+        ("a 1 id x at 5", "AT needs a namespace with periods"),
+        ("a 1 id x in typo", "no such namespace"),
+        ("a 1 id x in ''", "no such namespace"),
+    ] {
+        let said = subject.say(format!("dkc.incr {words}\n"));
+        assert!(said.starts_with("-ERR ") && said.contains(error), "{words}: {said}");
+    }
+    assert!(subject.say("multi\ndkc.incr a 1 id x\nexec\n").contains("-UNSUPPORTED DKC.INCR in MULTI"));
+    subject.view.has_rights = false;
+    assert!(subject.say("dkc.incr a 1 id x in hourly at 5\n").starts_with("-NOPERM"));
+    assert_eq!(subject.writes, 0);
+}
