@@ -144,3 +144,15 @@ fn the_benchmark_of_large_tables_compares_two_builds_and_leaves_no_data() {
     bench_in(folder.path(), "report large.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("start and first TopK(100)"));
 }
+
+#[test]
+fn the_events_benchmark_verifies_the_counts_and_leaves_no_data() {
+    let folder = tempfile::tempdir().unwrap();
+    let args =
+        "events --events 2500 --keys 7 --contestants dkc,dkc-redis --save e.json -- --stores 1 --wal-segment 16MiB";
+    let table = bench_in(folder.path(), args);
+    assert!(table.contains("2,500 events in batches of 1,000; keys: 7"), "{table}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    bench_in(folder.path(), "report e.json");
+    assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("dkc, DKC.INCR"));
+}

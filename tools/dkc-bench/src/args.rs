@@ -1,5 +1,6 @@
 //! The command line's arguments.
 
+use crate::events::EventsArgs;
 use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
@@ -73,6 +74,12 @@ pub(crate) enum Command {
     /// the server's, with its checkpoints. The data is removed afterwards.
     #[command(after_help = EXIT_CODES)]
     Large(LargeArgs),
+    /// Start servers, and measure rate and memory with event ids, beside Redis if it is installed
+    ///
+    /// Redis runs a script of SET NX EX and INCRBY, with appendfsync always. The contestants take turns. Each has one
+    /// client, which sends one batch at a time. Then the oldest events are sent again, and counts are verified.
+    #[command(after_help = EXIT_CODES)]
+    Events(EventsArgs),
     /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
     ///
     /// It reads the JSON of all other commands, and the .hgrm files of `run`. The file has no scripts, works offline,

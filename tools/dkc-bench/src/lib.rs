@@ -16,6 +16,8 @@
 //! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
 //! | `clusters` | compares clusters with different numbers of shards |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
+//! | `events` | measures rate and memory with event ids |
+//! | `process` | starts the servers of `memory` and `events` |
 //! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
@@ -26,9 +28,11 @@ mod compare;
 mod consent;
 mod control;
 mod dkc_protocol;
+mod events;
 mod load;
 mod memory;
 mod plan;
+mod process;
 mod protocol;
 mod report;
 mod results;
@@ -77,6 +81,7 @@ pub fn main() -> ExitCode {
         Command::Clusters(args) => clusters::execute(&args),
         Command::Memory(args) => memory::execute(&args),
         Command::Large(args) => memory::large::execute(&args).map(|()| true),
+        Command::Events(args) => events::execute(&args).map(|()| true),
         Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {

@@ -1,9 +1,9 @@
 //! Loads keys into a new dkc server, verifies the total, and measures a start after `kill -9`.
 
 use super::keys::Source;
-use super::process::{Folder, Process};
 use super::{Footprint, MemoryArgs};
 use crate::args::options_for;
+use crate::process::{Folder, Process};
 use crate::results::report::grouped;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;

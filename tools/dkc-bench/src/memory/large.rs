@@ -4,7 +4,7 @@
 
 use super::dkc_server::{self, LOAD_TIMEOUT, RESTART_TIMEOUT, TOP_KEYS};
 use super::keys::{Kind, Source};
-use super::process::{Cost, Folder};
+use crate::process::{Cost, Folder};
 use crate::results::environment::Environment;
 use crate::results::output::Output;
 use crate::results::report::grouped;

@@ -6,9 +6,9 @@
 mod dkc_server;
 mod keys;
 pub(crate) mod large;
-mod process;
 mod valkey;
 
+use crate::process;
 use crate::results::environment::Environment;
 use crate::results::output::Output;
 use crate::results::report::grouped;
@@ -67,14 +67,11 @@ pub(crate) struct MemoryArgs {
 
 impl MemoryArgs {
     fn server(&self) -> io::Result<PathBuf> {
-        self.server.clone().map_or_else(|| Ok(std::env::current_exe()?.with_file_name("dkc-server")), Ok)
+        process::dkc_server(self.server.clone())
     }
 
     fn valkey_server(&self) -> Option<PathBuf> {
-        self.valkey_server.clone().or_else(|| {
-            let folders = std::env::var_os("PATH")?;
-            std::env::split_paths(&folders).map(|folder| folder.join("valkey-server")).find(|path| path.is_file())
-        })
+        self.valkey_server.clone().or_else(|| process::find_program("valkey-server"))
     }
 
     fn sources(&self) -> Vec<Source> {

@@ -2,15 +2,14 @@
 
 use super::dkc_server::Loaded;
 use super::keys::Source;
-use super::process::{Folder, Process};
 use super::{Footprint, Layout, MemoryArgs};
 use crate::args::options_for;
 use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
+use crate::process::{Folder, Process, free_address};
 use anyhow::ensure;
 use dkc::types::ids::KeyHash;
 use dkc::types::limits::KEY_BYTES_MAX;
-use std::net::TcpListener;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
@@ -35,7 +34,7 @@ pub(super) fn measure(
     loaded: &Loaded,
 ) -> anyhow::Result<(Footprint, String)> {
     let folder = Folder::create(&args.dir)?;
-    let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let address = free_address()?;
     let mut command = Command::new(program);
     command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", "", "--appendonly", "no"]);
     command.args(["--hash-max-listpack-entries", &HASH_COUNTERS_MAX.to_string()]);

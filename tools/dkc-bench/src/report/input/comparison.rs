@@ -1,4 +1,4 @@
-//! The results of `compare`, `memory`, `large` and `clusters`. Each is a list of cases, with two figures of every contestant.
+//! The results of `compare`, `memory`, `events`, `large` and `clusters`. Each is a list of cases, with two figures of every contestant.
 
 use super::Origin;
 use super::field::Field;
@@ -150,6 +150,21 @@ pub(super) fn of_large(root: &Field<'_>) -> Result<Comparison> {
     let summary =
         format!("{keys} keys. Medians of {rounds} rounds. Thin lines reach from the lowest round to the highest.");
     Ok(Comparison { title: "A large table", summary, cases: root.get("steps").each(case)? })
+}
+
+pub(super) fn of_events(root: &Field<'_>) -> Result<Comparison> {
+    let contestant =
+        |row: Field<'_>| single(row.get("name").text()?.to_owned(), &row, ["per_second", "counted_bytes_per_id"]);
+    let case = |case: Field<'_>| {
+        Ok(Case {
+            title: format!("keys: {}", whole(case.get("keys").number()?)),
+            figures: [("events per second", Unit::Count), ("bytes an id, counted by the server", Unit::Bytes)],
+            contestants: case.get("contestants").each(contestant)?,
+            ratios: Vec::new(),
+        })
+    };
+    let summary = format!("{} events, one durable batch at a time.", whole(root.get("events").number()?));
+    Ok(Comparison { title: "Event ids", summary, cases: root.get("event_cases").each(case)? })
 }
 
 pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {

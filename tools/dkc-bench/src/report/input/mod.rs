@@ -28,7 +28,7 @@ pub(super) enum Content {
     Run(Run),
     /// From an `.hgrm` file.
     Histogram(Distribution),
-    /// From `compare`, `memory`, `large` or `clusters`.
+    /// From `compare`, `memory`, `events`, `large` or `clusters`.
     Comparison(Comparison),
 }
 
@@ -74,6 +74,8 @@ impl Input {
             Content::Comparison(comparison::of_memory(&root, &mut origin)?)
         } else if has("steps") {
             Content::Comparison(comparison::of_large(&root)?)
+        } else if has("event_cases") {
+            Content::Comparison(comparison::of_events(&root)?)
         } else if has("clusters") {
             Content::Comparison(comparison::of_clusters(&root)?)
         } else {

@@ -3,8 +3,11 @@
 use crate::results::processor;
 use anyhow::{Context, bail, ensure};
 use std::fs::{self, File};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a start may take. A billion keys take minutes.
@@ -13,12 +16,29 @@ const START_PAUSE: Duration = Duration::from_millis(10);
 /// Lines of a server's output that an error shows.
 const LINES_SHOWN_MAX: usize = 5;
 
+/// The program that the user has named, or `dkc-server` beside `dkc-bench`.
+pub(crate) fn dkc_server(named: Option<PathBuf>) -> io::Result<PathBuf> {
+    named.map_or_else(|| Ok(std::env::current_exe()?.with_file_name("dkc-server")), Ok)
+}
+
+/// Searches `PATH`.
+pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
+}
+
+/// An address on loopback that is free now.
+pub(crate) fn free_address() -> io::Result<SocketAddr> {
+    TcpListener::bind("127.0.0.1:0")?.local_addr()
+}
+
 /// A new folder, removed with its files when dropped.
-pub(super) struct Folder(pub(super) PathBuf);
+pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
-    pub(super) fn create(parent: &Path) -> anyhow::Result<Folder> {
-        let path = parent.join(format!("dkc-bench-{}-memory", std::process::id()));
+    pub(crate) fn create(parent: &Path) -> anyhow::Result<Folder> {
+        static CREATED: AtomicU32 = AtomicU32::new(0);
+        let number = CREATED.fetch_add(1, Ordering::Relaxed);
+        let path = parent.join(format!("dkc-bench-{}-{number}", std::process::id()));
         fs::create_dir(&path).with_context(|| format!("cannot make {}; choose a folder with --dir", path.display()))?;
         Ok(Folder(path))
     }
@@ -32,15 +52,15 @@ impl Drop for Folder {
 
 /// What a server has used in a span of time.
 #[derive(Clone, Copy)]
-pub(super) struct Cost {
-    pub(super) elapsed: Duration,
-    pub(super) cpu: Duration,
+pub(crate) struct Cost {
+    pub(crate) elapsed: Duration,
+    pub(crate) cpu: Duration,
     /// Bytes written to disk.
-    pub(super) written_bytes: u64,
+    pub(crate) written_bytes: u64,
 }
 
 /// A running server. Dropping it is a `kill -9`.
-pub(super) struct Process {
+pub(crate) struct Process {
     child: Child,
     started: Instant,
 }
@@ -50,7 +70,7 @@ impl Process {
     ///
     /// # Errors
     /// The program cannot be run, ends, or does not get ready in time.
-    pub(super) fn start(command: &mut Command, folder: &Folder, marker: &str) -> anyhow::Result<(Process, String)> {
+    pub(crate) fn start(command: &mut Command, folder: &Folder, marker: &str) -> anyhow::Result<(Process, String)> {
         let (program, log) = (command.get_program().to_string_lossy().into_owned(), folder.0.join("output.log"));
         let file = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
@@ -77,7 +97,7 @@ impl Process {
     ///
     /// # Errors
     /// It has ended, or the kernel does not count its I/O.
-    pub(super) fn cost(&self) -> anyhow::Result<Cost> {
+    pub(crate) fn cost(&self) -> anyhow::Result<Cost> {
         let path = format!("/proc/{}/io", self.child.id());
         let io = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
         let written_bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
@@ -92,7 +112,7 @@ impl Process {
     ///
     /// # Errors
     /// `work` or [`Process::cost`] fails.
-    pub(super) fn measure<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, Cost)> {
+    pub(crate) fn measure<T>(&self, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, Cost)> {
         let (before, result, after) = (self.cost()?, work()?, self.cost()?);
         let cost = Cost {
             elapsed: after.elapsed.saturating_sub(before.elapsed),
@@ -106,7 +126,7 @@ impl Process {
     ///
     /// # Errors
     /// It has ended.
-    pub(super) fn resident_bytes(&self) -> anyhow::Result<u64> {
+    pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse().ok());
         kib.map(|kib: u64| kib << 10).context("the server has ended")

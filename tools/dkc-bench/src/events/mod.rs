@@ -1,0 +1,208 @@
+//! Measures the rate of increments with ids, and the memory of an id: in dkc, and in Redis with a script.
+//!
+//! Each contestant has a new server, and gets the same events. They take turns, so other load affects all alike.
+
+mod server;
+
+use crate::process::find_program;
+use crate::results::environment::Environment;
+use crate::results::output::Output;
+use crate::results::report::grouped;
+use anyhow::Context;
+use clap::value_parser;
+use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
+use dkc::types::prng::mix;
+use dkc::wire::client::Status;
+use serde_json::{Value, json};
+use server::{Contestant, Server};
+use std::io::{self, Write};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// Events of one request or pipeline.
+const BATCH_EVENTS: u64 = 1_000;
+/// Events that a contestant gets in one turn.
+const TURN_EVENTS: u64 = 100 * BATCH_EVENTS;
+/// The counts of this many keys are verified.
+const VERIFIED_KEYS_MAX: u64 = 1_000;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct EventsArgs {
+    /// Events for each contestant
+    #[arg(long, value_name = "N", default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..=1 << 40))]
+    events: u64,
+
+    /// Spread the events over this many keys; each number is a measurement
+    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,100000")]
+    #[arg(value_parser = value_parser!(u64).range(1..))]
+    keys: Vec<u64>,
+
+    /// Give the ids this TTL, and wait until dkc has none left. The load must end before that time
+    #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..=i64::from(EVENT_TTL_SECONDS_MAX)))]
+    expire: Option<u32>,
+
+    /// Contestants [default: all that are installed]
+    #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
+    contestants: Vec<Contestant>,
+
+    /// The server's binary [default: dkc-server beside dkc-bench]
+    #[arg(long, value_name = "PATH")]
+    server: Option<PathBuf>,
+
+    /// The binary of Redis or Valkey [default: redis-server in PATH]
+    #[arg(long, value_name = "PATH")]
+    redis_server: Option<PathBuf>,
+
+    /// Folder for the servers' data
+    #[arg(long, value_name = "PATH", default_value = ".")]
+    dir: PathBuf,
+
+    #[command(flatten)]
+    output: Output,
+
+    /// Further flags for dkc-server, such as --stores 1
+    #[arg(last = true, value_name = "SERVER_FLAG")]
+    server_flags: Vec<String>,
+}
+
+impl EventsArgs {
+    fn ttl_seconds(&self) -> u32 {
+        self.expire.unwrap_or(EVENT_TTL_SECONDS_DEFAULT)
+    }
+
+    fn redis_server(&self) -> anyhow::Result<PathBuf> {
+        let path = self.redis_server.clone().or_else(|| find_program("redis-server"));
+        path.context("redis-server is not in PATH; name it with --redis-server")
+    }
+
+    fn contestants(&self) -> &[Contestant] {
+        match self.redis_server() {
+            _ if !self.contestants.is_empty() => &self.contestants,
+            Ok(_) => clap::ValueEnum::value_variants(),
+            Err(missing) => {
+                crate::warn(&format!("only dkc is measured: {missing}"));
+                &[Contestant::Dkc, Contestant::DkcRedis]
+            }
+        }
+    }
+}
+
+/// An increment of 1.
+struct Event {
+    key: String,
+    /// 32 hexadecimal digits, like a UUID.
+    id: String,
+}
+
+/// The results of one contestant.
+struct Row {
+    name: String,
+    per_second: f64,
+    /// The growth of the memory for each id: as the server counts it, and resident.
+    bytes_per_id: [f64; 2],
+    /// From the end of the load until no id was left.
+    expired_after: Option<Duration>,
+}
+
+/// The results for one number of keys.
+struct Case {
+    keys: u64,
+    rows: Vec<Row>,
+    status: Option<Status>,
+}
+
+/// Measures and reports.
+///
+/// # Errors
+/// A server does not start, refuses an event, has a wrong count, or keeps expired ids.
+pub(crate) fn execute(args: &EventsArgs) -> anyhow::Result<()> {
+    let contestants = args.contestants();
+    let cases = args.keys.iter().map(|keys| measure(args, contestants, args.events.min(*keys)));
+    let cases = cases.collect::<anyhow::Result<Vec<Case>>>()?;
+    let environment = Environment::new(cases.iter().find_map(|case| case.status.as_ref()));
+    let event_cases: Value = cases.iter().map(json_of).collect();
+    let json = json!({ "environment": environment.json(), "events": args.events, "event_cases": event_cases });
+    args.output.write(&json, |out| {
+        environment.text(out)?;
+        cases.iter().try_for_each(|case| text(out, args.events, case))
+    })
+}
+
+fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::Result<Case> {
+    let mut runs = Vec::new();
+    for contestant in contestants {
+        let mut server = Server::start(args, *contestant)?;
+        // The keys exist before, so only ids make the memory grow.
+        server.create((0..keys).map(key))?;
+        let before = server.memory_bytes()?;
+        runs.push((server, before, Duration::ZERO));
+    }
+    for first in (0..args.events).step_by(TURN_EVENTS as usize) {
+        let turn = events(first..args.events.min(first + TURN_EVENTS), keys);
+        for (server, _, time) in &mut runs {
+            let since = Instant::now();
+            let sent = turn.chunks(BATCH_EVENTS as usize).try_for_each(|batch| server.send(batch));
+            *time += since.elapsed();
+            sent.with_context(|| server.name.clone())?;
+        }
+    }
+    let (loaded, mut case) = (Instant::now(), Case { keys, rows: Vec::new(), status: None });
+    for (server, before, time) in &mut runs {
+        let (after, name) = (server.memory_bytes()?, server.name.clone());
+        let bytes_per_id = [0, 1].map(|kind| after[kind].saturating_sub(before[kind]) as f64 / args.events as f64);
+        verify(server, args.events, keys).with_context(|| name.clone())?;
+        let per_second = args.events as f64 / time.as_secs_f64();
+        case.rows.push(Row { name, per_second, bytes_per_id, expired_after: None });
+        case.status = case.status.or(server.status()?);
+    }
+    if args.expire.is_some() {
+        for ((server, ..), row) in runs.iter().zip(&mut case.rows) {
+            row.expired_after = server.await_expiry(loaded)?;
+        }
+    }
+    Ok(case)
+}
+
+/// Sends the oldest events again, and checks that each event has counted once.
+fn verify(server: &mut Server, total: u64, keys: u64) -> anyhow::Result<()> {
+    server.send(&events(0..total.min(BATCH_EVENTS), keys))?;
+    for number in 0..keys.min(VERIFIED_KEYS_MAX) {
+        let (count, expected) = (server.count(&key(number))?, (total - number).div_ceil(keys));
+        anyhow::ensure!(count == expected, "a count is {count} instead of {expected}; is --expire too short?");
+    }
+    Ok(())
+}
+
+fn key(number: u64) -> String {
+    format!("customer:{number:06}")
+}
+
+fn events(numbers: Range<u64>, keys: u64) -> Vec<Event> {
+    numbers.map(|number| Event { key: key(number % keys), id: format!("{:016x}{number:016x}", mix(number)) }).collect()
+}
+
+fn text(out: &mut impl Write, events: u64, case: &Case) -> io::Result<()> {
+    let (events, keys, batch) = (grouped(events), grouped(case.keys), grouped(BATCH_EVENTS));
+    writeln!(out, "\n{events} events in batches of {batch}; keys: {keys}")?;
+    writeln!(out, "  {:<38} {:>10} {:>12} {:>9}", "", "events/s", "bytes an id", "resident")?;
+    for Row { name, per_second, bytes_per_id: [counted, resident], expired_after } in &case.rows {
+        write!(out, "  {name:<38} {:>10} {counted:>12.1} {resident:>9.1}", grouped(*per_second as u64))?;
+        expired_after.iter().try_for_each(|time| write!(out, "  0 ids left {} s after the load", time.as_secs()))?;
+        writeln!(out)?;
+    }
+    Ok(())
+}
+
+fn json_of(case: &Case) -> Value {
+    let row = |row: &Row| {
+        json!({
+            "name": row.name,
+            "per_second": row.per_second,
+            "counted_bytes_per_id": row.bytes_per_id[0],
+            "resident_bytes_per_id": row.bytes_per_id[1],
+            "expired_after_seconds": row.expired_after.map(|time| time.as_secs_f64()),
+        })
+    };
+    json!({ "keys": case.keys, "contestants": case.rows.iter().map(row).collect::<Value>() })
+}
