@@ -1,5 +1,8 @@
 //! *Events* are increments that the application names. An event counts once, whoever sends it again within the TTL of its id.
 
+#[cfg(all(test, feature = "sim"))]
+mod tests;
+
 use super::batch::{Batch, BatchError};
 use super::{BoundedCount, ClientError, IncrementOptions, Limit, unexpected_reply, whole_seconds};
 use crate::types::error::ErrorCode;

@@ -15,6 +15,7 @@ use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc
 const README: &str = concat!(
     include_str!("../../README.md"),
     include_str!("../../docs/counting.md"),
+    include_str!("../../docs/event-ids.md"),
     include_str!("../../docs/local-cluster.md")
 );
 /// A line that stands for any others.
@@ -136,9 +137,10 @@ impl Reader {
     }
 
     fn run(&self, command: &str, shown: &[&str]) {
-        // Errors go to standard error, and the README shows them like a terminal.
-        let fails = shown.iter().any(|line| line.starts_with("dkc: "));
-        let (mut running, lines) = self.spawn(&if fails { format!("{command} 2>&1") } else { command.to_owned() });
+        // Messages go to standard error, and the README shows them like a terminal. No result follows an error.
+        let is_message = |line: &&str| line.starts_with("dkc: ");
+        let (warns, fails) = (shown.iter().any(is_message), shown.last().is_some_and(is_message));
+        let (mut running, lines) = self.spawn(&if warns { format!("{command} 2>&1") } else { command.to_owned() });
         let printed: Vec<String> = lines.map_while(Result::ok).map(|line| self.translate_back(&line)).collect();
         assert_eq!(running.0.wait().expect("it ends").success(), !fails, "{command}: {printed:?}");
         assert_eq!(printed, shown.iter().copied().map(words).collect::<Vec<_>>(), "{command}");

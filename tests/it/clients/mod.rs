@@ -5,6 +5,7 @@ pub(crate) mod bounds;
 pub(crate) mod calendars;
 pub(crate) mod count;
 pub(crate) mod deadlines;
+pub(crate) mod events;
 pub(crate) mod exports;
 pub(crate) mod fork;
 pub(crate) mod namespaces;

@@ -13,7 +13,7 @@ pub struct EventArgs {
     #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
     pub id: Option<OsString>,
     /// How long the id is kept at least: seconds, or 90m, 7d; 24h by default, 35d at most
-    #[arg(long, value_name = "TIME", requires = "id", value_parser = parse_id_ttl)]
+    #[arg(long, value_name = "TIME", requires = "id", conflicts_with_all = ["saturate", "ttl"], value_parser = parse_id_ttl)]
     pub id_ttl: Option<Duration>,
 }
 

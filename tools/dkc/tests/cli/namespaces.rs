@@ -251,3 +251,34 @@ fn limits_and_retention_change_in_place() {
     cluster.printed(&["namespace", "set", "a", "--min", "none", "--max", "none"]);
     assert_eq!(cluster.printed(&["-n", "a", "incr", "k", "100"]), "108\n");
 }
+
+#[test]
+fn an_event_counts_once_and_a_duplicate_has_the_same_exit_code() {
+    let cluster = Cluster::start();
+    cluster.server.set_time(NEW_YEAR);
+    cluster.printed(&["namespace", "create", "usage", "--every", "1d", "--max", "10"]);
+    let long = format!("--id {} --at 2026-01-01", "i".repeat(257));
+    for (words, code, expected) in [
+        ("6 --id a --at 2026-01-01 --id-ttl 35d", 0, r#""new":true"#),
+        ("6 --id a --at 2026-01-01", 0, r#""new":false"#),
+        ("5 --id b --at 2026-01-01 --min 0", 4, r#""max":10"#),
+        ("5 --id b --at 2026-01-01 --max 20", 4, r#""new":false"#),
+        ("1 --id a --at 2026-01-01", 4, "known with another delta"),
+        ("--id c", 4, "needs the time of the event"),
+        ("--id c --at 2025-01-01", 4, "period"),
+        ("--id c --at 1h", 2, "a fixed time"),
+        ("--id= --at 2026-01-01", 2, "the event id is empty"),
+        (&long, 2, "has 257 bytes"),
+        ("--id c --id-ttl 36d", 2, "from 1s to 35d"),
+        ("--id c --min 2 --max 1", 2, "--min is above --max"),
+        ("--id-ttl 1h", 2, "--id <ID>"),
+        ("--id-ttl 1h --saturate", 2, "cannot be used with"),
+        ("--id c --saturate", 2, "cannot be used with"),
+        ("--id c --ttl 1h", 2, "cannot be used with"),
+    ] {
+        let output = cluster.run(&format!("-o json -n usage incr acme {words}").split(' ').collect::<Vec<_>>());
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{words}: {}: {text}", output.status);
+    }
+    assert_eq!(cluster.printed(&["-n", "usage", "get", "acme"]), "6\n");
+}
