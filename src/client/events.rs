@@ -1,4 +1,4 @@
-//! *Events* are increments that the application names. An event counts once, whoever sends it again within the TTL of its id.
+//! *Events* are increments that the application names. An event counts once, whichever process sends it again within the TTL of its id.
 
 #[cfg(all(test, feature = "sim"))]
 mod tests;

@@ -188,10 +188,16 @@ fn a_cluster_of_the_third_release_opens_with_its_splits_deadlines_and_user() {
     let options = Options::new(std::slice::from_ref(&nodes[0].address)).timeout(TEST_TIMEOUT);
     let status = Client::with_options(&options).cluster_status().expect("a status");
     assert_eq!((status.shards, status.splits), (9, 6));
+    let event = ["incr", "event", "5", "--id", "1"];
+    assert!(String::from_utf8_lossy(&run_dkc(&nodes[0], &event).stderr).contains("dkc cluster finalize"));
     drop(nodes);
     nodes = start_nodes(folder.path());
     nodes[0].kill();
     assert_state_of_third_release(&nodes[1]);
+    drop(nodes);
+    nodes = start_nodes(folder.path());
+    stdout(&run_dkc(&nodes[0], &["cluster", "finalize"]));
+    assert_eq!([(); 2].map(|()| stdout(&run_dkc(&nodes[0], &event))), ["5\n"; 2]);
 }
 
 #[test]

@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, Namespace, Periods, Scope};
+use dkc::client::{ClientError, EventBatch, EventOptions, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::FormatLevel;
 use dkc::types::update::Bounds;
+use dkc::wire::client::Reply;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, dkc, stdout};
@@ -129,6 +130,17 @@ fn finalize(cluster: &Cluster, timeout: &str) -> Output {
         .expect("dkc runs")
 }
 
+/// No node may count an event without its id, whichever program it runs.
+fn assert_events_are_unsupported(cluster: &Cluster) {
+    let mut events = EventBatch::new(EventOptions::default()).expect("valid");
+    events.push(b"event", 1, b"id").expect("it fits");
+    for mut connection in (0..cluster.len()).map(|node| cluster.connect(node)) {
+        connection.send_increment(&events.clone().into(), true).expect("queued");
+        assert!(matches!(connection.receive(), Ok((_, Reply::Error { code: ErrorCode::Unsupported, .. }))));
+    }
+    assert_eq!(cluster.client(TEST_TIMEOUT).get(&["event"]), Ok(vec![None]));
+}
+
 /// Whether a new cluster has nothing to finalize.
 fn is_at_newest_level(cluster: &Cluster) -> bool {
     cluster.client(TEST_TIMEOUT).top_k(1).expect("the cluster serves");
@@ -158,6 +170,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.change_program(0, false);
     cluster.await_progress();
     if level_rises {
+        assert_events_are_unsupported(&cluster);
         let refused = finalize(&cluster, "5");
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && text.contains("older version"), "{text}");

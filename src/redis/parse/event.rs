@@ -1,6 +1,5 @@
 //! Parses `DKC.INCR key delta ID id [IDTTL seconds] [IN namespace] [AT time] [LBOUND lowest] [UBOUND highest]`.
 
-use super::integer;
 use crate::redis::command::Command;
 use crate::redis::event::Event;
 use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key};
@@ -17,7 +16,7 @@ const OPTIONS: [&str; 6] = ["ID", "IDTTL", "IN", "AT", "LBOUND", "UBOUND"];
 #[inline(never)]
 pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = Some(rest.first_only());
-    let (_, delta) = (key(&mut rest)?, integer(&mut rest)?);
+    let (_, delta) = (key(&mut rest)?, rest.next().and_then(number).ok_or(NOT_A_NUMBER)?);
     let mut values = [None; OPTIONS.len()];
     while let Some(name) = rest.next() {
         let option = OPTIONS.iter().position(|option| is(name, option)).ok_or(SYNTAX)?;

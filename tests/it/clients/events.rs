@@ -87,7 +87,7 @@ fn ids_survive_kills_and_splits() {
 #[test]
 fn at_full_memory_new_ids_are_refused_and_no_duplicate_counts() {
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "1", "--memory-max", "16MiB"]);
+    let server = Server::start(folder.path(), &["--stores", "1", "--shards", "1", "--memory-max", "4MiB"]);
     // A connection does not retry.
     let mut connection = server.connect();
     let mut send = |batch: u64| {
