@@ -53,6 +53,7 @@ use crate::sessions::token::SessionSecret;
 use crate::store::Store;
 use crate::store::output::Broadcast;
 use crate::store::part::Ticket;
+use crate::types::calendar::Calendar;
 use crate::types::clock::WallClock;
 use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
@@ -346,6 +347,12 @@ impl Gateway {
     #[must_use]
     pub fn namespace_named(&self, name: &str) -> Option<&Namespace> {
         self.view.namespaces.named(name)
+    }
+
+    /// The calendar of a namespace, if it has one.
+    #[must_use]
+    pub fn calendar(&self, namespace: &Namespace) -> Option<&Calendar> {
+        self.view.namespaces.calendar(namespace.id)
     }
 
     /// The cluster's format level, as far as this node knows.

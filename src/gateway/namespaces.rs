@@ -40,7 +40,7 @@ impl KnownNamespaces {
         self.all.find(*self.by_name.get(name)?)
     }
 
-    fn calendar(&self, id: NamespaceId) -> Option<&Calendar> {
+    pub(crate) fn calendar(&self, id: NamespaceId) -> Option<&Calendar> {
         self.all.calendars().get(&id)
     }
 

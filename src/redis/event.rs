@@ -31,8 +31,10 @@ pub(super) struct Event {
 impl Event {
     /// Its call. `namespace` is `None` for the default namespace.
     pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
-        let at = match (namespace.filter(|namespace| namespace.periods.is_some()), self.at) {
-            (Some(namespace), Some(at)) => node.period_start(namespace, at),
+        let calendar = namespace.and_then(|namespace| node.calendar(namespace));
+        let at = match (namespace.and_then(|namespace| namespace.periods), self.at) {
+            (_, Some(at)) if let Some(calendar) = calendar => Some(calendar.start(at, 0)),
+            (Some(periods), Some(at)) => Some(periods.start(periods.number(at))),
             (Some(_), None) => return Err("ERR the namespace has periods: give the time of the event with AT".into()),
             (None, Some(_)) => return Err("ERR AT needs a namespace with periods: name it with IN".into()),
             (None, None) => None,

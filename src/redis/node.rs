@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::ids::{FormatLevel, UnixSeconds};
+use crate::types::calendar::Calendar;
+use crate::types::ids::FormatLevel;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -10,9 +11,9 @@ use crate::types::user::{LoginError, Right, Token};
 pub trait Node {
     /// The namespace with this name, as far as the node knows. It knows all that were in earlier replies.
     fn namespace(&self, name: &str) -> Option<&Namespace>;
-    /// When the period of a time begins. `None` if the namespace has no periods. The default knows no calendars.
-    fn period_start(&self, namespace: &Namespace, time: UnixSeconds) -> Option<UnixSeconds> {
-        namespace.periods.map(|periods| periods.start(periods.number(time)))
+    /// The calendar of a namespace, if it has one.
+    fn calendar(&self, _: &Namespace) -> Option<&Calendar> {
+        None
     }
     /// The cluster's format level.
     fn level(&self) -> FormatLevel;

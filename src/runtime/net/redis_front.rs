@@ -8,6 +8,7 @@ use super::cut_off::CutOffDetector;
 use crate::gateway::{ConnectionId, Gateway};
 use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Progress, Scratch, Scripts, Session, unsupported};
+use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -136,6 +137,10 @@ struct NodeView<'a> {
 impl redis::Node for NodeView<'_> {
     fn namespace(&self, name: &str) -> Option<&Namespace> {
         self.gateway.namespace_named(name)
+    }
+
+    fn calendar(&self, namespace: &Namespace) -> Option<&Calendar> {
+        self.gateway.calendar(namespace)
     }
 
     fn level(&self) -> FormatLevel {
