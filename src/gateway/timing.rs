@@ -4,7 +4,7 @@ use crate::types::limits::{LEADER_WAIT_MICROS_MAX, RAFT_ELECTION_MICROS, REQUEST
 
 /// Syncs up to this time count as queueing delay, because large writes make them longer. Slower syncs count less and less,
 /// and not at all from three times this time on: no window would shorten them.
-const FAST_SYNC_MICROS_MAX: u64 = 100_000;
+const FAST_SYNC_MICROS_MAX: u64 = 60_000;
 /// A request waits this many election timeouts for a leader.
 const LEADER_WAIT_ELECTIONS: u64 = 5;
 /// Upper limit of that wait. A part must be refused before its request times out as `Unknown`.

@@ -15,7 +15,7 @@ use crate::types::ids::Micros;
 use crate::types::window::CongestionWindow;
 
 /// The delay that heavy clients may cause for light ones. Round trips and slow syncs come on top.
-const DELAY_MICROS_TARGET: u64 = 250_000;
+const DELAY_MICROS_TARGET: u64 = 150_000;
 /// The first and smallest window, bytes. A link of 20 Mbit/s carries it in 50 ms.
 const WINDOW_BYTES_MIN: usize = 128 << 10;
 /// Maximum size of a write that may start although the window is full, bytes.
