@@ -1,7 +1,7 @@
 //! Saves pages to a checkpoint, and restores counters from one. A checkpoint is what Raft calls a snapshot.
 //!
 //! A saved page consists of its position in the page order, the index a of the last log entry that had been applied to
-//! it, and its counters in storage order. The flags of the candidate set are not saved. The highest keys are selected
+//! it, and its counters in storage order. The flags of the candidate set are not restored. The highest keys are selected
 //! again while the pages are restored, because another page may have been saved before a key rose, and this one after
 //! (rule C2).
 //!
@@ -49,7 +49,7 @@ impl PageView<'_> {
     #[must_use]
     pub fn save_image(self, applied: Index, image: &mut PageImage) -> bool {
         image.applied = applied.0;
-        self.table.save_image(self.page, image)
+        self.page.save_image(image)
     }
 
     /// Copies the page into `piece`, whose buffers are used again. The column of deadlines stays empty if no key has one.

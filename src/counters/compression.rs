@@ -45,6 +45,8 @@ const OUTDATED_DIVISOR: u64 = 3;
 const IMPROVEMENT_DIVISOR: u64 = 16;
 /// A namespace trains at the latest after this many new keys, or as many as the reviewed table has.
 const TRAINING_INTERVAL_KEYS: u64 = 1 << 20;
+/// The same while its keys are plain. Then no drift shows that they have changed.
+const PLAIN_TRAINING_INTERVAL_KEYS: u64 = 1 << 15;
 /// A sample comes from at least this many pages, if the table has them.
 const SAMPLE_PAGES_MIN: usize = 4;
 /// A sample comes from at most this many pages. Deletes can leave any number of empty ones.
@@ -147,7 +149,7 @@ impl Compressor {
             return Some(newest);
         }
         let shared = self.namespace.intern(symbols);
-        if self.namespace.reviews.borrow().training_at == 0 {
+        if self.namespace.reviews.borrow().trained_at == 0 {
             self.namespace.set_newest(Some(Rc::clone(&shared)));
         }
         Some(shared)
@@ -183,7 +185,9 @@ impl Compressor {
         let reviews = &mut *self.namespace.reviews.borrow_mut();
         let inserted = reviews.reviewed_keys + reviews.new_keys;
         (reviews.reviewed_keys, reviews.new_keys, reviews.new_bytes) = (inserted, 0, 0);
-        let must_train = inserted >= reviews.training_at || thresholds.is_restless;
+        let interval = if self.newest().is_some() { TRAINING_INTERVAL_KEYS } else { PLAIN_TRAINING_INTERVAL_KEYS };
+        let interval = (3 * reviews.trained_at).min(interval.max(keys));
+        let must_train = inserted >= reviews.trained_at + interval || thresholds.is_restless;
         if self.newest().is_none() && !must_train {
             return false;
         }
@@ -194,7 +198,7 @@ impl Compressor {
         if !must_train && !present.has_drifted_from(reviews.expected) {
             return false;
         }
-        reviews.training_at = inserted + (3 * inserted).clamp(1, keys.max(TRAINING_INTERVAL_KEYS));
+        reviews.trained_at = inserted;
         let trained = Symbols::train(&half(0));
         let new = Sizes::of(&trial, Some(&trained));
         let is_better = new.saves_enough() && new.stored + new.stored / IMPROVEMENT_DIVISOR < present.stored;
@@ -240,8 +244,7 @@ impl Compressor {
         Some((own, newest))
     }
 
-    /// Whether symbols are used even where they save nothing.
-    pub(super) fn is_restless(&self) -> bool {
+    fn is_restless(&self) -> bool {
         self.thresholds.is_some_and(|thresholds| thresholds.is_restless)
     }
 

@@ -65,8 +65,8 @@ pub(super) struct Reviews {
     pub(super) new_keys: u64,
     /// Their size.
     pub(super) new_bytes: usize,
-    /// The value of `reviewed_keys` from which a review trains in any case; 0 before the first training.
-    pub(super) training_at: u64,
+    /// The value of `reviewed_keys` at the last training; 0 before the first.
+    pub(super) trained_at: u64,
     /// What the newest symbol table made of the sample of the last training.
     pub(super) expected: Sizes,
 }

@@ -11,10 +11,12 @@ use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::operation::KeyState;
 
 impl Page {
-    /// Copies the page into an image. Returns false if an image cannot hold it.
+    /// Copies the page into an image. Returns false if it has to be saved with plain keys.
     pub(in crate::counters) fn save_image(&self, image: &mut PageImage) -> bool {
         (image.position, image.depth, image.keys) = (self.prefix, self.depth, self.len() as u32);
-        self.subtable.is_none() && self.arena.save_image(image)
+        // The disk reserve goes by the memory with plain keys. With its symbols, a very small page can exceed that.
+        let bytes_max = self.heap_bytes() + self.saved_bytes();
+        self.subtable.is_none() && self.arena.save_image(image) && image.symbols.len() + image.blocks.len() <= bytes_max
     }
 
     /// Builds a page of `keys` counters that was last changed at `changed`.

@@ -1,7 +1,7 @@
 //! Restores a table from the pages of a checkpoint, and describes which part of the table each page covers.
 
 use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
-use crate::archive::{ArchivedPageImage, PageImage};
+use crate::archive::ArchivedPageImage;
 use crate::counters::compression::Compression;
 use crate::counters::hashing::Hashing;
 use crate::counters::page::{Page, Place, end};
@@ -112,12 +112,6 @@ impl Table {
                 Extent { position: subtable.prefix, depth: subtable.depth, second: Some((prefix, depth)) }
             }
         }
-    }
-
-    /// Copies a page into an image. Returns false if the page has to be saved with plain keys.
-    pub(in crate::counters) fn save_image(&self, page: &Page, image: &mut PageImage) -> bool {
-        // A small page saves less than its symbols take, and the disk reserve goes by plain keys.
-        page.save_image(image) && (image.symbols.len() <= page.saved_bytes() || self.shared.compressor.is_restless())
     }
 
     /// The position of a key in the page order.

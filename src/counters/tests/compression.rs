@@ -207,6 +207,22 @@ fn only_tables_of_one_namespace_share_symbols_and_the_last_table_frees_them() {
     assert_eq!(config.pool.symbol_bytes(), 0);
 }
 
+#[test]
+fn a_table_that_is_too_small_to_train_stays_compressed_after_a_restart() {
+    let [before, after] = [(); 2].map(|()| config(Some(Compression::DEFAULT)));
+    let [_large, small] = [5_000, 70].map(|count| filled(&before, (0..count).map(|number| NUMBERS(number, 0))));
+    assert_eq!((small.saved_bytes(), restarted(&small, &after).saved_bytes()), (1_024, 1_024));
+}
+
+#[test]
+fn keys_are_compressed_soon_after_keys_that_did_not_shrink() {
+    let random = || (0..70_000).map(|number| RANDOM(number, 0));
+    let mut counters = filled(&config(Some(Compression::DEFAULT)), random());
+    random().for_each(|key| update(&mut counters, Update::Delete, &key, 0));
+    (0..60_000).for_each(|number| update(&mut counters, Update::Add, &NUMBERS(number, 0), 1));
+    assert!(counters.saved_bytes() > 60_000 * 8, "{} bytes", counters.saved_bytes());
+}
+
 /// Keys of another kind replace the first ones, and the table does not grow.
 #[test]
 fn symbols_follow_the_keys() {

@@ -55,7 +55,7 @@ fn checkpoint() -> (Vec<u8>, CheckpointRef, Vec<(usize, bool)>) {
         }
         for page in counters.pages() {
             envelopes.push((file.len(), true));
-            if envelopes.len().is_multiple_of(2) {
+            if envelopes.len().is_multiple_of(2) && !page.is_empty() {
                 let mut image = PageImage::default();
                 assert!(page.save_image(at.index, &mut image));
                 cursor.seal(EnvelopeKind::PageImage, &image, &mut file);
