@@ -66,7 +66,7 @@ pub struct StoredId {
     pub hash: KeyHash,
     /// The part that does not depend on the cluster.
     pub record: EventRecord,
-    index_bits: u64,
+    pub(super) index_bits: u64,
 }
 
 impl StoredId {
