@@ -22,6 +22,8 @@
 // A request is retried until [Options.Timeout]. If a write was sent and has no reply by then, the
 // error is ErrUnknown too, and has a request id for [Client.Resolve].
 //
+// [Counters.IncrementOnce] and [Counters.IncrementEvents] are safe to repeat after any error.
+//
 // Series, TopOfPeriods, Rank and Items make several requests. Use the context to limit their total time.
 package dkc
 
@@ -91,7 +93,7 @@ func (c *Client) Namespace(name string) Counters {
 // CreateNamespace creates a namespace, and returns its counters. It succeeds if the namespace
 // exists with the same settings, so it can be repeated after any error.
 //
-// Options: [Min], [Max], [ResetEvery], [ExistOK].
+// Options: [Min], [Max], [ResetEvery], [Calendar], [ExistOK].
 func (c *Client) CreateNamespace(ctx context.Context, name string, options ...Option) (Counters, error) {
 	counters := c.Namespace(name)
 	_, err := counters.do(ctx, request{operation: opCreateNamespace}, options)
@@ -104,6 +106,9 @@ type NamespaceSettings struct {
 	// Every and Keep are as in [ResetEvery]. Both are 0 without periods.
 	Every time.Duration
 	Keep  int
+	// Unit and Zone are set instead of Every for a [Calendar].
+	Unit CalendarUnit
+	Zone string
 	// Min and Max are the bounds. The smallest and the largest int64 mean none.
 	Min, Max int64
 }

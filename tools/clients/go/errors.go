@@ -45,18 +45,18 @@ const (
 // The reasons for a refusal.
 const (
 	ErrMalformed       Code = codeMalformed       // The request violates the protocol.
-	ErrTooLarge        Code = codeTooLarge        // A key is empty or too long, or a batch, k or a window is too large.
+	ErrTooLarge        Code = codeTooLarge        // A key or an id is empty or too long, or a batch, k or a window is too large.
 	ErrUnsupported     Code = codeUnsupported     // The cluster is too old for the request.
 	ErrOverflow        Code = codeOverflow        // The count would not fit into an int64.
 	ErrOverloaded      Code = codeOverloaded      // The server was overloaded until the timeout.
 	ErrUnavailable     Code = codeUnavailable     // The shard had no leader until the timeout.
-	ErrMemoryFull      Code = codeMemoryFull      // The server has no memory for a new key.
+	ErrMemoryFull      Code = codeMemoryFull      // The server has no memory for a new key or id.
 	ErrDiskFull        Code = codeDiskFull        // The server's disk is full.
 	ErrWrongShard      Code = codeWrongShard      // The shard was moving until the timeout.
 	ErrShuttingDown    Code = codeShuttingDown    // The server was stopping.
 	ErrForgotten       Code = codeForgotten       // Servers have dropped the outcome.
 	ErrSessionExpired  Code = codeSessionExpired  // The session of the request has ended.
-	ErrOtherContent    Code = codeOtherContent    // The number of the request was used for another request.
+	ErrOtherContent    Code = codeOtherContent    // The event id is known with another delta.
 	ErrFenced          Code = codeFenced          // [Client.Resolve] has cancelled the request.
 	ErrSessionTaken    Code = codeSessionTaken    // Another client has the session.
 	ErrBadSession      Code = codeBadSession      // The request id is not of this cluster.

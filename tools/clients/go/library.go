@@ -7,20 +7,24 @@ package dkc
 
 enum {
     GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
-    GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE
+    GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
+    GO_INCREMENT_ONCE
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
 // The library keeps none of them.
 static int32_t go_submit(dkc_client *client, int operation, dkc_request request, const char *namespace_name,
                          uint32_t count, const uint8_t *keys, const uint32_t *ends, const int64_t *deltas,
+                         const uint8_t *ids, const uint32_t *id_ends, uint32_t id_ttl_seconds, uint32_t unit, const char *zone,
                          uint32_t k, uint32_t periods, uint32_t period_seconds, int64_t periods_kept, const char *id, uint64_t tag) {
     // An empty key has no address in Go.
     dkc_batch batch = {.size = sizeof batch, .count = count, .keys = keys ? keys : (const uint8_t *)"", .ends = ends, .deltas = deltas};
+    dkc_event_ids event_ids = {.size = sizeof event_ids, .ttl_seconds = id_ttl_seconds, .ids = ids, .ends = id_ends};
     request.size = sizeof request;
     request.namespace_name = namespace_name;
     switch (operation) {
     case GO_INCREMENT: return dkc_increment(client, &batch, &request, tag);
+    case GO_INCREMENT_ONCE: return dkc_increment_once(client, &batch, &event_ids, &request, tag);
     case GO_GET: return dkc_get(client, &batch, &request, tag);
     case GO_DELETE: return dkc_delete(client, &batch, &request, tag);
     case GO_SET: return dkc_set(client, &batch, &request, tag);
@@ -35,7 +39,9 @@ static int32_t go_submit(dkc_client *client, int operation, dkc_request request,
     case GO_SET_NAMESPACE: return dkc_set_namespace(client, periods_kept, &request, tag);
     case GO_CLEAR_NAMESPACE: return dkc_clear_namespace(client, &request, tag);
     case GO_DROP_NAMESPACE: return dkc_drop_namespace(client, &request, tag);
-    default: return dkc_create_namespace(client, period_seconds, (uint32_t)periods_kept, &request, tag);
+    default:
+        if (unit != 0) return dkc_create_calendar_namespace(client, unit, zone, (uint32_t)periods_kept, &request, tag);
+        return dkc_create_namespace(client, period_seconds, (uint32_t)periods_kept, &request, tag);
     }
 }
 */
@@ -55,6 +61,7 @@ const (
 	MaxKeyBytes  = C.DKC_KEY_BYTES_MAX  // The length of a key: 1,024.
 	MaxBatchKeys = C.DKC_BATCH_KEYS_MAX // The keys in a batch: 16,384.
 	MaxTopKeys   = C.DKC_TOP_KEYS_MAX   // The k of [Counters.Top]: 10,000.
+	MaxIDBytes   = C.DKC_ID_BYTES_MAX   // The length of an event id: 256.
 )
 
 const (
@@ -69,6 +76,10 @@ const (
 	flagLocal         = C.DKC_LOCAL
 	flagInheritBounds = C.DKC_INHERIT_BOUNDS
 	flagExistOK       = C.DKC_EXIST_OK
+
+	unitDay   = C.DKC_DAY
+	unitWeek  = C.DKC_WEEK
+	unitMonth = C.DKC_MONTH
 
 	fateApplied       = C.DKC_FATE_APPLIED
 	fateNotApplied    = C.DKC_FATE_NOT_APPLIED
@@ -107,6 +118,7 @@ type operation int
 
 const (
 	opIncrement       operation = C.GO_INCREMENT
+	opIncrementOnce   operation = C.GO_INCREMENT_ONCE
 	opGet             operation = C.GO_GET
 	opDelete          operation = C.GO_DELETE
 	opSet             operation = C.GO_SET
@@ -200,6 +212,7 @@ func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
 	b := r.batch
 	status := C.go_submit(l.client, C.int(r.operation), options, cString(r.scope.namespace),
 		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
+		(*C.uint8_t)(address(r.ids.keys)), (*C.uint32_t)(address(r.ids.ends)), C.uint32_t(r.idTTLSeconds), C.uint32_t(r.unit), cString(r.zone),
 		C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept), cString(r.id), C.uint64_t(tag))
 	if status == C.DKC_OK || status == C.DKC_FULL {
 		return nil, status == C.DKC_FULL
@@ -265,26 +278,41 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 	for _, maxError := range column(result.errors, count) {
 		r.maxErrors = append(r.maxErrors, uint64(maxError))
 	}
-	if ends := column(result.ends, count); ends != nil {
-		keys := column((*byte)(result.keys), int(ends[count-1]))
-		r.keys = make([]string, count)
-		start := C.uint32_t(0)
-		for i, end := range ends {
-			r.keys[i], start = string(keys[start:end]), end
-		}
+	for _, duplicate := range column(result.duplicates, count) {
+		r.duplicates = append(r.duplicates, duplicate != 0)
 	}
+	r.keys = unpack(result.keys, column(result.ends, count))
 	for i, start := range column(result.starts, count) {
 		r.series = append(r.series, PeriodCount{Start: time.Unix(int64(start), 0), Count: r.results[i].Count})
 	}
+	for i, offset := range column(result.utc_offsets, count) {
+		r.series[i].Start = r.series[i].Start.In(time.FixedZone("", int(offset)))
+	}
+	zones := unpack(result.zones, column(result.zone_ends, count))
 	for i, seconds := range column(result.period_seconds, count) {
 		r.namespaces = append(r.namespaces, NamespaceSettings{
 			Name:  r.keys[i],
 			Every: time.Duration(seconds) * time.Second,
+			Unit:  CalendarUnit(column(result.units, count)[i]),
+			Zone:  zones[i],
 			Keep:  int(column(result.periods_kept, count)[i]),
 			Min:   int64(column(result.minimums, count)[i]),
 			Max:   int64(column(result.maximums, count)[i]),
 		})
 	}
+}
+
+// unpack copies strings that are packed like the keys of a batch.
+func unpack(first *C.uint8_t, ends []C.uint32_t) []string {
+	if ends == nil {
+		return nil
+	}
+	bytes := column((*byte)(first), int(ends[len(ends)-1]))
+	texts, start := make([]string, len(ends)), C.uint32_t(0)
+	for i, end := range ends {
+		texts[i], start = string(bytes[start:end]), end
+	}
+	return texts
 }
 
 func (l library) lastError() *Error {

@@ -9,7 +9,7 @@ type Option func(*request)
 
 // Min refuses a new count below the minimum, with [ErrOutOfBounds]. A key that does not exist
 // counts as 0. Min or [Max] in a call replaces both bounds of the namespace, unless the call has
-// [InheritBounds].
+// [InheritBounds] or event ids.
 func Min(minimum int64) Option {
 	return func(r *request) {
 		r.flags |= flagMinimum
@@ -31,7 +31,7 @@ func InheritBounds() Option {
 	return func(r *request) { r.flags |= flagInheritBounds }
 }
 
-// ExistOK accepts an existing namespace with other bounds or another retention, and keeps them.
+// ExistOK accepts an existing namespace with other bounds, retention or zone, and keeps them.
 // Use it when an application starts: an operator may have changed the settings.
 func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }
@@ -49,6 +49,16 @@ func TTL(ttl time.Duration) Option {
 	return func(r *request) {
 		r.require(ttl >= 0, "the TTL is negative")
 		r.ttlMillis = roundUp(ttl, time.Millisecond)
+	}
+}
+
+// IDTTL keeps new event ids for at least this time, instead of 24 hours. The limit is 35 days.
+func IDTTL(ttl time.Duration) Option {
+	return func(r *request) {
+		seconds := roundUp(ttl, time.Second)
+		r.require(r.operation == opIncrementOnce, "only IncrementOnce and IncrementEvents take IDTTL")
+		r.require(ttl > 0 && fitsUint32(int64(seconds)), "the TTL of ids is out of range")
+		r.idTTLSeconds = uint32(seconds)
 	}
 }
 
@@ -86,7 +96,28 @@ func ResetEvery(period time.Duration, keep int) Option {
 		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes ResetEvery")
 		r.require(seconds > 0 && period%time.Second == 0, "a period has whole seconds, and at least one")
 		r.require(fitsUint32(seconds) && fitsUint32(int64(keep)), "the period or the retention is out of range")
-		r.periodSeconds, r.periodsKept = uint32(seconds), int64(keep)
+		r.unit, r.periodSeconds, r.periodsKept = 0, uint32(seconds), int64(keep)
+	}
+}
+
+// CalendarUnit is a period that begins at midnight in a time zone.
+type CalendarUnit uint8
+
+// The calendar periods.
+const (
+	Day   CalendarUnit = unitDay
+	Week  CalendarUnit = unitWeek // It begins on Monday.
+	Month CalendarUnit = unitMonth
+)
+
+// Calendar is like [ResetEvery], with calendar periods. The zone is an IANA name, such as
+// "Europe/Berlin"; empty means UTC.
+func Calendar(unit CalendarUnit, zone string, keep int) Option {
+	return func(r *request) {
+		r.require(r.operation == opCreateNamespace, "only CreateNamespace takes Calendar")
+		r.require(unit != 0 && fitsUint32(int64(keep)), "the unit or the retention is out of range")
+		r.require(isCString(zone), "the zone has a zero byte")
+		r.unit, r.zone, r.periodsKept = unit, zone, int64(keep)
 	}
 }
 

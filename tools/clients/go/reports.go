@@ -9,6 +9,7 @@ import (
 
 // PeriodCount is the count of a key in one period.
 type PeriodCount struct {
+	// Start has the UTC offset of the namespace's zone, if that has a [Calendar].
 	Start time.Time
 	// Count is 0 if the period does not have the key.
 	Count int64

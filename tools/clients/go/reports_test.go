@@ -79,3 +79,14 @@ func TestReportHasEachPeriodOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestReportHasCalendarMonthsInTheirZone(t *testing.T) {
+	now := time.Now().In(must(time.LoadLocation("Europe/Berlin")))
+	months := newNamespace(t, open(t, plain(t)), Calendar(Month, "Europe/Berlin", 13))
+	series := must(months.At(now).Series(background, "a", 12))
+	equal(t, len(series), 12)
+	for i, period := range series {
+		want := time.Date(now.Year(), now.Month()+time.Month(i-11), 1, 0, 0, 0, 0, now.Location())
+		equal(t, period.Start.Format(time.RFC3339), want.Format(time.RFC3339))
+	}
+}

@@ -21,6 +21,10 @@ type request struct {
 	operation                 operation
 	scope                     scope
 	batch                     batch
+	ids                       batch // Its keys are the event ids.
+	idTTLSeconds              uint32
+	unit                      CalendarUnit
+	zone                      string
 	flags                     uint32
 	minimum, maximum          int64
 	ttlMillis, lastSeconds    uint64
@@ -83,6 +87,7 @@ type reply struct {
 	failure    *Error   // nil after success.
 	results    []Result // One for each key, or none if the failure is about the whole request.
 	keys       []string
+	duplicates []bool
 	maxErrors  []uint64
 	since      time.Time
 	age        time.Duration

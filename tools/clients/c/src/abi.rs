@@ -32,9 +32,11 @@ pub(crate) const NO_COUNTS: u32 = 8;
 pub(crate) const LOCAL: u32 = 16;
 pub(crate) const INHERIT_BOUNDS: u32 = 32;
 pub(crate) const EXIST_OK: u32 = 64;
+pub(crate) const AT_DATE: u32 = 128;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;
+pub(crate) const EVENT_OVERHEAD_BYTES: usize = 16;
 
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
@@ -57,6 +59,15 @@ pub(crate) struct DkcBatch {
     pub(crate) keys: *const std::ffi::c_void,
     pub(crate) ends: *const u32,
     pub(crate) deltas: *const i64,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
+pub(crate) struct DkcEventIds {
+    pub(crate) size: u32,
+    pub(crate) ttl_seconds: u32,
+    pub(crate) ids: *const std::ffi::c_void,
+    pub(crate) ends: *const u32,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -104,6 +115,11 @@ pub(crate) struct DkcResult {
     pub(crate) periods_kept: *const u32,
     pub(crate) minimums: *const i64,
     pub(crate) maximums: *const i64,
+    pub(crate) units: *const u8,
+    pub(crate) zones: *const u8,
+    pub(crate) zone_ends: *const u32,
+    pub(crate) utc_offsets: *const i32,
+    pub(crate) duplicates: *const u8,
 }
 
 impl DkcResult {
@@ -137,5 +153,10 @@ impl DkcResult {
         periods_kept: std::ptr::null(),
         minimums: std::ptr::null(),
         maximums: std::ptr::null(),
+        units: std::ptr::null(),
+        zones: std::ptr::null(),
+        zone_ends: std::ptr::null(),
+        utc_offsets: std::ptr::null(),
+        duplicates: std::ptr::null(),
     };
 }

@@ -5,7 +5,10 @@ use dkc::client::core::Answer;
 use dkc::client::expiry::ExpiringIncrement;
 use dkc::client::report::{Page, Rank, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
-use dkc::client::{BoundedCount, ClientError, IncrementOptions, Limit, Namespace, Periods, resolved};
+use dkc::client::{
+    BoundedCount, Calendar, ClientError, EventOptions, IncrementOptions, Limit, Namespace, NamespaceInfo, Periods,
+    resolved,
+};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::BATCH_KEYS_MAX;
@@ -17,6 +20,7 @@ use std::ptr::null;
 
 const OK: u8 = ErrorCode::Ok as u8;
 const NO_KEY: u8 = ErrorCode::NoKey as u8;
+const NO_LIMIT: Limit = Limit { bounds: Bounds::NONE, resets_at: None };
 
 /// The codes of a reply without a refusal. This saves an allocation for most results.
 static ALL_OK: [u8; BATCH_KEYS_MAX] = [OK; BATCH_KEYS_MAX];
@@ -32,10 +36,10 @@ pub(crate) enum Kind {
     Expiring { options: IncrementOptions, deltas: Vec<i64> },
     /// Operations that replace counts or TTLs.
     Replacing,
-    /// The creation of a namespace.
-    Creating { wanted: Box<Namespace>, exist_ok: bool },
-    /// The lookup after a refused creation. The refusal stands unless a compatible namespace exists.
-    Finding { wanted: Box<Namespace>, refusal: Box<Failure> },
+    /// Increments with ids.
+    Events { options: EventOptions },
+    /// The creation of a namespace. If it is refused, a namespace that is compatible with `or_find` will do.
+    Creating { name: String, or_find: Option<Box<Namespace>> },
     /// Another change of a namespace.
     Changing,
     /// A request that changes no count.
@@ -115,6 +119,10 @@ pub(crate) struct Outcome {
     periods_kept: Vec<u32>,
     minimums: Vec<i64>,
     maximums: Vec<i64>,
+    units: Vec<u8>,
+    zones: PackedKeys,
+    utc_offsets: Vec<i32>,
+    duplicates: Vec<u8>,
 }
 
 impl From<Failure> for Outcome {
@@ -130,10 +138,23 @@ impl From<Failure> for Box<Outcome> {
     }
 }
 
-impl From<Series> for Outcome {
-    fn from(series: Series) -> Outcome {
-        let (starts, counts): (Vec<_>, _) = series.periods.iter().map(|period| (period.start.0, period.count)).unzip();
-        Outcome { since: starts.first().copied().unwrap_or(0), starts, ..Outcome::of_rows(counts) }
+impl From<Vec<NamespaceInfo>> for Outcome {
+    fn from(all: Vec<NamespaceInfo>) -> Outcome {
+        let mut outcome = Outcome::of_rows(vec![0; all.len()]);
+        for NamespaceInfo { namespace, calendar, .. } in &all {
+            let ((seconds, kept), unit, zone) = match calendar {
+                Some(calendar) => ((0, calendar.kept), calendar.unit as u8, calendar.zone.as_str()),
+                None => (Periods::numbers(namespace.periods), 0, ""),
+            };
+            outcome.keys.push(namespace.name.as_bytes());
+            outcome.period_seconds.push(seconds);
+            outcome.periods_kept.push(kept);
+            outcome.minimums.push(namespace.bounds.minimum);
+            outcome.maximums.push(namespace.bounds.maximum);
+            outcome.units.push(unit);
+            outcome.zones.push(zone.as_bytes());
+        }
+        outcome
     }
 }
 
@@ -163,17 +184,13 @@ impl From<Page> for Outcome {
 impl Outcome {
     pub(crate) fn new(kind: &Kind, result: Result<Answer, ClientError>) -> Outcome {
         let outcome = match result {
+            Ok(Answer::Incremented(reply)) if let Kind::Events { options } = kind => {
+                Outcome::of_events(*options, &reply)
+            }
             Ok(Answer::Incremented(reply)) => Outcome::of_write(kind, reply),
             Ok(Answer::Counts(reply)) => Outcome::of_counts(reply),
             Ok(Answer::Top(reply)) => Outcome::of_top(reply),
             Ok(Answer::Resolved(resolved)) => Outcome::of_fate(resolved.fate),
-            Ok(Answer::Namespaces(all)) => match kind {
-                Kind::Finding { wanted, refusal } if !all.iter().any(|known| known.is_compatible_with(wanted)) => {
-                    Failure::clone(refusal).into()
-                }
-                Kind::Read => Outcome::of_namespaces(&all),
-                _ => Outcome::default(),
-            },
             Ok(_) => Outcome::default(),
             Err(error) => Failure::from(error).into(),
         };
@@ -186,7 +203,7 @@ impl Outcome {
 
     /// The struct for C. Its pointers stay valid if the outcome is moved.
     pub(crate) fn view(&self, tag: u64) -> DkcResult {
-        let Limit { bounds, resets_at } = self.limit.unwrap_or(Limit { bounds: Bounds::NONE, resets_at: None });
+        let Limit { bounds, resets_at } = self.limit.unwrap_or(NO_LIMIT);
         DkcResult {
             status: self.status,
             tag,
@@ -215,6 +232,11 @@ impl Outcome {
             periods_kept: column(&self.periods_kept),
             minimums: column(&self.minimums),
             maximums: column(&self.maximums),
+            units: column(&self.units),
+            zones: column(&self.zones.bytes),
+            zone_ends: column(&self.zones.ends),
+            utc_offsets: column(&self.utc_offsets),
+            duplicates: column(&self.duplicates),
             ..DkcResult::EMPTY
         }
     }
@@ -237,12 +259,11 @@ impl Outcome {
         Outcome { count: counts.len(), codes: vec![OK; counts.len()], counts, ..Outcome::default() }
     }
 
-    fn of_namespaces(all: &[Namespace]) -> Outcome {
-        let mut keys = PackedKeys::default();
-        all.iter().for_each(|namespace| keys.push(namespace.name.as_bytes()));
-        let (period_seconds, periods_kept) = all.iter().map(|namespace| Periods::numbers(namespace.periods)).unzip();
-        let (minimums, maximums) = all.iter().map(|Namespace { bounds, .. }| (bounds.minimum, bounds.maximum)).unzip();
-        Outcome { keys, period_seconds, periods_kept, minimums, maximums, ..Outcome::of_rows(vec![0; all.len()]) }
+    pub(crate) fn of_series(series: &Series, calendar: Option<&Calendar>) -> Outcome {
+        let (starts, counts): (Vec<_>, _) = series.periods.iter().map(|period| (period.start.0, period.count)).unzip();
+        let utc_offsets =
+            series.periods.iter().filter_map(|period| Some(calendar?.offsets.seconds_at(period.start))).collect();
+        Outcome { since: starts.first().copied().unwrap_or(0), starts, utc_offsets, ..Outcome::of_rows(counts) }
     }
 
     fn of_counts(reply: GetReply) -> Outcome {
@@ -298,12 +319,31 @@ impl Outcome {
                 });
                 options.limit(limit)
             }
-            Kind::Replacing | Kind::Creating { .. } | Kind::Finding { .. } | Kind::Changing | Kind::Read => {
+            Kind::Replacing | Kind::Creating { .. } | Kind::Events { .. } | Kind::Changing | Kind::Read => {
                 outcome.read_operations(&operations, |_, operation| read_replaced(operation));
                 IncrementOptions::default().limit(limit)
             }
         };
-        outcome.summarize(limit);
+        outcome.summarize(limit, |_, code| code);
+        outcome
+    }
+
+    fn of_events(options: EventOptions, reply: &IncrementReply) -> Outcome {
+        let (mut outcome, mut limit) = (Outcome { count: reply.len(), ..Outcome::default() }, None);
+        for position in 0..reply.len() {
+            let event = options.outcome(reply, position);
+            let (code, count) = match event.as_ref().map(|event| event.count) {
+                Ok(BoundedCount::Applied(count)) => (ErrorCode::Ok, count),
+                Ok(BoundedCount::OutOfBounds(count)) => (ErrorCode::OutOfBounds, count),
+                Err(ClientError::Refused { code, .. }) => (*code, 0),
+                Err(error) => return Failure::new(Status::Unknown, error.to_string()).into(),
+            };
+            outcome.codes.push(code as u8);
+            outcome.counts.push(count);
+            outcome.duplicates.push(event.as_ref().is_ok_and(|event| !event.is_new).into());
+            limit = limit.or(event.ok().and_then(|event| event.limit));
+        }
+        outcome.summarize(limit.unwrap_or(NO_LIMIT), |position, _| reply.outcome(position));
         outcome
     }
 
@@ -337,8 +377,8 @@ impl Outcome {
         }
     }
 
-    /// Sets the status from the codes, and describes the first refusal.
-    fn summarize(&mut self, limit: Limit) {
+    /// Sets the status from the codes, and describes the first refusal. `cause` may know a more exact code for it.
+    fn summarize(&mut self, limit: Limit, cause: impl Fn(usize, ErrorCode) -> ErrorCode) {
         let is_refusal = |code: &u8| ![OK, NO_KEY].contains(code);
         let Some(first) = self.codes.iter().position(is_refusal) else { return };
         self.refused = self.codes.iter().filter(|code| is_refusal(code)).count();
@@ -347,7 +387,7 @@ impl Outcome {
         if self.codes.contains(&(ErrorCode::OutOfBounds as u8)) {
             self.limit = Some(limit).filter(|limit| limit.bounds != Bounds::NONE);
         }
-        let reason = match (ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused), self.limit) {
+        let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => limit.explain(*count),
             (code, _) => code.advice().to_owned(),
         };

@@ -1,14 +1,18 @@
 //! Turns the arguments of a function into a request.
 
 use crate::abi::{
-    EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE, TTL_KEY_OVERHEAD_BYTES,
+    EVENT_OVERHEAD_BYTES, EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE,
+    TTL_KEY_OVERHEAD_BYTES,
 };
 use crate::outcome::{Failure, Kind};
 use crate::work::Work;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::core::{Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
-use dkc::client::{IncrementOptions, Namespace, NamespaceChange, Periods};
+use dkc::client::{
+    CalendarUnit, CreateCalendar, EventBatch, EventError, EventOptions, IncrementOptions, Namespace, NamespaceChange,
+    Periods,
+};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
@@ -16,12 +20,20 @@ use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::NamespacesRequest;
 use std::time::Duration;
 
+/// What chooses the period of a request.
+#[derive(Clone, Copy)]
+pub(crate) enum At {
+    Time(UnixSeconds),
+    /// The date of this time in UTC. A calendar takes it as a local date.
+    Date(UnixSeconds),
+}
+
 /// The fields of `dkc_request`. `None` means the default.
 #[derive(Default)]
 pub(crate) struct Parameters<'a> {
     pub(crate) flags: u32,
     pub(crate) namespace: Option<&'a str>,
-    pub(crate) at: Option<UnixSeconds>,
+    pub(crate) at: Option<At>,
     pub(crate) minimum: i64,
     pub(crate) maximum: i64,
     pub(crate) ttl: Option<Duration>,
@@ -42,7 +54,7 @@ pub(crate) struct Request<'a> {
     pub(crate) kind: Kind,
     /// The namespace to look up first.
     pub(crate) namespace: Option<&'a str>,
-    pub(crate) at: Option<UnixSeconds>,
+    pub(crate) at: Option<At>,
     pub(crate) timeout: Option<Duration>,
     /// Its size, for backpressure.
     pub(crate) bytes: usize,
@@ -55,19 +67,25 @@ impl Columns<'_> {
         update: Update,
         mut push: impl FnMut(&mut Batch, &[u8], usize) -> Result<(), BatchError>,
     ) -> Result<Batch, Failure> {
-        let (mut batch, mut start) = (Batch::of(update), 0);
+        let mut batch = Batch::of(update);
         batch.reserve(self.ends.len(), self.keys.len());
-        for (position, end) in self.ends.iter().map(|end| *end as usize).enumerate() {
-            push(&mut batch, &self.keys[start..end], position).map_err(|error| match error {
-                BatchError::Full => {
-                    Failure::too_large(format!("the batch is too large; its first {position} keys fit"))
-                }
-                _ if self.ends.len() == 1 => Failure::too_large(error.to_string()),
-                _ => Failure::too_large(format!("position {position} of the batch: {error}")),
-            })?;
-            start = end;
+        for (position, key) in self.keys().enumerate() {
+            push(&mut batch, key, position).map_err(|error| self.refusal(position, error.into()))?;
         }
         Ok(batch)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let mut start = 0;
+        self.ends.iter().map(move |end| &self.keys[std::mem::replace(&mut start, *end as usize)..*end as usize])
+    }
+
+    fn refusal(&self, position: usize, error: EventError) -> Failure {
+        Failure::too_large(match error {
+            EventError::Batch(BatchError::Full) => format!("the batch is too large; its first {position} keys fit"),
+            _ if self.ends.len() == 1 => error.to_string(),
+            _ => format!("position {position} of the batch: {error}"),
+        })
     }
 
     fn delta(&self, position: usize) -> i64 {
@@ -92,6 +110,26 @@ impl<'a> Parameters<'a> {
         };
         // Servers always return the counts of a request with bounds or a TTL.
         Ok(self.write(batch, kind, options != IncrementOptions::default() || !self.has(NO_COUNTS)))
+    }
+
+    pub(crate) fn increment_once(
+        &self,
+        columns: &Columns<'_>,
+        ids: &Columns<'_>,
+        id_ttl: Option<Duration>,
+    ) -> Result<Request<'a>, Failure> {
+        self.allow(MINIMUM | MAXIMUM | INHERIT_BOUNDS, false)?;
+        let Bounds { minimum, maximum } = self.bounds()?;
+        let options = EventOptions::default()
+            .minimum(self.has(MINIMUM).then_some(minimum))
+            .maximum(self.has(MAXIMUM).then_some(maximum))
+            .id_ttl(id_ttl);
+        let mut events = EventBatch::new(options)?;
+        for (position, (key, id)) in columns.keys().zip(ids.keys()).enumerate() {
+            events.push(key, columns.delta(position), id).map_err(|error| columns.refusal(position, error))?;
+        }
+        let bytes = columns.keys.len() + ids.keys.len() + events.len() * EVENT_OVERHEAD_BYTES;
+        Ok(Request { bytes, ..self.write(events.into(), Kind::Events { options }, true) })
     }
 
     fn increment_options(&self) -> IncrementOptions {
@@ -164,9 +202,24 @@ impl<'a> Parameters<'a> {
             bounds: self.bounds()?,
             ..Namespace::default()
         };
-        let kind = Kind::Creating { wanted: Box::new(namespace.clone()), exist_ok: self.has(EXIST_OK) };
+        let kind = Kind::Creating {
+            name: namespace.name.clone(),
+            or_find: self.has(EXIST_OK).then(|| Box::new(namespace.clone())),
+        };
         let op = Op::Namespaces(NamespacesRequest::Create(namespace));
         Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
+    }
+
+    pub(crate) fn create_calendar(&self, unit: u32, zone: Option<&str>, kept: u32) -> Result<Request<'a>, Failure> {
+        self.allow(MINIMUM | MAXIMUM | EXIST_OK, false)?;
+        let known = u8::try_from(unit).ok().and_then(CalendarUnit::from_u8);
+        let unit = known.ok_or_else(|| Failure::usage(format!("the unit {unit} is not a day, a week or a month")))?;
+        let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
+        let mut call = CreateCalendar::new(name, unit, zone.unwrap_or("UTC"));
+        (call.kept, call.bounds, call.accepts_changes) = (kept, self.bounds()?, self.has(EXIST_OK));
+        // The server accepts other settings itself.
+        let kind = Kind::Creating { name: name.to_owned(), or_find: None };
+        Ok(Request { namespace: None, at: None, ..self.request(Op::Call(call.into()), kind, 0) })
     }
 
     pub(crate) fn report(&self, work: Work) -> Result<Request<'a>, Failure> {
@@ -180,12 +233,7 @@ impl<'a> Parameters<'a> {
     }
 
     pub(crate) fn list_namespaces(&self) -> Result<Request<'a>, Failure> {
-        self.allow(0, false)?;
-        Ok(Request {
-            namespace: None,
-            at: None,
-            ..self.request(Op::Namespaces(NamespacesRequest::List), Kind::Read, 0)
-        })
+        Ok(Request { namespace: None, at: None, ..self.report(Work::ListNamespaces)? })
     }
 
     pub(crate) fn set_namespace(&self, periods_kept: i64) -> Result<Request<'a>, Failure> {

@@ -2,8 +2,10 @@
 
 use crate::outcome::{Failure, Outcome};
 use dkc::client::core::{Answer, Op};
-use dkc::client::report::{Cursor, PageReport, RankReport, Report, SeriesReport, ShardStarts, TopReport};
-use dkc::client::{ClientError, Namespace, NamespaceChange, Scope};
+use dkc::client::report::{
+    Cursor, NamespacesReport, PageReport, RankReport, Report, SeriesReport, ShardStarts, TopReport,
+};
+use dkc::client::{ClientError, Namespace, NamespaceChange, NamespaceInfo, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
@@ -15,6 +17,7 @@ pub(crate) enum Work {
     TopOfPeriods { k: u32, periods: u32 },
     Rank { key: Vec<u8> },
     Page { prefix: Vec<u8>, cursor: Option<Cursor> },
+    ListNamespaces,
     SetNamespace(NamespaceChange),
     ClearNamespace,
     DropNamespace,
@@ -28,17 +31,32 @@ pub(crate) struct Start {
     pub(crate) report: Option<Box<dyn AnyReport>>,
 }
 
+impl Start {
+    pub(crate) fn of_report<R: Report + Send + 'static>(
+        report: R,
+        convert: impl Fn(R::Output) -> Outcome + Send + 'static,
+    ) -> Start {
+        let (scope, op) = report.request();
+        Start { op, scope, report: Some(Box::new(Converted { report, convert })) }
+    }
+}
+
 impl Work {
     /// Whether a cached namespace will not do. Servers take a change with an old id or revision for a retry.
     pub(crate) fn needs_lookup(&self) -> bool {
         matches!(self, Work::SetNamespace(_) | Work::ClearNamespace | Work::DropNamespace)
     }
 
-    pub(crate) fn start(self, namespace: &Namespace, scope: Scope) -> Result<Start, Failure> {
-        let Namespace { id, cleared: after, .. } = *namespace;
+    pub(crate) fn start(self, info: &NamespaceInfo, scope: Scope) -> Result<Start, Failure> {
+        let Namespace { id, cleared: after, .. } = info.namespace;
         let op = match self {
             Work::Op(op) => op,
-            Work::Series { key, periods } => return start_report(SeriesReport::new(scope, &key, periods)),
+            Work::Series { key, periods } => {
+                let (report, calendar) =
+                    (SeriesReport::new(scope, &key, periods).map_err(failure)?, info.calendar.clone());
+                return Ok(Start::of_report(report, move |series| Outcome::of_series(&series, calendar.as_ref())));
+            }
+            Work::ListNamespaces => return start_report(Ok(NamespacesReport::all())),
             Work::TopOfPeriods { k, periods } => return start_report(TopReport::new(scope, k, periods)),
             Work::Rank { key } => return start_report(RankReport::new(scope, &key)),
             Work::Page { prefix, cursor } => return start_report(PageReport::new(scope, &prefix, cursor)),
@@ -60,24 +78,29 @@ pub(crate) trait AnyReport: Send {
     ) -> ControlFlow<Outcome, (Scope, Op)>;
 }
 
-impl<R: Report<Output: Into<Outcome>> + Send> AnyReport for R {
+struct Converted<R, F> {
+    report: R,
+    convert: F,
+}
+
+impl<R: Report + Send, F: Fn(R::Output) -> Outcome + Send> AnyReport for Converted<R, F> {
     fn advance(
         &mut self,
         result: Result<Answer, ClientError>,
         shards: &ShardStarts,
     ) -> ControlFlow<Outcome, (Scope, Op)> {
-        match self.step(result, shards) {
-            Ok(None) => ControlFlow::Continue(self.request()),
-            Ok(Some(output)) => ControlFlow::Break(output.into()),
+        match self.report.step(result, shards) {
+            Ok(None) => ControlFlow::Continue(self.report.request()),
+            Ok(Some(output)) => ControlFlow::Break((self.convert)(output)),
             Err(error) => ControlFlow::Break(failure(error).into()),
         }
     }
 }
 
-fn start_report(report: Result<impl Report + AnyReport + 'static, ClientError>) -> Result<Start, Failure> {
-    let report = report.map_err(failure)?;
-    let (scope, op) = report.request();
-    Ok(Start { op, scope, report: Some(Box::new(report)) })
+fn start_report(
+    report: Result<impl Report<Output: Into<Outcome>> + Send + 'static, ClientError>,
+) -> Result<Start, Failure> {
+    Ok(Start::of_report(report.map_err(failure)?, Into::into))
 }
 
 fn failure(error: ClientError) -> Failure {

@@ -63,6 +63,12 @@ CONSTANT(DKC_BATCH_BYTES_MAX, 1048320)
 CONSTANT(DKC_KEY_OVERHEAD_BYTES, 12)
 CONSTANT(DKC_TTL_KEY_OVERHEAD_BYTES, 256)
 CONSTANT(DKC_TOP_KEYS_MAX, 10000)
+CONSTANT(DKC_AT_DATE, 128)
+CONSTANT(DKC_DAY, 1)
+CONSTANT(DKC_WEEK, 2)
+CONSTANT(DKC_MONTH, 3)
+CONSTANT(DKC_ID_BYTES_MAX, 256)
+CONSTANT(DKC_EVENT_OVERHEAD_BYTES, 16)
 
 FIELD(dkc_options, size, 0, uint32_t)
 FIELD(dkc_options, requests_max, 4, uint32_t)
@@ -78,6 +84,11 @@ FIELD(dkc_batch, count, 4, uint32_t)
 FIELD(dkc_batch, keys, 8, const void*)
 FIELD(dkc_batch, ends, 16, const uint32_t*)
 FIELD(dkc_batch, deltas, 24, const int64_t*)
+
+FIELD(dkc_event_ids, size, 0, uint32_t)
+FIELD(dkc_event_ids, ttl_seconds, 4, uint32_t)
+FIELD(dkc_event_ids, ids, 8, const void*)
+FIELD(dkc_event_ids, ends, 16, const uint32_t*)
 
 FIELD(dkc_request, size, 0, uint32_t)
 FIELD(dkc_request, flags, 4, uint32_t)
@@ -117,6 +128,11 @@ FIELD(dkc_result, period_seconds, 168, const uint32_t*)
 FIELD(dkc_result, periods_kept, 176, const uint32_t*)
 FIELD(dkc_result, minimums, 184, const int64_t*)
 FIELD(dkc_result, maximums, 192, const int64_t*)
+FIELD(dkc_result, units, 200, const uint8_t*)
+FIELD(dkc_result, zones, 208, const uint8_t*)
+FIELD(dkc_result, zone_ends, 216, const uint32_t*)
+FIELD(dkc_result, utc_offsets, 224, const int32_t*)
+FIELD(dkc_result, duplicates, 232, const uint8_t*)
 
 FUNCTION(dkc_version, uint32_t, void)
 FUNCTION(dkc_code_text, const char*, uint32_t)
@@ -145,8 +161,11 @@ FUNCTION(dkc_list_namespaces, int32_t, dkc_client*, const dkc_request*, uint64_t
 FUNCTION(dkc_set_namespace, int32_t, dkc_client*, int64_t, const dkc_request*, uint64_t)
 FUNCTION(dkc_clear_namespace, int32_t, dkc_client*, const dkc_request*, uint64_t)
 FUNCTION(dkc_drop_namespace, int32_t, dkc_client*, const dkc_request*, uint64_t)
+FUNCTION(dkc_increment_once, int32_t, dkc_client*, const dkc_batch*, const dkc_event_ids*, const dkc_request*, uint64_t)
+FUNCTION(dkc_create_calendar_namespace, int32_t, dkc_client*, uint32_t, const char*, uint32_t, const dkc_request*, uint64_t)
 
 _Static_assert(sizeof(dkc_options) == OPTIONS_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_batch) == BATCH_BYTES, "the header has other fields than the library");
+_Static_assert(sizeof(dkc_event_ids) == IDS_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_request) == REQUEST_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_result) == RESULT_BYTES, "the header has other fields than the library");

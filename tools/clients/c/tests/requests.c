@@ -8,6 +8,7 @@
 
 #define REQUEST(...) (&(dkc_request){.size = sizeof(dkc_request), __VA_ARGS__})
 #define NUMBERS(...) ((int64_t[]){__VA_ARGS__})
+#define IDS(text, ...) (&(dkc_event_ids){sizeof(dkc_event_ids), 0, text, (uint32_t[]){__VA_ARGS__}})
 #define HAS(column, type, ...) (memcmp(column, (type[]){__VA_ARGS__}, sizeof((type[]){__VA_ARGS__})) == 0)
 
 enum { HOUR_MS = 3600000, OUT = DKC_CODE_OUT_OF_BOUNDS, NO_KEY = DKC_CODE_NO_KEY };
@@ -191,6 +192,35 @@ static void a_report_has_one_result_and_checks_its_arguments(void) {
     CHECK(dkc_next(client, -1)->status == DKC_UNREACHABLE && dkc_pending(client) == 0);
 }
 
+static void each_event_of_a_batch_counts_once(void) {
+    const dkc_request *limit = REQUEST(.flags = DKC_MAXIMUM, .maximum = 10);
+    const dkc_batch *batch = keys("aabaaa", NUMBERS(8, 8, 1, 3, 3, 1));
+    const dkc_result *result = CALL(DKC_PARTIAL, dkc_increment_once(client, batch, IDS("xxxyyx", 1, 2, 3, 4, 5, 6), limit, 0));
+    CHECK(HAS(result->counts, int64_t, 8, 8, 1, 8, 8, 0) && HAS(result->duplicates, uint8_t, 0, 1, 0, 0, 1, 0));
+    CHECK(HAS(result->codes, uint8_t, 0, 0, 0, OUT, OUT, DKC_CODE_OTHER_CONTENT));
+    CHECK(result->refused == 3 && result->maximum == 10);
+
+    CALL(DKC_USAGE, dkc_increment_once(client, keys("c", NULL), NULL, NULL, 0));
+    CALL(DKC_USAGE, dkc_increment_once(client, keys("c", NULL), IDS(NULL, 1), NULL, 0));
+    CALL(DKC_USAGE, dkc_increment_once(client, keys("cc", NULL), IDS("xy", 2, 1), NULL, 0));
+    CALL(DKC_USAGE, dkc_increment_once(client, keys("c", NULL), IDS("x", 1), REQUEST(.ttl_ms = 1), 0));
+    CALL(DKC_USAGE, dkc_increment_once(client, keys("c", NULL), IDS("x", 1), REQUEST(.flags = DKC_SATURATE), 0));
+    CHECK(CALL(DKC_REFUSED, dkc_increment_once(client, keys("cc", NULL), IDS("x", 1, 1), NULL, 0))->code == DKC_CODE_TOO_LARGE);
+    CHECK(count_of(client, "c") == 0);
+}
+
+static void a_date_is_local_to_the_zone_of_a_calendar(void) {
+    const dkc_request *in = REQUEST(.namespace_name = test_name());
+    CALL(DKC_USAGE, dkc_create_calendar_namespace(client, 0, NULL, 5, in, 0));
+    CALL(DKC_OK, dkc_create_calendar_namespace(client, DKC_DAY, "Pacific/Honolulu", 5, in, 0));
+    const dkc_result *result = CALL(DKC_OK, dkc_series(client, "a", 1, 2, in, 0));
+    const uint64_t yesterday = result->starts[0];
+    CHECK(yesterday % 86400 == 36000 && HAS(result->utc_offsets, int32_t, -36000, -36000));
+    in = REQUEST(.namespace_name = test_name(), .flags = DKC_AT_DATE, .at = yesterday - 36000);
+    CHECK(CALL(DKC_OK, dkc_get(client, keys("a", NULL), in, 0))->since == yesterday);
+    CALL(DKC_REFUSED, dkc_get(client, keys("a", NULL), REQUEST(.namespace_name = test_name(), .flags = DKC_AT_DATE, .at = UINT64_MAX), 0));
+}
+
 void test_requests(void) {
     client = open_client();
     CHECK(dkc_version() >= 1000);
@@ -199,6 +229,8 @@ void test_requests(void) {
     RUN(keys_get_a_ttl_and_lose_it);
     RUN(a_namespace_has_its_own_counts_bounds_and_top);
     RUN(a_dropped_namespace_is_looked_up_again);
+    RUN(each_event_of_a_batch_counts_once);
+    RUN(a_date_is_local_to_the_zone_of_a_calendar);
     RUN(invalid_arguments_are_errors);
     RUN(a_report_has_one_result_and_checks_its_arguments);
     RUN(a_struct_of_a_later_version_works_unless_it_sets_a_new_field);

@@ -5,8 +5,9 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, PERIODS, KEEP, WORDS };
+enum { VERB, NAMESPACE, KEY, NUMBER, MIN, MAX, TTL, AT, EVERY, PERIODS, KEEP, ID_TTL, ID, ZONE, WORDS };
 
+static const char *const UNITS[] = {[DKC_DAY] = "day", [DKC_WEEK] = "week", [DKC_MONTH] = "month"};
 static char words[WORDS][64];
 
 static int is(const char *verb) { return strcmp(words[VERB], verb) == 0; }
@@ -37,7 +38,16 @@ static int32_t submit(dkc_client *client, const char *cursor) {
     if (is("cap")) request.flags |= DKC_SATURATE;
     if (is("ensure")) request.flags |= DKC_EXIST_OK;
     if (is("create") || is("ensure")) {
+        for (uint32_t unit = DKC_DAY; unit <= DKC_MONTH; unit++) {
+            if (strcmp(words[EVERY], UNITS[unit]) != 0) continue;
+            return dkc_create_calendar_namespace(client, unit, has(ZONE) ? words[ZONE] : NULL, 60, &request, 0);
+        }
         return dkc_create_namespace(client, (uint32_t)number(EVERY), has(EVERY) ? 60 : 0, &request, 0);
+    }
+    if (has(ID)) {
+        const uint32_t id_end = (uint32_t)strlen(words[ID]);
+        const dkc_event_ids ids = {sizeof ids, (uint32_t)number(ID_TTL), words[ID], &id_end};
+        return dkc_increment_once(client, &batch, &ids, &request, 0);
     }
     if (is("get") || is("expires")) return dkc_get(client, &batch, &request, 0);
     if (is("delete")) return dkc_delete(client, &batch, &request, 0);
@@ -64,12 +74,19 @@ static void print_row(const dkc_result *result, uint32_t row) {
     if (!is("settings")) {
         printf("%s%s%" PRId64 " ", key, is("series") ? "" : "=", result->counts[row]);
     } else if (strcmp(key, words[NAMESPACE]) == 0) {
-        printf("%" PRId64 " %" PRId64 " %" PRIu32 " %" PRIu32, result->minimums[row], result->maximums[row],
-               result->period_seconds[row], result->periods_kept[row]);
+        printf("%" PRId64 " %" PRId64 " ", result->minimums[row], result->maximums[row]);
+        if (result->units[row] == 0) {
+            printf("%" PRIu32, result->period_seconds[row]);
+        } else {
+            const uint32_t start = row > 0 ? result->zone_ends[row - 1] : 0;
+            printf("%s in %.*s", UNITS[result->units[row]], (int)(result->zone_ends[row] - start), result->zones + start);
+        }
+        printf(" %" PRIu32, result->periods_kept[row]);
     }
 }
 
 static void print_result(const dkc_result *result) {
+    if (result->duplicates != NULL && result->duplicates[0]) printf("duplicate ");
     if (is("incr") && result->code == DKC_CODE_OUT_OF_BOUNDS) {
         printf("limit %" PRId64 "\n", result->counts[0]);
     } else if (result->status != DKC_OK) {

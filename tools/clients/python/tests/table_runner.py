@@ -2,19 +2,33 @@
 
 import math
 import sys
+from datetime import timedelta
+from typing import Any
 
 import dkc
 
 
+def value_of(word: str) -> Any:  # noqa: ANN401
+    return None if word == "-" else int(word) if word[-1].isdigit() else word
+
+
 def run(client: dkc.Client, line: str) -> object:
-    verb, name, key, *numbers = line.split()
-    number, low, high, ttl, at, every, periods, keep = (None if word == "-" else int(word) for word in numbers)
+    verb, name, key, *words, event, zone = line.split()
+    number, low, high, ttl, at, every, periods, keep, id_ttl = map(value_of, words)
     counters = client if name == "-" else client.namespace(name)
     counters = counters if at is None else counters.at(at)
     match verb:
         case "create" | "ensure":
             keep = 60 if every else None
-            client.create_namespace(name, every=every, keep=keep, minimum=low, maximum=high, exist_ok=verb == "ensure")
+            client.create_namespace(
+                name, every=every, zone=value_of(zone), keep=keep, minimum=low, maximum=high, exist_ok=verb == "ensure"
+            )
+        case "incr" if event != "-":
+            try:
+                count, is_new = counters.increment_once(key, number, id=event, minimum=low, maximum=high, id_ttl=id_ttl)
+                return count if is_new else f"duplicate {count}"
+            except dkc.OutOfBounds as error:
+                return f"limit {error.count}" if error.is_new else f"duplicate limit {error.count}"
         case "incr":
             try:
                 return counters.increment(key, number or 0, minimum=low, maximum=high, inherit_bounds=True, ttl=ttl)
@@ -41,7 +55,10 @@ def run(client: dkc.Client, line: str) -> object:
             return counters.rank(key) or 0
         case "settings":
             found = client.namespaces()[name]
-            return f"{found.minimum} {found.maximum} {found.every.seconds if found.every else 0} {found.keep or 0}"
+            period = found.every.seconds if isinstance(found.every, timedelta) else found.every or 0
+            return (
+                f"{found.minimum} {found.maximum} {period} {'in ' + found.zone if found.zone else ''} {found.keep or 0}"
+            )
         case "change":
             client.set_namespace(name, keep=keep, minimum=low or ..., maximum=high or ...)
         case "clear":

@@ -4,7 +4,10 @@
 
 use anyhow::{Context, Result, bail};
 use dkc::client::blocking::Client;
-use dkc::client::{BoundedCount, ClientError, IncrementOptions, Namespace, NamespaceChange, Periods};
+use dkc::client::{
+    BoundedCount, CalendarUnit, ClientError, CreateCalendar, EventOptions, IncrementOptions, Namespace,
+    NamespaceChange, Periods,
+};
 use dkc::types::error::ErrorCode;
 use dkc::types::update::Bounds;
 use std::time::Duration;
@@ -25,13 +28,19 @@ fn main() -> Result<()> {
 }
 
 fn run(client: &mut Client, line: &str) -> Result<String> {
-    let [verb, name, key, number, min, max, ttl, at, every, periods, keep] = line.split(' ').collect::<Vec<_>>()[..]
+    let [verb, name, key, number, min, max, ttl, at, every, periods, keep, id_ttl, id, zone] =
+        line.split(' ').collect::<Vec<_>>()[..]
     else {
-        bail!("expected eleven words: {line}")
+        bail!("expected fourteen words: {line}")
     };
     let (min, max, ttl) = (min.parse::<i64>().ok(), max.parse::<i64>().ok(), ttl.parse().ok().map(Duration::from_secs));
     if matches!(verb, "create" | "ensure") {
         let bounds = Bounds { minimum: min.unwrap_or(i64::MIN), maximum: max.unwrap_or(i64::MAX) };
+        if let Some(unit) = CalendarUnit::named(every) {
+            let mut wanted = CreateCalendar::new(name, unit, if zone == "-" { "UTC" } else { zone });
+            (wanted.kept, wanted.bounds, wanted.accepts_changes) = (60, bounds, verb == "ensure");
+            return Ok(client.create_calendar(wanted).map(|_| "ok")?.to_owned());
+        }
         let periods = Periods::of_numbers(every.parse().unwrap_or(0), 60);
         let create = if verb == "create" { Client::create_namespace } else { Client::ensure_namespace };
         create(client, Namespace { name: name.to_owned(), periods, bounds, ..Namespace::default() })?;
@@ -44,10 +53,13 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
     client.select(scope);
     let options = IncrementOptions::default().minimum(min).maximum(max).ttl(ttl).saturate(verb == "cap");
     Ok(match verb {
-        "incr" | "cap" => match client.increment_with(key, number.parse()?, options)?.count {
-            BoundedCount::Applied(count) => count.to_string(),
-            BoundedCount::OutOfBounds(count) => format!("limit {count}"),
-        },
+        "incr" if id != "-" => {
+            let options =
+                EventOptions::default().minimum(min).maximum(max).id_ttl(id_ttl.parse().ok().map(Duration::from_secs));
+            let event = client.increment_once(key, number.parse()?, id, options)?;
+            format!("{}{}", if event.is_new { "" } else { "duplicate " }, bounded(event.count))
+        }
+        "incr" | "cap" => bounded(client.increment_with(key, number.parse()?, options)?.count),
         "get" => client.get(&[key])?[0].unwrap_or(0).to_string(),
         "delete" => client.delete(&[key])?[0].unwrap_or(0).to_string(),
         "set" => client.set(key, number.parse()?, ttl).map(|_| "ok")?.to_owned(),
@@ -63,7 +75,11 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         }
         "settings" => {
             let ((every, keep), bounds) = (Periods::numbers(namespace.periods), namespace.bounds);
-            format!("{} {} {every} {keep}", bounds.minimum, bounds.maximum)
+            let periods = match client.describe_namespace(&namespace)?.calendar {
+                Some(calendar) => format!("{} in {} {}", calendar.unit.name(), calendar.zone, calendar.kept),
+                None => format!("{every} {keep}"),
+            };
+            format!("{} {} {periods}", bounds.minimum, bounds.maximum)
         }
         "change" => {
             let change = NamespaceChange { minimum: min, maximum: max, kept: keep.parse().ok() };
@@ -73,6 +89,13 @@ fn run(client: &mut Client, line: &str) -> Result<String> {
         "drop" => client.drop_namespace(&namespace).map(|()| "ok")?.to_owned(),
         _ => bail!("there is no verb {verb}"),
     })
+}
+
+fn bounded(count: BoundedCount) -> String {
+    match count {
+        BoundedCount::Applied(count) => count.to_string(),
+        BoundedCount::OutOfBounds(count) => format!("limit {count}"),
+    }
 }
 
 fn row((key, count): (Vec<u8>, i64)) -> String {

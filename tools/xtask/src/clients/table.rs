@@ -1,10 +1,11 @@
 //! Sends the requests of `tools/clients/requests.txt` through `dkc` or a client, and compares the results.
 //!
 //! Each client has a *runner*: a program that keeps one client, reads a request from each line, and prints its result.
-//! A line has these words, with `-` for one that is not set. `AT` is a Unix time; `TTL` and `EVERY` are seconds.
+//! A line has these words, with `-` for one that is not set. `AT` is a Unix time; TTLs are seconds. `EVERY` is
+//! seconds, `day`, `week` or `month`.
 //!
 //! ```text
-//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP
+//! VERB NAMESPACE KEY NUMBER MIN MAX TTL AT EVERY PERIODS KEEP ID-TTL ID ZONE
 //! ```
 //!
 //! The rows of a result are separated by spaces. A runner prints the rows of `list` in any order.
@@ -19,7 +20,7 @@ use std::time::UNIX_EPOCH;
 
 const TABLE: &str = "tools/clients/requests.txt";
 const POSITIONS: [&str; 4] = ["verb", "namespace", "key", "number"];
-const OPTIONS: [&str; 7] = ["min", "max", "ttl", "at", "every", "periods", "keep"];
+const OPTIONS: [&str; 10] = ["min", "max", "ttl", "at", "every", "periods", "keep", "id-ttl", "id", "zone"];
 /// The retention of the namespaces with periods that runners create.
 const PERIODS_KEPT: &str = "60";
 
@@ -120,6 +121,7 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
             (_, "key" | "number") | ("create" | "change" | "clear" | "drop", "namespace") | ("expire", "ttl") => {
                 command.arg(value)
             }
+            (_, "every") if value.parse::<u32>().is_err() => command.args(["--every", value, "--keep", PERIODS_KEPT]),
             (_, "every") => command.args(["--every", &format!("{value}s"), "--keep", PERIODS_KEPT]),
             (_, "at") => {
                 let time = crate::process::output("date", &["--iso-8601=seconds", &format!("--date=@{value}")])?;
@@ -131,14 +133,15 @@ fn ask_dkc(fixture: &Fixture, request: &Request<'_>) -> Result<String> {
     let has_rows = matches!(verb, "series" | "top" | "list" | "settings");
     let output = command.args(["--output", if has_rows { "csv" } else { "json" }]).output()?;
     let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let duplicate = if printed["new"] == false { "duplicate " } else { "" };
     Ok(match (output.status.code(), verb) {
         (Some(0), _) if has_rows => read_rows(request, str::from_utf8(&output.stdout)?),
         (Some(0), "rank") => printed["rank"].as_u64().unwrap_or(0).to_string(),
         (Some(0), "create" | "change" | "clear" | "drop" | "set" | "expire") => "ok".to_owned(),
         (Some(0), "expires") => if printed["ttl_millis"].is_u64() { "yes" } else { "no" }.to_owned(),
-        (Some(0), _) => printed["count"].to_string(),
+        (Some(0), _) => format!("{duplicate}{}", printed["count"]),
         (Some(1 | 2), _) => "invalid".to_owned(),
-        (Some(4), _) if printed["refused"] == "OutOfBounds" => format!("limit {}", printed["count"]),
+        (Some(4), _) if printed["refused"] == "OutOfBounds" => format!("{duplicate}limit {}", printed["count"]),
         (Some(4), _) => "refused".to_owned(),
         _ => bail!("{output:?}"),
     })

@@ -21,8 +21,7 @@ use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
 use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
-use dkc::wire::client::NamespacesRequest;
-use namespaces::{Deferred, Lookup, Named, scope_in};
+use namespaces::{Cached, Deferred, Lookup, Named, find_compatible, scope_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::os::fd::{AsRawFd, RawFd};
@@ -46,7 +45,7 @@ pub(crate) struct Client {
     ready: VecDeque<(u64, Outcome)>,
     /// The result that `call` waits for.
     awaited: Option<Outcome>,
-    namespaces: BTreeMap<String, Namespace>,
+    namespaces: BTreeMap<String, Cached>,
     /// Why the client refuses all requests: its options were invalid, or it has panicked.
     broken: Option<String>,
     /// Whether the descriptor has to be readable until the next `wait`.
@@ -163,7 +162,9 @@ impl Client {
     }
 
     pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
-        let scope = namespace.map_or(Some(Scope::default()), |name| self.namespaces.get(name).map(Namespace::scope));
+        let scope = namespace.map_or(Some(Scope::default()), |name| {
+            self.namespaces.get(name).map(|cached| cached.info.namespace.scope())
+        });
         scope.map_or(0, |scope| self.polled.shard_of(scope, key))
     }
 
@@ -249,11 +250,17 @@ impl Client {
         let deadline = self.polled.deadline(timeout);
         let mut pending = Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None };
         let Start { op, scope, report } = match name {
-            None => work.start(&Namespace::default(), scope_in(&Namespace::default(), at)?)?,
+            None => {
+                let info = Namespace::default().into();
+                work.start(&info, scope_in(&info, at)?)?
+            }
             Some(name) => {
                 // The cache may be stale, so only a lookup can refuse a request.
-                let cached = self.namespaces.get(name).filter(|_| !work.needs_lookup());
-                let Some((cached, Ok(scope))) = cached.map(|cached| (cached, scope_in(cached, at))) else {
+                let is_fresh = |cached: &&Cached| {
+                    cached.expires.is_none_or(|time| self.polled.deadline(Some(Duration::ZERO)) < time)
+                };
+                let cached = self.namespaces.get(name).filter(is_fresh).filter(|_| !work.needs_lookup());
+                let Some((cached, Ok(scope))) = cached.map(|cached| (&cached.info, scope_in(&cached.info, at))) else {
                     self.bytes += bytes;
                     self.defer(pending, Named { work, name: name.to_owned(), at });
                     return Ok(());
@@ -279,7 +286,7 @@ impl Client {
     fn collect(&mut self) {
         while let Some((id, result)) = self.polled.try_done() {
             if let Some(lookup) = self.lookup.take_if(|lookup| lookup.id == id) {
-                self.end_lookup(&lookup, result);
+                self.continue_lookup(lookup, result);
                 continue;
             }
             if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
@@ -287,9 +294,9 @@ impl Client {
             }
             let Some(outcome) = self.advance(id, result) else { continue };
             let pending = self.in_flight.remove(&id).expect("it was found");
-            if let Kind::Creating { wanted, .. } | Kind::Finding { wanted, .. } = &pending.kind {
+            if let Kind::Creating { name, .. } = &pending.kind {
                 // It may replace a dropped one.
-                self.namespaces.remove(&wanted.name);
+                self.namespaces.remove(name);
             }
             self.finish(&pending, outcome);
         }
@@ -327,19 +334,14 @@ impl Client {
             self.defer(pending, named);
             return true;
         }
-        let (ErrorCode::Refused, Kind::Creating { wanted, exist_ok: true }) = (code, &pending.kind) else {
-            return false;
-        };
-        pending.kind = Kind::Finding { wanted: wanted.clone(), refusal: Box::new(error.clone().into()) };
-        let deadline = pending.deadline;
-        let lookup = self.list_namespaces(deadline);
+        let Kind::Creating { or_find, .. } = &mut pending.kind else { return false };
+        let Some(wanted) = or_find.take_if(|_| *code == ErrorCode::Refused) else { return false };
+        let (Start { op, scope, report }, deadline) =
+            (find_compatible(*wanted, error.clone().into()), pending.deadline);
+        let search = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
         let pending = self.in_flight.remove(&id).expect("it was found");
-        self.in_flight.insert(lookup, pending);
+        self.in_flight.insert(search, Pending { report, ..pending });
         true
-    }
-
-    fn list_namespaces(&mut self, deadline: Micros) -> OpId {
-        self.send(Op::Namespaces(NamespacesRequest::List), Scope::default(), deadline).expect("it is valid")
     }
 
     fn finish(&mut self, pending: &Pending, outcome: Outcome) {

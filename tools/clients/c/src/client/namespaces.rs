@@ -1,22 +1,36 @@
-//! Requests that wait for the id of their namespace. They share one lookup, which lists all namespaces.
+//! Requests that wait for the id of their namespace. They share one lookup, which lists all namespaces, and
+//! then reads the calendars that the requests need.
 //!
 //! The lookup has the earliest deadline of these requests. When it ends, another one begins for the requests that are left.
 
 use super::{Client, Pending};
 use crate::abi::Status;
-use crate::outcome::Failure;
+use crate::outcome::{Failure, Outcome};
+use crate::request::At;
 use crate::work::{Start, Work};
-use dkc::client::core::{Answer, OpId};
-use dkc::client::{ClientError, Namespace, Scope};
+use dkc::client::core::{Answer, Op, OpId};
+use dkc::client::report::{NamespacesReport, Report, ShardStarts};
+use dkc::client::{ClientError, Namespace, NamespaceInfo, Scope};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{Micros, UnixSeconds};
+use dkc::types::ids::Micros;
+use dkc::wire::client::NamespacesRequest;
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+const DAY_SECONDS: u64 = 86_400;
+/// How long a calendar is cached. A new time zone takes effect after the next period, which is much later.
+const CALENDAR_AGE_MAX: Duration = Duration::from_secs(3_600);
+
+pub(super) struct Cached {
+    pub(super) info: NamespaceInfo,
+    pub(super) expires: Option<Micros>,
+}
 
 /// Work in a namespace that is given by its name.
 pub(super) struct Named {
     pub(super) work: Work,
     pub(super) name: String,
-    pub(super) at: Option<UnixSeconds>,
+    pub(super) at: Option<At>,
 }
 
 pub(super) struct Deferred {
@@ -24,7 +38,7 @@ pub(super) struct Deferred {
     /// `None` while it is being sent.
     work: Option<Work>,
     name: String,
-    at: Option<UnixSeconds>,
+    at: Option<At>,
     /// Whether the lookup began after the request. An earlier one may lack a namespace that the caller knows to exist.
     is_looked_up: bool,
 }
@@ -32,11 +46,57 @@ pub(super) struct Deferred {
 pub(super) struct Lookup {
     pub(super) id: OpId,
     deadline: Micros,
+    search: Search,
+}
+
+/// Finds the namespaces with these names, and all others that need no further request.
+struct Search {
+    names: BTreeSet<String>,
+    calendars: Option<NamespacesReport>,
+}
+
+impl Report for Search {
+    type Output = Vec<NamespaceInfo>;
+
+    fn request(&self) -> (Scope, Op) {
+        self.calendars.as_ref().map_or((Scope::default(), Op::Namespaces(NamespacesRequest::List)), Report::request)
+    }
+
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<Option<Vec<NamespaceInfo>>, ClientError> {
+        if let Some(calendars) = &mut self.calendars {
+            return calendars.step(result, shards);
+        }
+        let mut all = if let Answer::Namespaces(all) = result? { all } else { Vec::new() };
+        all.retain(|namespace| !namespace.may_have_calendar() || self.names.contains(&namespace.name));
+        match NamespacesReport::of(all) {
+            Ok(calendars) => self.calendars = Some(calendars),
+            Err(found) => return Ok(Some(found)),
+        }
+        Ok(None)
+    }
+}
+
+/// The search after a refused creation. The refusal stands unless a compatible namespace exists.
+pub(super) fn find_compatible(wanted: Namespace, refusal: Failure) -> Start {
+    Start::of_report(Search { names: [wanted.name.clone()].into(), calendars: None }, move |all| {
+        let exists = all.iter().any(|info| info.calendar.is_none() && info.namespace.is_compatible_with(&wanted));
+        if exists { Outcome::default() } else { refusal.clone().into() }
+    })
 }
 
 /// The counters of a request. Servers ignore a time if there are no periods, and would use the live counts.
-pub(super) fn scope_in(namespace: &Namespace, at: Option<UnixSeconds>) -> Result<Scope, Failure> {
-    let scope = at.map_or(Some(namespace.scope()), |at| namespace.checked_at(at.0));
+pub(super) fn scope_in(info: &NamespaceInfo, at: Option<At>) -> Result<Scope, Failure> {
+    let scope = match (at, &info.calendar) {
+        (None, _) => Some(info.namespace.scope()),
+        (Some(At::Date(time)), Some(calendar)) => {
+            info.namespace.checked_at(calendar.offsets.day_start((time.0 / DAY_SECONDS) as i64).0)
+        }
+        (Some(At::Date(time) | At::Time(time)), _) => info.namespace.checked_at(time.0),
+    };
     scope.ok_or_else(|| Failure::usage("the namespace has no periods, so the request cannot have a time (`at`)"))
 }
 
@@ -63,15 +123,20 @@ impl Client {
         before - self.deferred.len()
     }
 
+    pub(super) fn continue_lookup(&mut self, mut lookup: Lookup, result: Result<Answer, ClientError>) {
+        match lookup.search.step(result, &self.polled.shard_starts()).transpose() {
+            None => self.send_lookup(lookup.search, lookup.deadline),
+            Some(all) => self.end_lookup(&lookup, &all.map_err(Failure::from)),
+        }
+    }
+
     /// Sends or ends each deferred request that the lookup's result decides.
-    pub(super) fn end_lookup(&mut self, lookup: &Lookup, result: Result<Answer, ClientError>) {
+    fn end_lookup(&mut self, lookup: &Lookup, all: &Result<Vec<NamespaceInfo>, Failure>) {
         let has_timed_out = lookup.deadline <= self.polled.deadline(Some(Duration::ZERO));
-        let all = result.map(|answer| if let Answer::Namespaces(all) = answer { all } else { Vec::new() });
-        let all = all.map_err(Failure::from);
         for _ in 0..self.deferred.len() {
             let first = &self.deferred[0];
             let needs_lookup = first.work.as_ref().is_some_and(Work::needs_lookup);
-            let decision = match all.as_ref().map(|all| all.iter().find(|namespace| namespace.name == first.name)) {
+            let decision = match all.as_ref().map(|all| all.iter().find(|info| info.namespace.name == first.name)) {
                 Ok(Some(namespace))
                     if first.is_looked_up || (!needs_lookup && scope_in(namespace, first.at).is_ok()) =>
                 {
@@ -96,13 +161,14 @@ impl Client {
     }
 
     /// The request stays in the queue, so that a panic cannot lose it.
-    fn send_first(&mut self, namespace: &Namespace) -> Result<OpId, Failure> {
-        self.namespaces.insert(namespace.name.clone(), namespace.clone());
+    fn send_first(&mut self, info: &NamespaceInfo) -> Result<OpId, Failure> {
+        let expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
+        self.namespaces.insert(info.namespace.name.clone(), Cached { info: info.clone(), expires });
         let first = &mut self.deferred[0];
-        let (work, scope) = (first.work.take().expect("it is sent once"), scope_in(namespace, first.at)?);
+        let (work, scope) = (first.work.take().expect("it is sent once"), scope_in(info, first.at)?);
         first.pending.retry =
             (!first.is_looked_up).then(|| Named { work: work.clone(), name: first.name.clone(), at: first.at });
-        let Start { op, scope, report } = work.start(namespace, scope)?;
+        let Start { op, scope, report } = work.start(info, scope)?;
         first.pending.report = report;
         let deadline = first.pending.deadline;
         self.send(op, scope, deadline)
@@ -115,7 +181,13 @@ impl Client {
         }
         let Some(deadline) = self.deferred.iter().map(|deferred| deferred.pending.deadline).min() else { return };
         self.deferred.iter_mut().for_each(|deferred| deferred.is_looked_up = true);
-        let id = self.list_namespaces(deadline);
-        self.lookup = Some(Lookup { id, deadline });
+        let names = self.deferred.iter().map(|deferred| deferred.name.clone()).collect();
+        self.send_lookup(Search { names, calendars: None }, deadline);
+    }
+
+    fn send_lookup(&mut self, search: Search, deadline: Micros) {
+        let (scope, op) = search.request();
+        let id = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
+        self.lookup = Some(Lookup { id, deadline, search });
     }
 }

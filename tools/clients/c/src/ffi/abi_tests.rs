@@ -7,7 +7,8 @@ use super::*;
 use crate::abi::{self, Fate};
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::expiry::ExpiringIncrement;
-use dkc::types::limits::{BATCH_KEYS_MAX, OPERATIONS_BYTES_MAX, TOP_KEYS_MAX};
+use dkc::client::{CalendarUnit, EventBatch, EventOptions};
+use dkc::types::limits::{BATCH_KEYS_MAX, EVENT_ID_BYTES_MAX, OPERATIONS_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::update::Bounds;
 use std::collections::BTreeSet;
 use std::mem::offset_of;
@@ -27,7 +28,7 @@ macro_rules! c_types {
 
 c_types!(() => "void", c_void => "void", i32 => "int32_t", Status => "int32_t", i64 => "int64_t", u32 => "uint32_t");
 c_types!(u64 => "uint64_t", usize => "size_t", Client => "dkc_client", DkcOptions => "dkc_options");
-c_types!(DkcBatch => "dkc_batch", DkcRequest => "dkc_request", DkcResult => "dkc_result");
+c_types!(DkcBatch => "dkc_batch", DkcEventIds => "dkc_event_ids", DkcRequest => "dkc_request", DkcResult => "dkc_result");
 // `c_char` is one of these two, depending on the architecture.
 c_types!(i8 => "byte", u8 => "byte");
 
@@ -102,17 +103,19 @@ fn render() -> Vec<String> {
         FATE_PARTLY_APPLIED = Fate::PartlyApplied, FATE_FORGOTTEN = Fate::Forgotten,
         KEY_BYTES_MAX = KEY_BYTES_MAX, BATCH_KEYS_MAX = BATCH_KEYS_MAX, BATCH_BYTES_MAX = OPERATIONS_BYTES_MAX,
         KEY_OVERHEAD_BYTES = abi::KEY_OVERHEAD_BYTES, TTL_KEY_OVERHEAD_BYTES = abi::TTL_KEY_OVERHEAD_BYTES,
-        TOP_KEYS_MAX = TOP_KEYS_MAX
+        TOP_KEYS_MAX = TOP_KEYS_MAX, ID_BYTES_MAX = EVENT_ID_BYTES_MAX, EVENT_OVERHEAD_BYTES = abi::EVENT_OVERHEAD_BYTES,
+        AT_DATE = abi::AT_DATE, DAY = CalendarUnit::Day, WEEK = CalendarUnit::Week, MONTH = CalendarUnit::Month
     };
     let fields = [
         fields!(DkcOptions = DkcOptions::default(); size requests_max endpoints name credentials credentials_text token
             timeout_us),
         fields!(DkcBatch = DkcBatch::default(); size count keys ends deltas),
+        fields!(DkcEventIds = DkcEventIds::default(); size ttl_seconds ids ends),
         fields!(DkcRequest = DkcRequest::default(); size flags namespace_name at minimum maximum ttl_ms last_seconds
             timeout_us),
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
-            minimums maximums),
+            minimums maximums units zones zone_ends utc_offsets duplicates),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
@@ -122,6 +125,7 @@ fn render() -> Vec<String> {
         dkc_series(_, _, _, _, _, _) dkc_top_of_periods(_, _, _, _, _) dkc_rank(_, _, _, _, _)
         dkc_list(_, _, _, _, _, _) dkc_list_namespaces(_, _, _) dkc_set_namespace(_, _, _, _)
         dkc_clear_namespace(_, _, _) dkc_drop_namespace(_, _, _)
+        dkc_increment_once(_, _, _, _, _) dkc_create_calendar_namespace(_, _, _, _, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()
 }
@@ -143,6 +147,7 @@ fn the_header_declares_what_the_library_has() {
     let sizes = [
         ("OPTIONS", size_of::<DkcOptions>()),
         ("BATCH", size_of::<DkcBatch>()),
+        ("IDS", size_of::<DkcEventIds>()),
         ("REQUEST", size_of::<DkcRequest>()),
         ("RESULT", size_of::<DkcResult>()),
     ];
@@ -161,7 +166,9 @@ fn the_header_declares_what_the_library_has() {
 
 #[test]
 fn every_error_code_has_a_name() {
-    for code in (0..=u8::MAX).filter_map(ErrorCode::from_u8) {
+    // Results have `duplicates` and `DKC_CODE_OTHER_CONTENT` instead.
+    let translated = [ErrorCode::Duplicate, ErrorCode::RefusedBefore, ErrorCode::OtherDelta];
+    for code in (0..=u8::MAX).filter_map(ErrorCode::from_u8).filter(|code| !translated.contains(code)) {
         let value = format!(", {})", code as u8);
         assert!(LIST.lines().any(|line| line.starts_with("CONSTANT(DKC_CODE_") && line.ends_with(&value)), "{code:?}");
     }
@@ -177,4 +184,8 @@ fn a_batch_within_the_limits_of_the_header_fits() {
     };
     assert_eq!(fill(abi::KEY_OVERHEAD_BYTES, &|batch| batch.push(&key, 1)), Ok(()));
     assert_eq!(fill(abi::TTL_KEY_OVERHEAD_BYTES, &|batch| batch.push_operation(&key, increment.cases())), Ok(()));
+    let mut events = EventBatch::new(EventOptions::default()).expect("the options are valid");
+    for _ in 0..OPERATIONS_BYTES_MAX / (64 + abi::EVENT_OVERHEAD_BYTES) {
+        assert_eq!(events.push(&key[..32], 1, &key[..32]), Ok(()));
+    }
 }

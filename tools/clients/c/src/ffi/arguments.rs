@@ -3,10 +3,10 @@
 //! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length during
 //! the call.
 
-use crate::abi::{DkcBatch, DkcOptions, DkcRequest};
+use crate::abi::{AT_DATE, DkcBatch, DkcEventIds, DkcOptions, DkcRequest};
 use crate::options::Settings;
 use crate::outcome::Failure;
-use crate::request::{Columns, Parameters};
+use crate::request::{At, Columns, Parameters};
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
 use std::ffi::{CStr, OsStr, c_char, c_void};
@@ -33,6 +33,11 @@ impl Versioned for DkcOptions {
 impl Versioned for DkcBatch {
     const NAME: &str = "dkc_batch";
     const FIRST_SIZE: usize = offset_of!(DkcBatch, deltas) + size_of::<*const i64>();
+}
+
+impl Versioned for DkcEventIds {
+    const NAME: &str = "dkc_event_ids";
+    const FIRST_SIZE: usize = offset_of!(DkcEventIds, ends) + size_of::<*const u32>();
 }
 
 impl Versioned for DkcRequest {
@@ -113,10 +118,10 @@ pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parame
     // SAFETY: the caller passes the struct.
     let request = unsafe { read_struct(request) }?;
     Ok(Parameters {
-        flags: request.flags,
+        flags: request.flags & !AT_DATE,
         // SAFETY: the caller passes the string in it.
         namespace: unsafe { text(request.namespace_name, "namespace_name") }?,
-        at: positive(request.at).map(UnixSeconds),
+        at: positive(request.at).map(UnixSeconds).map(if request.flags & AT_DATE == 0 { At::Time } else { At::Date }),
         minimum: request.minimum,
         maximum: request.maximum,
         ttl: positive(request.ttl_ms).map(Duration::from_millis),
@@ -133,18 +138,35 @@ pub(super) unsafe fn columns<'a>(batch: *const DkcBatch, has_deltas: bool) -> Re
     if count > BATCH_KEYS_MAX {
         return Err(Failure::too_large(format!("the batch has {count} keys; at most {BATCH_KEYS_MAX} are allowed")));
     }
-    // SAFETY: the caller passes an end for each key.
-    let ends = unsafe { slice(batch.ends, count) };
-    let bytes = *ends.last().ok_or_else(|| Failure::usage("the batch has no keys"))? as usize;
-    if !ends.is_sorted() {
-        return Err(Failure::usage("`ends` must ascend: it has where each key ends, not its length"));
-    }
-    if batch.keys.is_null() && bytes > 0 {
-        return Err(Failure::usage("`keys` is NULL"));
-    }
-    // SAFETY: the caller passes the keys up to the last end.
-    let keys = unsafe { slice(batch.keys.cast(), bytes) };
     // SAFETY: the caller passes a delta for each key.
     let deltas = (has_deltas && !batch.deltas.is_null()).then(|| unsafe { slice(batch.deltas, count) });
-    Ok(Columns { keys, ends, deltas })
+    // SAFETY: the caller passes `count` keys.
+    Ok(Columns { deltas, ..unsafe { packed("keys", batch.keys, batch.ends, count) }? })
+}
+
+/// The ids of `count` events, and their TTL.
+pub(super) unsafe fn event_ids<'a>(
+    ids: *const DkcEventIds,
+    count: usize,
+) -> Result<(Columns<'a>, Option<Duration>), Failure> {
+    // SAFETY: the caller passes the struct, with `count` ids.
+    unsafe {
+        let ids = read_struct(ids)?;
+        Ok((packed("ids", ids.ids, ids.ends, count)?, positive(ids.ttl_seconds.into()).map(Duration::from_secs)))
+    }
+}
+
+/// Keys or ids, without deltas.
+unsafe fn packed<'a>(name: &str, first: *const c_void, ends: *const u32, count: usize) -> Result<Columns<'a>, Failure> {
+    // SAFETY: the caller passes `count` ends.
+    let ends = unsafe { slice(ends, count) };
+    let bytes = *ends.last().ok_or_else(|| Failure::usage(format!("the batch has no {name}")))? as usize;
+    if !ends.is_sorted() {
+        return Err(Failure::usage(format!("`ends` must ascend: it has where the {name} end, not their lengths")));
+    }
+    if first.is_null() && bytes > 0 {
+        return Err(Failure::usage(format!("`{name}` is NULL")));
+    }
+    // SAFETY: the caller passes the bytes up to the last end.
+    Ok(Columns { keys: unsafe { slice(first.cast(), bytes) }, ends, deltas: None })
 }

@@ -7,12 +7,12 @@
 mod abi_tests;
 mod arguments;
 
-use crate::abi::{DkcBatch, DkcOptions, DkcRequest, DkcResult, Status};
+use crate::abi::{DkcBatch, DkcEventIds, DkcOptions, DkcRequest, DkcResult, Status};
 use crate::client::{Client, describe_panic};
 use crate::outcome::{Failure, Outcome};
 use crate::request::{Columns, Parameters, Request};
 use crate::work::Work;
-use arguments::{columns, key_of, parameters, settings, slice, text};
+use arguments::{columns, event_ids, key_of, parameters, settings, slice, text};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use std::ffi::{c_char, c_int, c_void};
@@ -152,6 +152,24 @@ unsafe extern "C" fn dkc_increment(
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_increment_once(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    ids: *const DkcEventIds,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch with its ids, and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| {
+            let columns = columns(batch, true)?;
+            let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
+            parameters.increment_once(&columns, &ids, id_ttl)
+        })
+    }
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn dkc_get(
     client: *mut Client,
     batch: *const DkcBatch,
@@ -222,6 +240,21 @@ unsafe extern "C" fn dkc_create_namespace(
 ) -> Status {
     // SAFETY: the caller passes a client and a request.
     unsafe { submit(client, request, tag, |parameters| parameters.create_namespace(period_seconds, periods_kept)) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_create_calendar_namespace(
+    client: *mut Client,
+    unit: u32,
+    zone: *const c_char,
+    periods_kept: u32,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a string and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| parameters.create_calendar(unit, text(zone, "zone")?, periods_kept))
+    }
 }
 
 #[unsafe(no_mangle)]

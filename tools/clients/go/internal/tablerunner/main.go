@@ -29,7 +29,12 @@ const (
 	every
 	periods
 	keep
+	idTTL
+	id
+	zone
 )
+
+var units = map[string]dkc.CalendarUnit{"day": dkc.Day, "week": dkc.Week, "month": dkc.Month}
 
 type request []string
 
@@ -49,7 +54,12 @@ func (r request) options(more ...dkc.Option) []dkc.Option {
 	if r.has(maximum) {
 		more = append(more, dkc.Max(r.integer(maximum)))
 	}
-	if r.has(every) {
+	if r.has(idTTL) {
+		more = append(more, dkc.IDTTL(r.seconds(idTTL)))
+	}
+	if unit, ok := units[r[every]]; ok {
+		more = append(more, dkc.Calendar(unit, strings.TrimPrefix(r[zone], "-"), 60))
+	} else if r.has(every) {
 		more = append(more, dkc.ResetEvery(r.seconds(every), 60))
 	}
 	if r.has(keep) {
@@ -72,6 +82,13 @@ func (r request) run(ctx context.Context, client *dkc.Client) (result any, err e
 	case "ensure":
 		_, err = client.CreateNamespace(ctx, r[namespace], r.options(dkc.ExistOK())...)
 	case "incr":
+		if r.has(id) {
+			count, isNew, err := counters.IncrementOnce(ctx, r[key], r.integer(number), r[id], r.options()...)
+			if !isNew && (err == nil || errors.Is(err, dkc.ErrOutOfBounds)) {
+				fmt.Print("duplicate ")
+			}
+			return count, err
+		}
 		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds())...)
 	case "cap":
 		return counters.Increment(ctx, r[key], r.integer(number), r.options(dkc.InheritBounds(), dkc.Saturate())...)
@@ -132,12 +149,21 @@ func (r request) rows(ctx context.Context, client *dkc.Client, counters dkc.Coun
 		all, err := client.Namespaces(ctx)
 		for _, settings := range all {
 			if settings.Name == r[namespace] {
-				text = fmt.Sprint(settings.Min, settings.Max, settings.Every.Seconds(), settings.Keep)
+				text = fmt.Sprintf("%d %d %v %d", settings.Min, settings.Max, periodOf(settings), settings.Keep)
 			}
 		}
 		return text, err
 	}
 	return "", errors.New("no such verb")
+}
+
+func periodOf(settings dkc.NamespaceSettings) any {
+	for name, unit := range units {
+		if unit == settings.Unit {
+			return name + " in " + settings.Zone
+		}
+	}
+	return settings.Every.Seconds()
 }
 
 func main() {

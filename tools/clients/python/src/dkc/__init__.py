@@ -8,14 +8,17 @@
 
 from dkc._client import Client, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._types import Capped, Duration, Fate, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, Fate, Key, Resolved, Settings, Trend
 
 __all__ = [
+    "CalendarUnit",
     "Capped",
     "Client",
     "Code",
+    "Counted",
     "Duration",
     "Error",
+    "Event",
     "Fate",
     "Key",
     "Namespace",

@@ -5,11 +5,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime
 from types import EllipsisType
 
+from dkc import _events
 from dkc import _operations as operations
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
 from dkc._threads import Driver
-from dkc._types import Capped, Duration, K, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, K, Key, Resolved, Settings, Trend
 
 
 class Namespace:
@@ -32,7 +33,8 @@ class Namespace:
         reaches this time within a call's timeout, the call waits.
 
         Args:
-            when: A datetime with a time zone, a date (its midnight in UTC), or a Unix time.
+            when: A datetime with a time zone, a Unix time, or a date. A date begins at midnight: in the namespace's
+                zone with calendar periods, and otherwise in UTC.
         """
         return Namespace(self._driver, self._scope.at(when))
 
@@ -106,6 +108,56 @@ class Namespace:
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return self._driver.run(operations.increment_many(request, deltas))
 
+    def increment_once(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        id: str | bytes,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Counted:
+        """Adds to a count, once for this event id. Returns the present count, and whether the event is new.
+
+        A duplicate changes nothing, even if another process sends it. So the call is safe to repeat after any error.
+        In a namespace with periods, give the time of the event with `at`.
+
+        Args:
+            key: The counter. An id belongs to its key and period.
+            delta: What to add. A duplicate with another delta raises `Refused` with `Code.OTHER_CONTENT`.
+            id: The name of the event: 1 to 256 bytes.
+            minimum: The lowest allowed new count, instead of the namespace's.
+            maximum: The highest allowed new count, instead of the namespace's.
+            id_ttl: A new id is kept for at least this time: 24 hours by default, 35 days at most.
+            timeout: How long to retry.
+
+        Raises:
+            OutOfBounds: The event was refused, now or at its first delivery.
+        """
+        request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
+        return self._driver.run(_events.increment_once(request, Event(key, delta, id), id_ttl))
+
+    def increment_events(
+        self,
+        events: Iterable[Event],
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Counted]:
+        """Counts events of one period, as `increment_once` does. Returns their results in the same order.
+
+        The batch is not atomic. A large batch is sent in several requests, each with the whole timeout.
+
+        Raises:
+            Partial: Some or all events have an error of their own, such as `OutOfBounds`.
+        """
+        request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
+        return self._driver.run(_events.increment_events(request, events, id_ttl))
+
     def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
         """Returns a count, or None if the key does not exist.
 
@@ -136,6 +188,7 @@ class Namespace:
         """Returns the start of each period and the key's count in it, oldest first.
 
         The last period is the present one, or that of `at`. A missing key counts 0; an expired period raises `Refused`.
+        The start of a calendar period has the UTC offset of the namespace's zone.
         """
         return self._driver.run(operations.series(self._scope.request(lib.dkc_series, timeout), key, periods))
 
@@ -244,7 +297,8 @@ class Client(Namespace):
         self,
         name: str,
         *,
-        every: Duration | None = None,
+        every: Duration | CalendarUnit | None = None,
+        zone: str | None = None,
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
@@ -256,16 +310,18 @@ class Client(Namespace):
         Args:
             name: Its name.
             every: The length of its periods, after which all counts reset. By default they never do.
+                "day", "week" (from Monday) and "month" are calendar periods.
+            zone: The time zone of calendar periods, such as "Europe/Berlin". The default is UTC.
             keep: The retention: how many past periods stay readable. The default is 1.
             minimum: The lowest allowed count of each key.
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
-            exist_ok: Whether an existing namespace may have other bounds and another retention. It keeps them.
+            exist_ok: Whether an existing namespace may have other bounds, retention and zone. It keeps them.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
         flags = lib.DKC_EXIST_OK if exist_ok else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
-        self._driver.run(operations.create_namespace(request, every, keep))
+        self._driver.run(operations.create_namespace(request, every, zone, keep))
         return Namespace(self._driver, scope)
 
     def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:

@@ -63,6 +63,7 @@ class OutOfBounds(Refused):
         maximum: The upper bound, if there is one.
         resets_at: The end of the period, in a namespace with periods.
         ttl: The seconds until the key expires, if it has a TTL and the increment had one too.
+        is_new: False for the duplicate of an event that was refused before. The bounds are then unknown.
     """
 
     count: int
@@ -70,12 +71,13 @@ class OutOfBounds(Refused):
     maximum: int | None = None
     resets_at: datetime | None = None
     ttl: float | None = None
+    is_new: bool = True
 
 
 class Unknown(Error):
     """A write was sent, but no reply came. It was applied once or not at all, or may still be.
 
-    A repeated call could count twice. Pass the id to `resolve` first.
+    A repeated call could count twice, unless it has event ids. Pass the id to `resolve` first.
 
     Attributes:
         request_id: The id, if the request can be resolved. It is a secret, so the message does not contain it.
@@ -87,10 +89,12 @@ class Unknown(Error):
 class Partial(Error):
     """The keys of a batch had different outcomes. Each key is in one of the two attributes.
 
+    After `increment_events`, both have the positions of the events instead of keys.
+
     Attributes:
         counts: The results of the keys that were applied.
         errors: For each other key, a `Refused`, `Unreachable`, `Unknown` or plain `Error`.
     """
 
-    counts: dict[Any, int | None]
+    counts: dict[Any, Any]
     errors: dict[Any, Error]

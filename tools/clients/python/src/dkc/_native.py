@@ -111,7 +111,9 @@ class Reply:
     rank: int = 0
     cursor: str | None = None
     starts: Sequence[int] = ()
-    settings: Sequence[tuple[int, ...]] = ()
+    utc_offsets: Sequence[int] = ()
+    settings: Sequence[tuple[Any, ...]] = ()
+    duplicates: bytes = b""
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
@@ -127,6 +129,9 @@ def copy_result(result: CData) -> Reply:
         reply.since, reply.rank = result.since, result.rank
         if result.starts:
             reply.starts = ffi.unpack(result.starts, count)
+            reply.utc_offsets = ffi.unpack(result.utc_offsets, count) if result.utc_offsets else [0] * count
+        if result.duplicates:
+            reply.duplicates = ffi.buffer(result.duplicates, count)[:]
         if result.ttls_ms:
             reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
         if result.added:
@@ -137,8 +142,7 @@ def copy_result(result: CData) -> Reply:
             reply.errors = ffi.unpack(result.errors, count) if result.errors else ()
             reply.cursor = read_string(result.cursor) if result.cursor else None
             if result.period_seconds:
-                columns = (result.period_seconds, result.periods_kept, result.minimums, result.maximums)
-                reply.settings = list(zip(*(ffi.unpack(column, count) for column in columns), strict=True))
+                reply.settings = copy_settings(result)
     else:
         reply.fate, reply.refused = result.fate, result.refused
     if reply.status:
@@ -146,6 +150,14 @@ def copy_result(result: CData) -> Reply:
         reply.request_id = read_string(result.request_id) if result.request_id else None
         reply.minimum, reply.maximum, reply.resets_at = result.minimum, result.maximum, result.resets_at
     return reply
+
+
+def copy_settings(result: CData) -> list[tuple[Any, ...]]:
+    """Copies the rows of a list of namespaces."""
+    columns = (result.period_seconds, result.periods_kept, result.minimums, result.maximums, result.units)
+    ends = itertools.pairwise([0, *ffi.unpack(result.zone_ends, result.count)])
+    zones = [bytes(result.zones[start:end]).decode() if start < end else None for start, end in ends]
+    return list(zip(*(ffi.unpack(column, result.count) for column in columns), zones, strict=True))
 
 
 class Handle:

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
-from dkc._types import Capped, Duration, Fate, K, Key, Resolved, Settings, T, Trend
+from dkc._types import CalendarUnit, Capped, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -26,6 +26,8 @@ REQUEST_SIZE = ffi.sizeof("dkc_request")
 BATCH_TYPE = ffi.typeof("dkc_batch *")
 BATCH_SIZE = ffi.sizeof("dkc_batch")
 CODES = {code.value: code for code in Code}
+UNITS: dict[CalendarUnit, int] = {"day": lib.DKC_DAY, "week": lib.DKC_WEEK, "month": lib.DKC_MONTH}
+UNIT_NAMES = {number: name for name, number in UNITS.items()}
 SUCCESSES = (lib.DKC_CODE_OK, lib.DKC_CODE_NO_KEY)
 
 
@@ -36,6 +38,7 @@ class Scope:
     timeout: float
     namespace: CData = ffi.NULL
     unix_time: int = 0
+    flags: int = 0
 
     def named(self, name: str) -> "Scope":
         """The current period of a namespace."""
@@ -45,15 +48,16 @@ class Scope:
 
     def at(self, when: datetime | date | float) -> "Scope":
         """Another period of this namespace."""
+        flags = 0
         if isinstance(when, datetime):
             if when.utcoffset() is None:
                 raise ValueError("the datetime needs a time zone, such as timezone.utc")
             when = when.timestamp()
         elif isinstance(when, date):
-            when = datetime.combine(when, time(), timezone.utc).timestamp()
+            when, flags = datetime.combine(when, time(), timezone.utc).timestamp(), lib.DKC_AT_DATE
         if not when >= 1:
             raise ValueError("the time must be after 1970-01-01T00:00:00Z")
-        return replace(self, unix_time=int(when))
+        return replace(self, unix_time=int(when), flags=flags)
 
     def request(
         self,
@@ -65,7 +69,7 @@ class Scope:
         flags: int = 0,
     ) -> Request:
         """A request without its arguments."""
-        options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags, self.namespace, self.unix_time))
+        options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags | self.flags, self.namespace, self.unix_time))
         if minimum is not None:
             options.flags |= lib.DKC_MINIMUM
             options.minimum = minimum
@@ -96,6 +100,9 @@ def refusal(reply: Reply, index: int, code: int, text: str) -> Refused:
     error.code = CODES.get(code, code)
     if isinstance(error, OutOfBounds):
         error.count = reply.counts[index]
+        if reply.duplicates and reply.duplicates[index]:
+            error.is_new = False
+            return error
         error.minimum = None if reply.minimum == COUNT_MIN else reply.minimum
         error.maximum = None if reply.maximum == COUNT_MAX else reply.maximum
         error.resets_at = datetime.fromtimestamp(reply.resets_at, timezone.utc) if reply.resets_at else None
@@ -121,7 +128,7 @@ def encode(key: Key) -> bytes:
         return key.encode("utf-8", "surrogateescape")
     if isinstance(key, bytes):
         return key
-    raise TypeError(f"a key must be a str or bytes, not {type(key).__name__}")
+    raise TypeError(f"a key or an id must be a str or bytes, not {type(key).__name__}")
 
 
 def encode_all(keys: Sequence[Any]) -> tuple[bytes, list[int]]:
@@ -159,9 +166,6 @@ def split(lengths: list[int], total: int, overhead: int) -> Iterator[tuple[slice
     if len(lengths) <= keys_max and total + overhead * len(lengths) <= bytes_max:
         yield slice(0, len(lengths)), slice(0, total)
         return
-    # The library would find a bad key only after earlier batches were applied.
-    if min(lengths) < 1 or max(lengths) > lib.DKC_KEY_BYTES_MAX:
-        raise error_of(Reply(lib.DKC_REFUSED, f"a key must have 1 to {lib.DKC_KEY_BYTES_MAX} bytes", Code.TOO_LARGE))
     first = offset = 0
     while first < len(lengths):
         count = keys_max
@@ -169,6 +173,12 @@ def split(lengths: list[int], total: int, overhead: int) -> Iterator[tuple[slice
             count = len(batch) * 3 // 4
         yield slice(first, first + len(batch)), slice(offset, offset + size)
         first, offset = first + len(batch), offset + size
+
+
+def check_lengths(name: str, lengths: list[int], limit: int) -> None:
+    """Checks all keys or ids of a call. The library would find a bad one only after earlier batches were applied."""
+    if min(lengths) < 1 or max(lengths) > limit:
+        raise error_of(Reply(lib.DKC_REFUSED, f"{name} must have 1 to {limit} bytes", Code.TOO_LARGE))
 
 
 def pin_period(request: Request) -> Operation[bool]:
@@ -196,6 +206,8 @@ def each_key(request: Request, keys: list[K], deltas: "array[int] | None" = None
     data, lengths = encode_all(keys)
     overhead = lib.DKC_TTL_KEY_OVERHEAD_BYTES if request.options.ttl_ms else lib.DKC_KEY_OVERHEAD_BYTES
     parts = list(split(lengths, len(data), overhead))
+    if len(parts) > 1:
+        check_lengths("a key", lengths, lib.DKC_KEY_BYTES_MAX)
     is_pinned = len(parts) > 1 and (yield from pin_period(request))
     for part, part_bytes in parts:
         reply = yield with_keys(request, data[part_bytes], lengths[part], None if deltas is None else deltas[part])
@@ -230,6 +242,12 @@ def batch_error(counts: dict[K, int | None], errors: dict[K, Error]) -> Error:
     first = next(iter(errors.values()))
     if not counts and all(isinstance(error, Refused) for error in errors.values()):
         return first
+    return partial_error(counts, errors)
+
+
+def partial_error(counts: dict[T, Any], errors: dict[T, Error]) -> Partial:
+    """The exception that has the outcome of each key."""
+    first = next(iter(errors.values()))
     partial = Partial(f"{len(errors)} of {len(errors) + len(counts)} keys failed; the first: {first}")
     partial.counts, partial.errors = counts, errors
     return partial
@@ -308,7 +326,8 @@ def series(request: Request, key: Key, periods: int) -> Operation[list[tuple[dat
     """Returns the start and the count of each period."""
     request.arguments = (*key_arguments(key), period_count(periods))
     reply = checked((yield request))
-    starts = (datetime.fromtimestamp(start, timezone.utc) for start in reply.starts)
+    zones = (timezone(timedelta(seconds=offset)) for offset in reply.utc_offsets)
+    starts = map(datetime.fromtimestamp, reply.starts, zones)
     return list(zip(starts, reply.counts, strict=True))
 
 
@@ -330,9 +349,18 @@ def keys_of(reply: Reply) -> list[str]:
     return [reply.keys[start:end].decode("utf-8", "surrogateescape") for start, end in pairwise([0, *reply.ends])]
 
 
-def create_namespace(request: Request, every: Duration | None, keep: int | None) -> Operation[None]:
+def create_namespace(
+    request: Request, every: Duration | CalendarUnit | None, zone: str | None, keep: int | None
+) -> Operation[None]:
     """Creates the namespace of the request."""
-    if every is None:
+    if isinstance(every, str):
+        if every not in UNITS:
+            raise ValueError(f'every must be "day", "week", "month" or a duration, not {every!r}')
+        request.function = lib.dkc_create_calendar_namespace
+        request.arguments = (UNITS[every], c_string("zone", zone), 1 if keep is None else period_count(keep))
+    elif zone is not None:
+        raise ValueError('zone needs every="day", "week" or "month"')
+    elif every is None:
         if keep is not None:
             raise ValueError("keep needs every")
         request.arguments = (0, 0)
@@ -349,12 +377,13 @@ def namespaces(request: Request) -> Operation[dict[str, Settings]]:
     reply = checked((yield request))
     return {
         name: Settings(
-            every=timedelta(seconds=every) if every else None,
-            keep=keep if every else None,
+            every=timedelta(seconds=every) if every else UNIT_NAMES.get(unit),
+            zone=zone,
+            keep=keep if every or unit else None,
             minimum=None if minimum == COUNT_MIN else minimum,
             maximum=None if maximum == COUNT_MAX else maximum,
         )
-        for name, (every, keep, minimum, maximum) in zip(keys_of(reply), reply.settings, strict=True)
+        for name, (every, keep, minimum, maximum, unit, zone) in zip(keys_of(reply), reply.settings, strict=True)
     }
 
 

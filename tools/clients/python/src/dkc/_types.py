@@ -3,13 +3,16 @@
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, TypeAlias, TypeVar
 
 Key: TypeAlias = str | bytes
 """1 to 1,024 bytes. A str is encoded as UTF-8; other bytes are represented as in file names (`surrogateescape`)."""
 
 Duration: TypeAlias = float | timedelta
 """A number is in seconds."""
+
+CalendarUnit: TypeAlias = Literal["day", "week", "month"]
+"""A period that begins at midnight in a time zone. A week begins on Monday."""
 
 K = TypeVar("K", bound=Key)
 T = TypeVar("T")
@@ -20,6 +23,21 @@ class Capped(NamedTuple):
 
     value: int
     added: int
+
+
+class Event(NamedTuple):
+    """An increment with an id of 1 to 256 bytes."""
+
+    key: Key
+    delta: int
+    id: str | bytes
+
+
+class Counted(NamedTuple):
+    """The present count after an event, and whether this call has counted the event."""
+
+    value: int
+    is_new: bool
 
 
 class Trend(NamedTuple):
@@ -34,10 +52,11 @@ class Trend(NamedTuple):
 class Settings:
     """The settings of a namespace, as in `create_namespace`."""
 
-    every: timedelta | None
+    every: timedelta | CalendarUnit | None
     keep: int | None
     minimum: int | None
     maximum: int | None
+    zone: str | None = None
 
 
 class Fate(Enum):

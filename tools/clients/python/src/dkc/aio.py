@@ -9,11 +9,12 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import date, datetime
 from types import EllipsisType
 
+from dkc import _events
 from dkc import _operations as operations
 from dkc._event_loop import Driver
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
-from dkc._types import Capped, Duration, K, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, K, Key, Resolved, Settings, Trend
 
 __all__ = ["Client", "Namespace"]
 
@@ -86,6 +87,40 @@ class Namespace:
         flags = lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, ttl, flags)
         return await self._driver.run(operations.increment_many(request, deltas))
+
+    async def increment_once(
+        self,
+        key: Key,
+        delta: int = 1,
+        *,
+        id: str | bytes,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Counted:
+        """Adds to a count, once for this event id. Returns the present count, and whether the event is new.
+
+        See `dkc.Namespace.increment_once`.
+        """
+        request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
+        return await self._driver.run(_events.increment_once(request, Event(key, delta, id), id_ttl))
+
+    async def increment_events(
+        self,
+        events: Iterable[Event],
+        *,
+        minimum: int | None = None,
+        maximum: int | None = None,
+        id_ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> list[Counted]:
+        """Counts events of one period, as `increment_once` does. Returns their results in the same order.
+
+        See `dkc.Namespace.increment_events`.
+        """
+        request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
+        return await self._driver.run(_events.increment_events(request, events, id_ttl))
 
     async def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
         """Returns a count, or None if the key does not exist.
@@ -214,7 +249,8 @@ class Client(Namespace):
         self,
         name: str,
         *,
-        every: Duration | None = None,
+        every: Duration | CalendarUnit | None = None,
+        zone: str | None = None,
         keep: int | None = None,
         minimum: int | None = None,
         maximum: int | None = None,
@@ -228,7 +264,7 @@ class Client(Namespace):
         scope = self._scope.named(name)
         flags = lib.DKC_EXIST_OK if exist_ok else 0
         request = scope.request(lib.dkc_create_namespace, timeout, minimum, maximum, flags=flags)
-        await self._driver.run(operations.create_namespace(request, every, keep))
+        await self._driver.run(operations.create_namespace(request, every, zone, keep))
         return Namespace(self._driver, scope)
 
     async def namespaces(self, *, timeout: Duration | None = None) -> dict[str, Settings]:

@@ -1,0 +1,67 @@
+//go:build cgo
+
+package dkc
+
+import "context"
+
+// Event is an increment that the application has named.
+type Event struct {
+	Key   string
+	Delta int64
+	// ID has 1 to [MaxIDBytes] bytes. It belongs to the key and the period.
+	ID string
+}
+
+// EventResult is the outcome of one event.
+type EventResult struct {
+	// Code is [OK] if the event is in the count, or why it was refused.
+	Code Code
+	// Count is the present count, with OK and [ErrOutOfBounds].
+	Count int64
+	// IsNew is true if this call has counted the event, or has found it out of bounds.
+	IsNew bool
+}
+
+// IncrementOnce adds delta to the count of a key, once for this event id, even if other processes
+// send it too. So it is safe to repeat after any error. It returns the present count, and whether
+// the event is new.
+//
+// An event that was refused with [ErrOutOfBounds] stays refused. A duplicate with another delta
+// is [ErrOtherContent]. In a namespace with periods, give the event's time with [Counters.At].
+//
+// Options: [Min], [Max], [IDTTL]. A bound that is not given is the namespace's.
+func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id string, options ...Option) (count int64, isNew bool, err error) {
+	results, err := c.IncrementEvents(ctx, []Event{{key, delta, id}}, options...)
+	if len(results) == 0 {
+		return 0, false, err
+	}
+	return results[0].Count, results[0].IsNew, err
+}
+
+// IncrementEvents counts events of one period in one request, as [Counters.IncrementOnce] does,
+// and returns their results in the same order. Limits and partial results are as in
+// [Counters.IncrementMany]; the ids count towards the size.
+func (c Counters) IncrementEvents(ctx context.Context, events []Event, options ...Option) ([]EventResult, error) {
+	if len(events) == 0 {
+		return nil, nil
+	}
+	batch, err := batchOf(len(events), func(i int) string { return events[i].Key })
+	if err != nil {
+		return nil, err
+	}
+	ids, err := batchOf(len(events), func(i int) string { return events[i].ID })
+	if err != nil {
+		return nil, err
+	}
+	batch.deltas = make([]int64, len(events))
+	for i := range events {
+		batch.deltas[i] = events[i].Delta
+	}
+	reply, err := c.do(ctx, request{operation: opIncrementOnce, batch: batch, ids: ids}, options)
+	results := make([]EventResult, len(reply.results))
+	for i, result := range reply.results {
+		isDecided := result.Code == OK || result.Code == ErrOutOfBounds
+		results[i] = EventResult{Code: result.Code, Count: result.Count, IsNew: isDecided && !reply.duplicates[i]}
+	}
+	return results, err
+}
