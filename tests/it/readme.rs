@@ -1,6 +1,6 @@
 //! Runs the commands that the README and the tutorials show, as they stand there, and compares what they print.
 //!
-//! Only addresses and process ids are others, because those in the README may be taken.
+//! Only addresses and process ids are others, because those in the README may be taken. Charts have other dates.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
@@ -16,6 +16,7 @@ const README: &str = concat!(
     include_str!("../../README.md"),
     include_str!("../../docs/counting.md"),
     include_str!("../../docs/event-ids.md"),
+    include_str!("../../docs/reports.md"),
     include_str!("../../docs/local-cluster.md")
 );
 /// A line that stands for any others.
@@ -39,6 +40,10 @@ fn transcript() -> Vec<(&'static str, Vec<&'static str>)> {
 
 /// A line with one space between two words. In a table of nodes only the columns that are the same each time.
 fn words(line: &str) -> String {
+    let is_date = |word: &str| word.replace(|c: char| c.is_ascii_digit(), "0") == "0000-00-00";
+    if let Some((_, rest)) = line.split_once(' ').filter(|(first, _)| is_date(first)) {
+        return format!("DATE {}", words(rest));
+    }
     let is_node = line.contains("127.0.0.1:");
     line.split_whitespace().take(if is_node { 4 } else { usize::MAX }).collect::<Vec<_>>().join(" ")
 }
@@ -177,6 +182,10 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
                 reader.serve(&format!("{} {own}", reader.translate(command)), &shown);
             }
             _ if command.ends_with(" --watch") => reader.watch(command, &shown),
+            // Bars need a terminal.
+            _ if shown.concat().contains('█') => {
+                reader.run(&format!("script -qec '{command}' /dev/null </dev/null"), &shown)
+            }
             _ => reader.run(&reader.translate(command), &shown),
         }
         done.push(words.join(" "));

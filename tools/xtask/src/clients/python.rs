@@ -1,25 +1,23 @@
 //! The Python client: builds the wheel, installs it in a new virtual environment outside the checkout, and tests it there.
 
-use super::{Fixture, table};
+use super::{Fixture, install_packages, table};
 use crate::process::run as run_program;
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PACKAGE: &str = "tools/clients/python";
+pub(super) const PACKAGE: &str = "tools/clients/python";
+pub(super) const PYTEST: &str = "pytest==9.2.0";
+/// The broker of the recipes (see `tests/broker.py`), and its Debian package.
+pub(super) const BROKER: (&str, &str) = ("redis-check-rdb", "redis-tools");
 /// The checkers, and what the tests and the build hook import.
-const TOOLS: [&str; 6] = [
-    "ruff==0.17.8",
-    "mypy==2.5.0",
-    "pytest==9.2.0",
-    "gunicorn==27.0.1",
-    "hatchling==1.33.0",
-    "types-cffi==2.1.0.20261220",
-];
-/// What `benchmark.py` compares the client with.
+const TOOLS: [&str; 6] =
+    ["ruff==0.17.8", "mypy==2.5.0", PYTEST, "gunicorn==27.0.1", "hatchling==1.33.0", "types-cffi==2.1.0.20261220"];
+/// What `benchmark.py` compares the client with. A recipe reads streams with it.
 const REDIS_PY: [&str; 2] = ["redis==8.2.1", "hiredis==3.5.0"];
 
 pub(super) fn run(fixture: &Fixture) -> Result<()> {
+    install_packages(&[BROKER])?;
     let folder = std::env::temp_dir().join(format!("dkc-python-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let result = check_in(fixture, &folder);
@@ -65,7 +63,7 @@ pub(super) fn install(folder: &Path, library: &Path) -> Result<PathBuf> {
     Ok(interpreter)
 }
 
-fn pip(python: &str, command: &str, args: &[&str], environment: &[(&str, &str)]) -> Result<()> {
+pub(super) fn pip(python: &str, command: &str, args: &[&str], environment: &[(&str, &str)]) -> Result<()> {
     let options = ["-m", "pip", command, "--quiet", "--disable-pip-version-check"];
     run_program(python, &[&options, args].concat(), environment)
 }

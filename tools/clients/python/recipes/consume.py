@@ -1,0 +1,27 @@
+"""Counts page views from Redis streams until they are drained. Arguments: the broker's URL, and the streams."""
+
+import sys
+from typing import Any
+
+import redis
+
+import dkc
+
+broker: Any = redis.Redis.from_url(sys.argv[1], protocol=2)
+with dkc.Client() as client:
+    views = client.create_namespace("page-views", exist_ok=True)
+    for partition in sys.argv[2:]:
+        # "0" reads what this consumer has received but not acknowledged. ">" reads new entries.
+        for start in ("0", ">"):
+            while reply := broker.xreadgroup("counters", "consumer-1", {partition: start}, count=500):
+                entries = dict(reply[0][1])
+                if not entries:
+                    break
+                events = []
+                for offset, entry in entries.items():
+                    if 0 < len(page := entry.get(b"page", b"")) <= 1024:
+                        events.append(dkc.Event(page, 1, f"{partition}:{offset.decode()}"))
+                    else:  # An error would block the partition for ever.
+                        print("skipped", partition, offset.decode())
+                views.increment_events(events)
+                broker.xack(partition, "counters", *entries)

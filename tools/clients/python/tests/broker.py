@@ -1,0 +1,51 @@
+"""A Redis server with streams, for the recipe `consume.py`."""
+
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import redis
+from cluster import wait_until
+
+RECIPES = Path(__file__).resolve().parents[1] / "recipes"
+GROUP = "counters"
+PARTITIONS = [f"views-{number}" for number in range(4)]
+
+
+class Broker:
+    """Streams with one consumer group. All partitions have the same offsets."""
+
+    def __init__(self, url: str, pages: Sequence[str]) -> None:
+        self.arguments = [url, *PARTITIONS]
+        self.redis: Any = redis.Redis.from_url(url, protocol=2)
+        for number, partition in enumerate(PARTITIONS):
+            pipeline = self.redis.pipeline(transaction=False)
+            for offset, page in enumerate(pages[number :: len(PARTITIONS)], 1):
+                pipeline.xadd(partition, {"page": page}, id=offset)
+            pipeline.xgroup_create(partition, GROUP, id=0)
+            pipeline.execute()
+
+    def acknowledged(self) -> int:
+        """How many entries the group has acknowledged."""
+        groups = (self.redis.xinfo_groups(partition)[0] for partition in PARTITIONS)
+        return sum(int(group["last-delivered-id"].split(b"-")[0]) - group["pending"] for group in groups)
+
+
+@contextmanager
+def started(pages: Sequence[str]) -> Iterator[Broker]:
+    """Runs a broker that has an entry for each page view."""
+    # Debian's redis-tools has the server under the second name. Its package redis-server would start a service.
+    program = shutil.which("redis-server") or "redis-check-rdb"
+    with tempfile.TemporaryDirectory() as folder:
+        socket = Path(folder, "socket")
+        command = ["redis-server", "--port", "0", "--unixsocket", str(socket), "--save", ""]
+        with subprocess.Popen(command, executable=program, cwd=folder, stdout=subprocess.DEVNULL) as server:
+            try:
+                wait_until(socket.exists)
+                yield Broker(f"unix://{socket}", pages)
+            finally:
+                server.kill()
