@@ -70,6 +70,7 @@ enum Command {
     Network(network::Flags),
     Outsiders(outsiders::Flags),
     Package(package::Flags),
+    Redelivery(clients::redelivery::Flags),
     Upgrade(upgrade::Flags),
 }
 
@@ -111,6 +112,7 @@ fn run(command: Command) -> Result<()> {
         Command::Network(flags) => network::run(&flags),
         Command::Outsiders(flags) => outsiders::run(&flags),
         Command::Package(flags) => package::run(&flags),
+        Command::Redelivery(flags) => clients::redelivery::run(&flags),
         Command::Upgrade(flags) => upgrade::run(&flags),
     }
 }

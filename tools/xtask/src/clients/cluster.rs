@@ -61,6 +61,7 @@ impl Cluster {
         match command {
             "kill-leader" => self.kill_leader(),
             "restart" => self.start_nodes().and_then(|()| self.wait_healthy().map(drop)),
+            "split" => self.split(),
             "pause" => self.pause(),
             "resume" => self.signal("CONT").and_then(|()| self.wait_healthy().map(drop)),
             _ => bail!("there is no command {command:?}"),
@@ -110,6 +111,25 @@ impl Cluster {
             nodes.filter(|node| leaders(node) > 0).max_by_key(leaders).context("the status names no leader")?;
         let node = self.nodes.iter_mut().find(|node| leader["address"] == node.clients.to_string());
         node.context("the leader has an unknown address")?.server = None;
+        Ok(())
+    }
+
+    /// Splits all shards of a plain cluster, and waits for the first new shard.
+    fn split(&self) -> Result<()> {
+        let endpoints = format!("--endpoints={}", self.endpoints());
+        let shards = || {
+            let listed = self.command("dkc").args(["node", "list", "--output=json", &endpoints]).output()?;
+            serde_json::from_slice::<Value>(&listed.stdout)?["shards"].as_u64().context("the list has no shards")
+        };
+        let (before, since) = (shards()?, Instant::now());
+        fs::write(self.folder.join("operator.key"), self.output("dkc-server", &["operator-key", "--data-dir", "1"])?)?;
+        // The list counts shard 0, and the setting does not. So this asks for one more.
+        let wanted = format!("--min-shards={before}");
+        self.output("dkc", &["cluster", "set", &wanted, "--operator-key=operator.key", &endpoints])?;
+        while shards()? == before {
+            ensure!(since.elapsed() < HEALTHY_TIMEOUT, "no shard splits; see the logs in {}", self.folder.display());
+            std::thread::sleep(Duration::from_millis(100));
+        }
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `kill-leader` | the node that leads most shards is dead |
 //! | `restart` | that node runs again, and the cluster is healthy |
+//! | `split` | the first of all shards has split; only for the plain cluster |
 //! | `pause` | all nodes are stopped by `SIGSTOP` |
 //! | `resume` | the cluster is healthy again |
 

@@ -8,6 +8,7 @@ mod cluster;
 mod fixture;
 mod go;
 mod python;
+pub(crate) mod redelivery;
 mod table;
 
 use crate::process::install_packages;
