@@ -68,7 +68,7 @@ pub(super) struct Page {
     subtable: Option<u32>,
 }
 
-const _: () = assert!(size_of::<Page>() <= 192);
+const _: () = assert!(size_of::<Page>() <= 176);
 
 impl Page {
     /// An empty page, without any allocation. Bits of `prefix` after the first `depth` are zero.

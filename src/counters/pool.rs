@@ -65,8 +65,8 @@ pub trait FrameSource {
 /// The memory for the counters of all shards of one thread. Clones share it.
 #[derive(Clone)]
 pub struct Pool {
+    /// The only field, because every page holds a clone.
     state: Rc<RefCell<PoolState>>,
-    symbols: SymbolStore,
 }
 
 struct PoolState {
@@ -79,6 +79,7 @@ struct PoolState {
     /// Total length of the blocks and pieces in use.
     taken_bytes: usize,
     moved_bytes: u64,
+    symbols: SymbolStore,
 }
 
 impl Pool {
@@ -92,8 +93,9 @@ impl Pool {
             free: FreeUnits::default(),
             taken_bytes: 0,
             moved_bytes: 0,
+            symbols: SymbolStore::default(),
         };
-        Pool { state: Rc::new(RefCell::new(state)), symbols: SymbolStore::default() }
+        Pool { state: Rc::new(RefCell::new(state)) }
     }
 
     /// A pool on the heap, for tools and simulators. When it is dropped, later pools of the thread get its frames.
@@ -106,14 +108,14 @@ impl Pool {
     }
 
     /// The symbol tables of all counters in this pool.
-    pub(super) fn symbols(&self) -> &SymbolStore {
-        &self.symbols
+    pub(super) fn symbols(&self) -> SymbolStore {
+        self.state.borrow().symbols.clone()
     }
 
     /// Size of the symbol tables. Shards share them, so no shard counts them.
     #[must_use]
     pub fn symbol_bytes(&self) -> usize {
-        self.symbols.bytes()
+        self.state.borrow().symbols.bytes()
     }
 
     /// Total size of all frames.

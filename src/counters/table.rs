@@ -8,7 +8,7 @@
 //! Source: Fagin, Nievergelt, Pippenger, Strong, "Extendible Hashing" (ACM TODS 1979).
 //!
 //! **Growth.** A full page splits in two. No step rehashes more than one page. Only the directory (4 bytes per slot)
-//! and the vector of page headers (192 bytes per page, moved but not rehashed) double in size. Together they are a
+//! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
 //! thousandth of the table.
 //!
 //! **Depth limit and subtables.** The seed of the routing hash is public, so an attacker can choose keys that share a
@@ -238,7 +238,7 @@ impl Table {
     /// An empty table. Its pages hold at most `keys_max` keys.
     pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> Table {
         assert!((1..=usize::from(u16::MAX)).contains(&keys_max), "a page holds at least one key");
-        let compressor = Compressor::new(pool.symbols(), hashing.routing_seed(), compression);
+        let compressor = Compressor::new(&pool.symbols(), hashing.routing_seed(), compression);
         let shared = TableContext { pool, hashing, keys_max, compressor };
         let first = Page::empty(&shared.pool, None, 0, 0);
         Table {
@@ -524,7 +524,7 @@ impl Table {
     /// Appends a page that no directory names yet, and returns its number. Its keys are not added to the totals.
     fn push_page(&mut self, page: Page) -> u32 {
         let number = self.pages.len() as u32;
-        assert!(number < SUBTABLE, "2^31 page headers would be 384 GiB");
+        assert!(number < SUBTABLE, "2^31 page headers would be 352 GiB");
         self.page_bytes += page.heap_bytes();
         self.saved_bytes += page.saved_bytes();
         self.deadlines.replace(PageDeadlines::NONE, page.deadlines());

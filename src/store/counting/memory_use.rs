@@ -78,7 +78,6 @@ impl MemoryUse {
         self.replicas.bytes -= replica.accounted.bytes;
         self.replicas.session_bytes -= replica.accounted.session_bytes;
         self.replicas.saved_bytes -= replica.accounted.saved_bytes;
-        self.defragmenter.retry();
     }
 
     /// Memory that the replicas use, in bytes.

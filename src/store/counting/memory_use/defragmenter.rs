@@ -19,7 +19,7 @@ const FUTILE_DIVISOR: u64 = 256;
 const SLICE_BYTES_MIN: u64 = 256 << 10;
 /// A slice handles this many more bytes for each byte that the store has grown, so that writers cannot outrun a pass.
 const SLICE_BYTES_PER_GROWTH: u64 = 32;
-const SLICE_BYTES_MAX: u64 = 32 << 20;
+const SLICE_BYTES_MAX: u64 = 16 << 20;
 
 /// The memory of a store, and its limit.
 #[derive(Clone, Copy)]
@@ -32,6 +32,11 @@ pub(super) struct Usage<'a> {
 impl Usage<'_> {
     fn free_bytes(self) -> u64 {
         self.pool.reusable_bytes() as u64
+    }
+
+    /// Used and free memory.
+    fn held_bytes(self) -> u64 {
+        self.used_bytes + self.free_bytes()
     }
 
     fn slack_bytes(self) -> u64 {
@@ -47,10 +52,25 @@ impl Usage<'_> {
 #[derive(Default)]
 pub(super) struct Defragmenter {
     pass: Option<Pass>,
-    /// Free bytes that a futile pass could not gather. The next pass waits until there are more.
-    stuck_bytes: u64,
+    /// Set when a pass begins, and kept if it is futile.
+    stuck: Option<Stuck>,
     /// Used and free memory after the last slice.
     last_bytes: u64,
+}
+
+/// The lowest free and held memory since a futile pass began. A pass misses some pages, as when a snapshot is still
+/// arriving. So the next pass begins when either number has grown.
+#[derive(Clone, Copy)]
+struct Stuck {
+    free_bytes: u64,
+    held_bytes: u64,
+}
+
+impl Stuck {
+    fn is_over(self, usage: Usage<'_>) -> bool {
+        let slack = usage.slack_bytes();
+        usage.free_bytes() > self.free_bytes + slack || usage.held_bytes() > self.held_bytes + slack
+    }
 }
 
 /// A pass over all pages, and the page that is next.
@@ -65,25 +85,22 @@ struct Pass {
 impl Defragmenter {
     pub(super) fn has_work(&self, usage: Usage<'_>) -> bool {
         self.pass.is_some()
-            || usage.has_excess()
-                && (usage.pool.can_shrink() || usage.free_bytes() > self.stuck_bytes + usage.slack_bytes())
-    }
-
-    /// Allows another pass, because pages may have changed their owner, as in a split.
-    pub(super) fn retry(&mut self) {
-        self.stuck_bytes = 0;
+            || usage.has_excess() && (usage.pool.can_shrink() || self.stuck.is_none_or(|stuck| stuck.is_over(usage)))
     }
 
     /// Does a bounded piece of the work, if there is any.
     pub(super) fn run_slice(&mut self, usage: Usage<'_>, replicas: &mut [Replica]) {
-        let growth = (usage.used_bytes + usage.free_bytes()).saturating_sub(self.last_bytes);
+        let growth = usage.held_bytes().saturating_sub(self.last_bytes);
         let mut bytes_left = (SLICE_BYTES_MIN + SLICE_BYTES_PER_GROWTH * growth).min(SLICE_BYTES_MAX);
         while bytes_left > 0 && self.has_work(usage) {
             // An empty page takes time too.
             bytes_left = bytes_left.saturating_sub(self.step(usage, replicas).max(BLOCK_BYTES) as u64);
         }
-        self.stuck_bytes = self.stuck_bytes.min(usage.free_bytes());
-        self.last_bytes = usage.used_bytes + usage.free_bytes();
+        if let Some(stuck) = &mut self.stuck {
+            stuck.free_bytes = stuck.free_bytes.min(usage.free_bytes());
+            stuck.held_bytes = stuck.held_bytes.min(usage.held_bytes());
+        }
+        self.last_bytes = usage.held_bytes();
     }
 
     /// Handles a frame or a page, and returns its size.
@@ -92,14 +109,14 @@ impl Defragmenter {
             return FRAME_BYTES;
         }
         let pass = self.pass.get_or_insert_with(|| {
-            self.stuck_bytes = usage.free_bytes();
+            self.stuck = Some(Stuck { free_bytes: usage.free_bytes(), held_bytes: usage.held_bytes() });
             Pass { shard: ShardId(0), table: DEFAULT_TABLE, page: 0, moved_before: usage.pool.moved_bytes() }
         });
         if let Some(bytes) = pass.step(replicas) {
             return bytes;
         }
         if usage.pool.moved_bytes() - pass.moved_before > usage.bytes_max / FUTILE_DIVISOR {
-            self.retry();
+            self.stuck = None;
         }
         self.pass = None;
         0

@@ -150,4 +150,6 @@ fn passes_stop_if_nothing_can_move() {
     // Without the replicas, as for the pages of a snapshot that is still arriving.
     memory.defragment(LIMIT / 2, &mut []);
     assert!(!memory.needs_defragmenting(LIMIT / 2));
+    memory.replicas.bytes += LIMIT / 32;
+    assert!(memory.needs_defragmenting(LIMIT / 2), "the store has grown");
 }
