@@ -1,6 +1,5 @@
 //! The arguments of an increment with an id.
 
-use super::{At, UsageError};
 use dkc::types::limits::EVENT_TTL_SECONDS_MAX;
 use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
@@ -15,16 +14,6 @@ pub struct EventArgs {
     /// How long the id is kept at least: seconds, or 90m, 7d; 24h by default, 35d at most
     #[arg(long, value_name = "TIME", requires = "id", conflicts_with_all = ["saturate", "ttl"], value_parser = parse_id_ttl)]
     pub id_ttl: Option<Duration>,
-}
-
-impl EventArgs {
-    /// Refuses a relative time: the same command would count again in a later period.
-    pub(super) fn check_time(&self, at: Option<At>) -> Result<(), UsageError> {
-        if self.id.is_some() && matches!(at, Some(At::Ago(_))) {
-            return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()));
-        }
-        Ok(())
-    }
 }
 
 fn parse_id_ttl(text: &str) -> Result<Duration, &'static str> {

@@ -142,8 +142,8 @@ impl Command {
     /// The command would change more than the options name.
     pub fn apply_scope(&mut self, scope: &ScopeArgs) -> Result<ScopeUse, UsageError> {
         match self {
-            Command::Incr { event, .. } => event.check_time(scope.at).map(|()| ScopeUse::Selected),
-            Command::Get { .. }
+            Command::Incr { .. }
+            | Command::Get { .. }
             | Command::Top { .. }
             | Command::Rank { .. }
             | Command::Set { .. }

@@ -2,6 +2,7 @@
 
 use crate::args::{Format, UsageError};
 use crate::commands::change::AtLimit;
+use crate::commands::namespace::is_at_relative;
 use crate::output::{Row, json_of, write_one};
 use crate::{EXIT_REFUSED, not_applied, warn};
 use dkc::client::blocking::Client;
@@ -21,6 +22,10 @@ pub(crate) fn increment(
     (key, delta, id): (&[u8], i64, &[u8]),
     options: EventOptions,
 ) -> anyhow::Result<u8> {
+    // The same command would count again in a later period.
+    if is_at_relative() {
+        return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()).into());
+    }
     // The TTL was checked when it was parsed.
     let mut events = EventBatch::new(options).map_err(|_| UsageError("--min is above --max".to_owned()))?;
     events.push(key, delta, id).map_err(|error| UsageError(error.to_string()))?;

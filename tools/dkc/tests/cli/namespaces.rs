@@ -280,5 +280,8 @@ fn an_event_counts_once_and_a_duplicate_has_the_same_exit_code() {
         let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         assert!(output.status.code() == Some(code) && text.contains(expected), "{words}: {}: {text}", output.status);
     }
+    let script = "echo incr acme --id c | \"$0\" --endpoints $1 -n usage --at today";
+    let shell = Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_dkc"), &cluster.server.endpoint()]).output();
+    assert!(String::from_utf8_lossy(&shell.expect("sh runs").stderr).contains("a fixed time"));
     assert_eq!(cluster.printed(&["-n", "usage", "get", "acme"]), "6\n");
 }
