@@ -76,7 +76,7 @@ pub(in crate::redis) struct ExpireIf {
 }
 
 /// What a command or a script returns. Its numbers are known if the key was.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum Returned {
     Nil,
     Status(Cow<'static, str>),

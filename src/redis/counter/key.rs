@@ -27,7 +27,7 @@ enum Variable {
 }
 
 /// A whole number that never falls when its variable rises.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) struct Term {
     variable: Variable,
     offset: i64,
@@ -47,7 +47,7 @@ fn rounded_seconds(millis: i64) -> i64 {
 }
 
 /// A whole number that a command returns.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::redis) enum Integer {
     Known(i64),
     Of(Term),
@@ -116,6 +116,59 @@ impl Region {
     }
 }
 
+/// The values of the variables, as the shard has reported them.
+#[derive(Debug)]
+pub(super) struct Variables {
+    count: Option<i64>,
+    deadline: Option<i64>,
+    time: i64,
+}
+
+impl Variables {
+    /// `None` if the key is due: no region has such a key.
+    pub(super) fn of(state: Option<KeyState>, time: UnixMillis) -> Option<Variables> {
+        let time = time.0.min(DEADLINE_MILLIS_MAX).cast_signed();
+        let deadline = state.and_then(|state| state.deadline).map(|at| at.0.cast_signed());
+        deadline.is_none_or(|at| at > time).then_some(Variables {
+            count: state.map(|state| state.count),
+            deadline,
+            time,
+        })
+    }
+
+    fn value(&self, variable: Variable) -> Option<i64> {
+        match variable {
+            Variable::Count => self.count,
+            Variable::Left => self.deadline.map(|at| at - self.time),
+            Variable::Deadline => self.deadline,
+            Variable::Time => Some(self.time),
+        }
+    }
+
+    pub(super) fn are_within(&self, region: &Region) -> bool {
+        let is_within = |variable| {
+            let Bounds { minimum, maximum } = region.range(variable);
+            self.value(variable).is_some_and(|value| (minimum..=maximum).contains(&value))
+        };
+        let count_fits = if region.exists { is_within(Variable::Count) } else { self.count.is_none() };
+        let deadline_fits = match region.deadlines {
+            DeadlineGuard::Any => true,
+            DeadlineGuard::Never => self.deadline.is_none(),
+            DeadlineGuard::Left(_) => is_within(Variable::Left),
+            DeadlineGuard::At(_) => is_within(Variable::Deadline),
+        };
+        count_fits && deadline_fits && is_within(Variable::Time)
+    }
+
+    pub(super) fn evaluate(&self, number: Integer) -> Option<i64> {
+        match number {
+            Integer::Known(number) => Some(number),
+            Integer::Of(term) => self.value(term.variable).map(|value| term.at(value)),
+            Integer::Opaque => None,
+        }
+    }
+}
+
 /// Why a run ends without a result.
 #[derive(Debug)]
 pub(in crate::redis) enum Stop {
@@ -175,6 +228,10 @@ impl Key {
             deadline: deadline.map_or(Deadline::Never, |at| Deadline::Set(Expiry::At(at.0.cast_signed()))),
         });
         Key { state, ..Key::within(Region { times: Bounds { minimum: time, maximum: time }, ..Region::MISSING }) }
+    }
+
+    pub(super) fn region(&self) -> Region {
+        self.region
     }
 
     /// The class of a number. The numbers of each class must form one range.

@@ -18,6 +18,7 @@
 //! | `key` | what is known about a key during a run, and where a region is split |
 //! | `operation` | the cases of a command or a script |
 //! | `cache` | which calls share an operation |
+//! | `templates` | which replies of a cached script need no second run |
 //! | `plan` | the size and the reply of a command, a script or a transaction |
 
 pub(super) mod cache;
@@ -26,3 +27,4 @@ pub(super) mod key;
 mod operation;
 pub(super) mod plan;
 pub(super) mod syntax;
+mod templates;

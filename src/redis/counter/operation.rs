@@ -1,7 +1,8 @@
 //! The conditional operation for one command or script, without its key.
 
 use super::command::{KeyCommand, NO_RESULT, Returned};
-use super::key::{Key, Region, Stop};
+use super::key::{Key, Region, Stop, Variables};
+use super::templates::ReplyTemplates;
 use crate::redis::script::{self, Invocation, NameUse, STEPS_MAX};
 use crate::redis::words::Refusal;
 use crate::types::ids::UnixMillis;
@@ -32,6 +33,8 @@ pub(super) struct Paths {
     pub(super) steps: usize,
     /// The work of the longest path. A reply takes no more.
     pub(super) reply_steps_max: usize,
+    /// Only a cached script has any.
+    pub(super) templates: ReplyTemplates,
 }
 
 impl Paths {
@@ -107,11 +110,20 @@ impl Operation {
     /// About how much memory it keeps, with its script.
     pub(super) fn memory_bytes(&self) -> usize {
         let cases = self.paths.cases.capacity() * size_of::<Case>();
-        size_of::<Operation>() + cases + self.invocation().map_or(0, Invocation::memory_bytes)
+        let script = self.invocation().map_or(0, Invocation::memory_bytes);
+        size_of::<Operation>() + cases + script + self.paths.templates.memory_bytes()
     }
 
-    /// Runs the program on the state that the shard has found.
+    /// The reply for the state that the shard has found.
     pub(super) fn returned(&self, before: Option<KeyState>, time: UnixMillis) -> Returned {
+        let Some(returned) = Variables::of(before, time).and_then(|known| self.paths.templates.reply(&known)) else {
+            return self.run(before, time);
+        };
+        debug_assert_eq!(returned, self.run(before, time), "the template of {self:?} on {before:?} at {time:?}");
+        returned
+    }
+
+    fn run(&self, before: Option<KeyState>, time: UnixMillis) -> Returned {
         let mut key = Key::known(before, time);
         let returned = match &self.program {
             Program::Command(command) => command.run(&mut key),

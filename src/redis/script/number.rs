@@ -131,6 +131,8 @@ impl Number {
         match *self {
             Number::Known(number) if number < i64::MAX as f64 => Integer::Known(number as i64),
             Number::Known(_) => Integer::Known(i64::MIN),
+            // It is not rounded. A reply template checks that it needs no rounding.
+            Number::Unknown(source, ref steps) if steps.is_empty() => source,
             Number::Unknown(..) => Integer::Opaque,
         }
     }
