@@ -7,6 +7,7 @@
 
 mod compression;
 mod events;
+mod id_backups;
 mod network;
 mod seeds;
 mod splits;
@@ -14,6 +15,7 @@ mod turn;
 
 pub use compression::COMPRESSION;
 pub use events::EVENTS;
+pub use id_backups::ID_BACKUPS;
 pub use network::NETWORK;
 pub use splits::SPLITS;
 pub use turn::TURN;
@@ -736,7 +738,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, EVENTS, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, CAUGHT_BY_TESTS]
+    [NODE, CLUSTER, TURN, NETWORK, EVENTS, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, ID_BACKUPS, CAUGHT_BY_TESTS]
         .into_iter()
         .flatten()
 }

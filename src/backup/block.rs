@@ -28,7 +28,7 @@ const LENGTH_PLANES: usize = 2;
 const COUNT_PLANES: usize = 8;
 const DEADLINE_PLANES: usize = 6;
 const _: () = assert!(DEADLINE_MILLIS_MAX >> (8 * DEADLINE_PLANES) == 0);
-const TRUNCATED: &str = "a block is too short";
+pub(super) const TRUNCATED: &str = "a block is too short";
 
 /// Replaces `out` by the encoded block.
 pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
@@ -106,7 +106,7 @@ pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'st
     if rest.is_empty() { Ok(block) } else { Err("a block is too long") }
 }
 
-fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], &'static str> {
+pub(super) fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], &'static str> {
     let (bytes, after) = rest.split_first_chunk().ok_or(TRUNCATED)?;
     *rest = after;
     Ok(*bytes)

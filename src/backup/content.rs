@@ -112,9 +112,17 @@ pub struct Block {
 impl Block {
     /// Each key with its count and deadline.
     pub fn rows(&self) -> impl Iterator<Item = (&[u8], KeyState)> {
-        let deadlines = self.deadlines.iter().copied().chain(std::iter::repeat(None));
-        let states = self.counts.iter().zip(deadlines).map(|(&count, deadline)| KeyState { count, deadline });
-        self.keys.iter().zip(states)
+        (0..self.keys.len()).map(|position| self.row(position))
+    }
+
+    /// The key at a position, with its count and deadline.
+    ///
+    /// # Panics
+    /// If there are not as many keys.
+    #[must_use]
+    pub fn row(&self, position: usize) -> (&[u8], KeyState) {
+        let deadline = self.deadlines.get(position).copied().flatten();
+        (self.keys.key(position), KeyState { count: self.counts[position], deadline })
     }
 
     /// Adds a key.
@@ -177,6 +185,8 @@ pub struct Totals {
     pub blocks: u64,
     /// Number of keys in all blocks.
     pub keys: u64,
+    /// Number of event ids.
+    pub ids: u64,
     /// Size of the file.
     pub bytes: u64,
     /// A checksum of the whole file.

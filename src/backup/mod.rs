@@ -6,6 +6,7 @@
 //! | `content` | what a backup file holds, as plain values |
 //! | `envelope` | checksums and compression |
 //! | `block` | how keys and counts are encoded |
+//! | `ids` | how event ids are read, stored and restored |
 //! | `writer`, `reader` | write and read a file from front to back, in constant memory |
 //! | `summary` | checks a whole file, and keeps all of it but the keys |
 //! | `selection` | chooses the newest source for each hash |
@@ -34,11 +35,12 @@
 //! 7 end      blocks │ keys
 //! 8 block    a block of which some keys have a deadline
 //! 9 calendars  a `CalendarList` of schema/client.fbs; after the catalog, if a namespace has calendar periods
+//! 10 ids     event ids of keys of the last block, which they follow; see `ids`
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```
 //!
-//! Integers of fixed size are little-endian. Contents other than blocks and users are encoded as in
+//! Integers of fixed size are little-endian. Contents other than blocks, ids and users are encoded as in
 //! [`crate::cluster::codec`].
 //!
 //! The checksums form a chain. So an envelope passes only at its position in its file, and the last checksum is a digest
@@ -47,6 +49,7 @@
 mod block;
 mod content;
 mod envelope;
+mod ids;
 mod reader;
 mod selection;
 mod summary;
@@ -57,6 +60,7 @@ mod writer;
 
 pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
+pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, Row};
 pub use reader::{Item, Reader};
 pub use selection::{MixedClusters, Prefer, Selection, SourceId, Span};
 pub use summary::{RangeSummary, Summary};

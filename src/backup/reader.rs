@@ -6,9 +6,11 @@ use std::ops::RangeInclusive;
 use super::block;
 use super::content::{Block, Catalog, Header, Range, Totals};
 use super::envelope::{self, EnvelopeReader, ReadError};
+use super::ids::IdBlock;
 use crate::cluster::codec::Encode;
 use crate::types::calendar::Calendars;
 use crate::types::ids::KeyHash;
+use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
 use crate::types::namespace::Namespace;
 use crate::types::session::SavedName;
@@ -22,6 +24,8 @@ pub enum Item {
     Range(Range),
     /// Keys of that range.
     Block(Block),
+    /// Event ids of keys of the last block.
+    Ids(IdBlock),
     /// The file has ended, and is complete.
     End(Option<Box<Catalog>>, Totals),
 }
@@ -34,6 +38,8 @@ pub struct Reader<R> {
     header: Header,
     /// The present range.
     hashes: Option<RangeInclusive<KeyHash>>,
+    /// The keys of its last block.
+    keys: PackedKeys,
     totals: Totals,
 }
 
@@ -44,7 +50,8 @@ impl<R: Read> Reader<R> {
     /// The input fails, or is not a valid backup file.
     pub fn new(input: R) -> Result<Reader<R>, ReadError> {
         let envelopes = EnvelopeReader::new(input)?;
-        let mut reader = Reader { envelopes, header: Header::default(), hashes: None, totals: Totals::default() };
+        let (header, keys, totals) = Default::default();
+        let mut reader = Reader { envelopes, header, hashes: None, keys, totals };
         match reader.envelopes.read()? {
             envelope::HEADER => reader.header = reader.decode()?,
             kind => return Err(reader.unexpected(kind)),
@@ -66,6 +73,7 @@ impl<R: Read> Reader<R> {
             envelope::RANGE => self.range().map(Item::Range),
             envelope::BLOCK => self.block(false).map(Item::Block),
             envelope::BLOCK_WITH_DEADLINES => self.block(true).map(Item::Block),
+            envelope::EVENT_IDS => self.ids().map(Item::Ids),
             envelope::CATALOG => self.catalog_and_end(),
             envelope::END => self.end(None),
             kind => Err(self.unexpected(kind)),
@@ -76,6 +84,7 @@ impl<R: Read> Reader<R> {
         let range: Range = self.decode()?;
         self.require(range.first <= range.last, "a range ends before it begins")?;
         self.hashes = Some(range.first..=range.last);
+        self.keys = PackedKeys::default();
         Ok(range)
     }
 
@@ -88,7 +97,15 @@ impl<R: Read> Reader<R> {
         self.require(self.hashes.as_ref().is_some_and(has_all), "a key is outside its range")?;
         self.totals.blocks += 1;
         self.totals.keys += block.keys.len() as u64;
+        self.keys.clone_from(&block.keys);
         Ok(block)
+    }
+
+    fn ids(&mut self) -> Result<IdBlock, ReadError> {
+        let ids =
+            IdBlock::decode(&self.envelopes.content, &self.keys).map_err(|reason| self.envelopes.damaged(reason))?;
+        self.totals.ids += ids.id_count();
+        Ok(ids)
     }
 
     fn catalog_and_end(&mut self) -> Result<Item, ReadError> {
@@ -154,7 +171,7 @@ impl<R: Read> Reader<R> {
 
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
-            envelope::HEADER..=envelope::CALENDARS => self.envelopes.damaged("an envelope is out of order"),
+            envelope::HEADER..=envelope::EVENT_IDS => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

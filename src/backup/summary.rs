@@ -26,6 +26,8 @@ pub struct Summary {
     pub tables: BTreeMap<Table, u64>,
     /// The number of keys with a deadline in each table that has any.
     pub deadlines: BTreeMap<Table, u64>,
+    /// The number of event ids in each table that has any.
+    pub ids: BTreeMap<Table, u64>,
     /// What the meta shard stored.
     pub catalog: Option<Catalog>,
     /// Its size and digest.
@@ -49,6 +51,7 @@ impl Summary {
     pub fn read(input: impl Read) -> Result<Summary, ReadError> {
         let mut reader = Reader::new(input)?;
         let mut summary = Summary { header: reader.header(), ..Summary::default() };
+        let mut last_table = Table::default();
         loop {
             match reader.next_item()? {
                 Item::Range(mut range) => {
@@ -60,6 +63,7 @@ impl Summary {
                     reader.require(summary.ranges.len() <= RANGES_MAX, "there are too many ranges")?;
                 }
                 Item::Block(block) => {
+                    last_table = block.table;
                     let keys = block.keys.len() as u64;
                     summary.ranges.last_mut().expect("the reader refuses a block without a range").keys += keys;
                     *summary.tables.entry(block.table).or_default() += keys;
@@ -69,6 +73,7 @@ impl Summary {
                     }
                     reader.require(summary.tables.len() <= TABLES_MAX, "there are too many tables")?;
                 }
+                Item::Ids(ids) => *summary.ids.entry(last_table).or_default() += ids.id_count(),
                 Item::End(catalog, totals) => {
                     return Ok(Summary { catalog: catalog.map(|catalog| *catalog), totals, ..summary });
                 }

@@ -7,6 +7,7 @@ use super::*;
 use crate::cluster::codec::Encode;
 use crate::mutant::assert_caught;
 use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
+use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{
     ClusterId, EntryId, Index, KeyHash, NamespaceId, NodeId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
     UnixSeconds,
@@ -86,6 +87,7 @@ fn restored(files: &[&[u8]]) -> Counts {
                         assert_eq!(counts.insert((block.table, key.to_vec()), count), None, "a key has two sources");
                     }
                 }
+                Item::Ids(_) => {}
                 Item::End(..) => break,
             }
         }
@@ -342,4 +344,42 @@ fn names_are_left_out_with_the_counts_of_a_namespace_that_was_cleared_after_the_
         let files = summaries(&[&file(&ranges, Some(&catalog))]);
         assert_eq!(Selection::of(&files).unwrap().names().count(), expected);
     }
+}
+
+fn event(number: u32) -> EventRecord {
+    EventRecord::new(EventDigest::default(), number.into(), EventVerdict::Counted, UnixSeconds(number.into()))
+}
+
+#[test]
+fn event_ids_follow_their_key_however_many_it_has() {
+    let (mut bytes, mut written, mut found) = (Vec::new(), Vec::new(), Vec::new());
+    let mut writer = Writer::new(&mut bytes, &HEADER).unwrap();
+    writer.begin_range(&range(0, u64::MAX, freshness(1, 1))).unwrap();
+    for (namespace, key, ids) in [(0, 9, 3), (0, 8, 0), (0, 7, 70_000), (0, 6, 2), (2, 6, 32_768), (2, 5, 1)] {
+        writer.add(table(namespace, 0), &[key], lasting(1)).unwrap();
+        (0..ids).for_each(|number| writer.add_id(event(number)).unwrap());
+        written.extend((0..ids).map(|number| (namespace, key, event(number))));
+    }
+    assert_eq!(writer.finish(None).unwrap().ids, written.len() as u64);
+    let (mut reader, mut namespace) = (Reader::new(&bytes[..]).unwrap(), 0);
+    loop {
+        match reader.next_item().unwrap() {
+            Item::Range(_) => {}
+            Item::Block(block) => namespace = block.table.scope.namespace.0,
+            Item::Ids(block) => {
+                found.extend(block.rows().flat_map(|(key, ids)| ids.iter().map(move |id| (namespace, key[0], *id))));
+            }
+            Item::End(..) => break,
+        }
+    }
+    assert!(found == written);
+}
+
+#[test]
+fn event_ids_without_their_key_are_refused() {
+    let mut bytes = Vec::new();
+    let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
+    envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
+    envelopes.write(envelope::EVENT_IDS, &[&[1, 0, b'k', 1, 0][..], &event(1).to_bytes()].concat()).unwrap();
+    assert!(Summary::read(&bytes[..]).unwrap_err().to_string().contains("do not follow their key"));
 }

@@ -21,9 +21,9 @@ use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange};
 /// Namespace and period.
 type TableKey = (NamespaceId, u64);
 
-/// A reply does not continue the walk.
+/// A reply does not continue a backup or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the server's reply to a range read does not fit the request")]
+#[error("the server's reply does not fit the request")]
 pub struct BadReply;
 
 /// The result of one range read.

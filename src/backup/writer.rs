@@ -5,7 +5,9 @@ use std::io::{self, Write};
 use super::block::{self, BLOCK_KEY_BYTES_MAX, BLOCK_KEYS_MAX};
 use super::content::{Block, Catalog, Header, Range, Table, Totals};
 use super::envelope::{self, EnvelopeWriter};
+use super::ids::{IdBlock, Row};
 use crate::cluster::codec::Encode;
+use crate::types::event::EventRecord;
 use crate::types::operation::KeyState;
 use crate::wire::calls::Payload;
 use crate::wire::calls::users::UserList;
@@ -19,6 +21,10 @@ pub struct Writer<W> {
     envelopes: EnvelopeWriter<W>,
     has_range: bool,
     block: Block,
+    /// Ids of that block. If it is empty, further ids of the last key.
+    ids: IdBlock,
+    /// The last key of the present range; empty if it has none.
+    last_key: Vec<u8>,
     encoded: Vec<u8>,
     totals: Totals,
 }
@@ -28,14 +34,15 @@ impl<W: Write> Writer<W> {
     pub fn new(output: W, header: &Header) -> io::Result<Writer<W>> {
         let mut envelopes = EnvelopeWriter::new(output)?;
         envelopes.write(envelope::HEADER, &header.encode())?;
-        let (block, totals) = Default::default();
-        Ok(Writer { envelopes, has_range: false, block, encoded: Vec::new(), totals })
+        let (block, ids, last_key, totals) = Default::default();
+        Ok(Writer { envelopes, has_range: false, block, ids, last_key, encoded: Vec::new(), totals })
     }
 
     /// Begins a range of hashes. Ranges may come in any order, and may overlap.
     pub fn begin_range(&mut self, range: &Range) -> io::Result<()> {
         self.write_block()?;
         self.has_range = true;
+        self.last_key.clear();
         self.envelopes.write(envelope::RANGE, &range.encode())
     }
 
@@ -47,11 +54,36 @@ impl<W: Write> Writer<W> {
         assert!(self.has_range, "every key belongs to a range");
         let keys = &self.block.keys;
         let is_full = keys.len() == BLOCK_KEYS_MAX || keys.bytes.len() + key.len() > BLOCK_KEY_BYTES_MAX;
-        if is_full || table != self.block.table {
+        if is_full || keys.is_empty() || table != self.block.table {
             self.write_block()?;
             self.block.table = table;
         }
         self.block.push(key, state);
+        key.clone_into(&mut self.last_key);
+        Ok(())
+    }
+
+    /// Adds an event id of the last key.
+    ///
+    /// # Panics
+    /// If the present range has no key.
+    pub fn add_id(&mut self, id: EventRecord) -> io::Result<()> {
+        assert!(!self.last_key.is_empty(), "every id belongs to a key");
+        self.ids.push(&self.last_key, id);
+        if self.ids.is_full() { self.write_block() } else { Ok(()) }
+    }
+
+    /// Adds what an [`IdWalk`](super::IdWalk) has returned for the keys of a range read.
+    pub fn add_rows(&mut self, keys: &Block, rows: &[Row]) -> io::Result<()> {
+        for row in rows {
+            match *row {
+                Row::Key(position) => {
+                    let (key, state) = keys.row(position);
+                    self.add(keys.table, key, state)?;
+                }
+                Row::Id(id) => self.add_id(id)?,
+            }
+        }
         Ok(())
     }
 
@@ -75,7 +107,18 @@ impl<W: Write> Writer<W> {
         Ok(Totals { bytes: self.envelopes.bytes, digest: self.envelopes.digest, ..self.totals })
     }
 
+    /// Writes the keys that wait, and then their ids.
     fn write_block(&mut self) -> io::Result<()> {
+        self.write_keys()?;
+        if self.ids.id_count() == 0 {
+            return Ok(());
+        }
+        self.totals.ids += self.ids.id_count();
+        std::mem::take(&mut self.ids).encode(&mut self.encoded);
+        self.envelopes.write(envelope::EVENT_IDS, &self.encoded)
+    }
+
+    fn write_keys(&mut self) -> io::Result<()> {
         if self.block.keys.is_empty() {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 
 use super::table::Cursor;
 use super::{Counter, Counters, KeyRef, PageCursor, PageView};
+use crate::mutant::mutant;
 use crate::types::ids::KeyHash;
 
 /// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
@@ -20,8 +21,8 @@ const RANGE_PAGES_MAX: usize = 64;
 pub struct RangeRead<'a> {
     /// Ascending by hash and key. May be empty although more follow.
     pub counters: Vec<Counter<'a>>,
-    /// Where the next read begins; `None` at the end of the shard. The key is empty unless the read ended between two keys
-    /// with the same hash.
+    /// Where the next read begins; `None` at the end of the shard. The key is empty unless the keys of one hash are too many
+    /// for one read.
     pub next: Option<(KeyHash, KeyRef<'a>)>,
 }
 
@@ -55,6 +56,9 @@ impl Counters {
             key_bytes <= key_bytes_max
         };
         let count = counters.iter().take(keys_max).take_while(fits).count().max(1);
+        // The keys of a hash share their event ids, so a backup needs them from the same moment.
+        let whole = counters.get(count).map_or(count, |next| counters.partition_point(|one| one.hash < next.hash));
+        let count = if whole == 0 || mutant!("ranges-end-within-a-hash") { count } else { whole };
         let next = match counters.get(count) {
             Some(next) if next.hash == counters[count - 1].hash => Some(next.sort_key()),
             Some(next) => Some((next.hash, no_key)),

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use crate::store::Store;
 use crate::store::counting::CountingShard;
-use crate::store::counting::backups::{read_range, reset_windows};
+use crate::store::counting::backups::reset_windows;
+use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
 use crate::store::meta::{MetaShard, calendars, users};
@@ -37,9 +38,15 @@ fn handler(call: &AnyCall) -> Handler<'_> {
         AnyCall::CreateUser(call) => meta_write(call, users::create),
         AnyCall::DropUser(call) => meta_write(call, users::remove),
         AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
-        AnyCall::ReadRange(call) => store_read(call, |store, at, call| read_range(&store.replicas[at], call)),
         AnyCall::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
         AnyCall::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
+        AnyCall::ReadRange(call) => Handler::Read(Box::new(|store, at| {
+            store.output.events.extend(store.older_backups.check(store.now, &store.replicas[at], call));
+            encoded(read_keys(&store.replicas[at], call))
+        })),
+        AnyCall::ReadKeys(call) => store_read(call, |store, at, call| read_keys(&store.replicas[at], &call.0)),
+        AnyCall::ReadEventIds(call) => store_read(call, |store, at, call| read_ids(&store.replicas[at], call)),
+        AnyCall::RestoreEventIds(call) => shard_write(call, restore_ids),
         AnyCall::RestoreNames(call) => meta_write(call, restore_names),
         AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
         AnyCall::Admit(_) => Handler::Gateway,

@@ -102,6 +102,7 @@ use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
+use counting::id_backups::OlderBackups;
 use counting::memory_use::MemoryUse;
 use health::disks::DiskHealth;
 use health::elections::Elections;
@@ -249,6 +250,7 @@ pub struct Store {
     reads: Reads,
     schedule: Schedule,
     disk_health: DiskHealth,
+    older_backups: OlderBackups,
     /// What scrubbing has found.
     findings: Findings,
     membership: Membership,
@@ -329,6 +331,7 @@ impl Store {
             reads: Reads::default(),
             schedule: Schedule::default(),
             disk_health: DiskHealth::new(now),
+            older_backups: OlderBackups::default(),
             findings: Findings::default(),
             sessions: SessionExpiry::default(),
             clock: ClusterClock::default(),

@@ -95,6 +95,11 @@ pub enum ReplicaEvent {
         /// The replica.
         replica: ReplicaId,
     },
+    /// A program that knows nothing of event ids reads all keys of a table that has some.
+    IdsLeftOut {
+        /// The shard.
+        shard: ShardId,
+    },
     /// A leader here has finished a pass of replica checks over its shard.
     CheckPassEnded {
         /// The shard.

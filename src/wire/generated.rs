@@ -17256,6 +17256,7 @@ impl<'a> RangeReply<'a> {
   pub const VT_NEXT: ::flatbuffers::VOffsetT = 24;
   pub const VT_NEXT_TABLE: ::flatbuffers::VOffsetT = 26;
   pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 28;
+  pub const VT_HAS_IDS: ::flatbuffers::VOffsetT = 30;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -17280,6 +17281,7 @@ impl<'a> RangeReply<'a> {
     builder.add_periods_kept(args.periods_kept);
     builder.add_period_seconds(args.period_seconds);
     builder.add_shard(args.shard);
+    builder.add_has_ids(args.has_ids);
     builder.finish()
   }
 
@@ -17383,6 +17385,14 @@ impl<'a> RangeReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(RangeReply::VT_DEADLINES, None)}
   }
+  /// Whether there are event ids under the hashes that the read has covered.
+  #[inline]
+  pub fn has_ids(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(RangeReply::VT_HAS_IDS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for RangeReply<'_> {
@@ -17404,6 +17414,7 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("next", Self::VT_NEXT, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .visit_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
      .finish();
     Ok(())
   }
@@ -17422,6 +17433,7 @@ pub struct RangeReplyArgs<'a> {
     pub next: Option<::flatbuffers::WIPOffset<RangePosition<'a>>>,
     pub next_table: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
     pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub has_ids: bool,
 }
 impl<'a> Default for RangeReplyArgs<'a> {
   #[inline]
@@ -17440,6 +17452,7 @@ impl<'a> Default for RangeReplyArgs<'a> {
       next: None,
       next_table: None,
       deadlines: None,
+      has_ids: false,
     }
   }
 }
@@ -17502,6 +17515,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RangeReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(RangeReply::VT_DEADLINES, deadlines);
   }
   #[inline]
+  pub fn add_has_ids(&mut self, has_ids: bool) {
+    self.fbb_.push_slot::<bool>(RangeReply::VT_HAS_IDS, has_ids, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RangeReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     RangeReplyBuilder {
@@ -17535,6 +17552,7 @@ impl ::core::fmt::Debug for RangeReply<'_> {
       ds.field("next", &self.next());
       ds.field("next_table", &self.next_table());
       ds.field("deadlines", &self.deadlines());
+      ds.field("has_ids", &self.has_ids());
       ds.finish()
   }
 }
@@ -18323,6 +18341,739 @@ impl ::core::fmt::Debug for ResetWindows<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("ResetWindows");
       ds.field("namespaces", &self.namespaces());
+      ds.finish()
+  }
+}
+pub enum IdPositionOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A position among the event ids of a table, which are ordered by the key's hash and then by digest.
+pub struct IdPosition<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for IdPosition<'a> {
+  type Inner = IdPosition<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> IdPosition<'a> {
+  pub const VT_HASH: ::flatbuffers::VOffsetT = 4;
+  pub const VT_DIGEST: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    IdPosition { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args IdPositionArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<IdPosition<'bldr>> {
+    let mut builder = IdPositionBuilder::new(_fbb);
+    builder.add_hash(args.hash);
+    if let Some(x) = args.digest { builder.add_digest(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(IdPosition::VT_HASH, Some(0)).unwrap()}
+  }
+  /// 12 bytes.
+  #[inline]
+  pub fn digest(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(IdPosition::VT_DIGEST, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for IdPosition<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("hash", Self::VT_HASH, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digest", Self::VT_DIGEST, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct IdPositionArgs<'a> {
+    pub hash: u64,
+    pub digest: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for IdPositionArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    IdPositionArgs {
+      hash: 0,
+      digest: None, // required field
+    }
+  }
+}
+
+pub struct IdPositionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IdPositionBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_hash(&mut self, hash: u64) {
+    self.fbb_.push_slot::<u64>(IdPosition::VT_HASH, hash, 0);
+  }
+  #[inline]
+  pub fn add_digest(&mut self, digest: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(IdPosition::VT_DIGEST, digest);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IdPositionBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    IdPositionBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<IdPosition<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, IdPosition::VT_DIGEST,"digest");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for IdPosition<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("IdPosition");
+      ds.field("hash", &self.hash());
+      ds.field("digest", &self.digest());
+      ds.finish()
+  }
+}
+pub enum HashedIdsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Up to 4,096 event ids, in ascending order.
+pub struct HashedIds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for HashedIds<'a> {
+  type Inner = HashedIds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> HashedIds<'a> {
+  pub const VT_HASHES: ::flatbuffers::VOffsetT = 4;
+  pub const VT_RECORDS: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    HashedIds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args HashedIdsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<HashedIds<'bldr>> {
+    let mut builder = HashedIdsBuilder::new(_fbb);
+    if let Some(x) = args.records { builder.add_records(x); }
+    if let Some(x) = args.hashes { builder.add_hashes(x); }
+    builder.finish()
+  }
+
+
+  /// The hash of each id's key.
+  #[inline]
+  pub fn hashes(&self) -> ::flatbuffers::Vector<'a, u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(HashedIds::VT_HASHES, None).unwrap()}
+  }
+  /// 19 bytes for each id. They begin with its digest, and mean the same in every cluster.
+  #[inline]
+  pub fn records(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HashedIds::VT_RECORDS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for HashedIds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("hashes", Self::VT_HASHES, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("records", Self::VT_RECORDS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct HashedIdsArgs<'a> {
+    pub hashes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub records: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+}
+impl<'a> Default for HashedIdsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    HashedIdsArgs {
+      hashes: None, // required field
+      records: None, // required field
+    }
+  }
+}
+
+pub struct HashedIdsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HashedIdsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_hashes(&mut self, hashes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HashedIds::VT_HASHES, hashes);
+  }
+  #[inline]
+  pub fn add_records(&mut self, records: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HashedIds::VT_RECORDS, records);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HashedIdsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    HashedIdsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<HashedIds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, HashedIds::VT_HASHES,"hashes");
+    self.fbb_.required(o, HashedIds::VT_RECORDS,"records");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for HashedIds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("HashedIds");
+      ds.field("hashes", &self.hashes());
+      ds.field("records", &self.records());
+      ds.finish()
+  }
+}
+pub enum ReadEventIdsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 15. A linearizable read of the next event ids of a table, in the shard that owns the hash of `from`.
+pub struct ReadEventIds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ReadEventIds<'a> {
+  type Inner = ReadEventIds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ReadEventIds<'a> {
+  pub const VT_TABLE_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_FROM: ::flatbuffers::VOffsetT = 6;
+  pub const VT_LAST_HASH: ::flatbuffers::VOffsetT = 8;
+  pub const VT_UP_TO: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ReadEventIds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReadEventIdsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ReadEventIds<'bldr>> {
+    let mut builder = ReadEventIdsBuilder::new(_fbb);
+    builder.add_up_to(args.up_to);
+    builder.add_last_hash(args.last_hash);
+    if let Some(x) = args.from { builder.add_from(x); }
+    if let Some(x) = args.table_id { builder.add_table_id(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn table_id(&self) -> TableId<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(ReadEventIds::VT_TABLE_ID, None).unwrap()}
+  }
+  /// Both ends are inclusive.
+  #[inline]
+  pub fn from(&self) -> IdPosition<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<IdPosition>>(ReadEventIds::VT_FROM, None).unwrap()}
+  }
+  #[inline]
+  pub fn last_hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ReadEventIds::VT_LAST_HASH, Some(0)).unwrap()}
+  }
+  /// Only ids of log entries up to this index: the `applied_index` of the range read.
+  #[inline]
+  pub fn up_to(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(ReadEventIds::VT_UP_TO, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ReadEventIds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("from", Self::VT_FROM, true)?
+     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .visit_field::<u64>("up_to", Self::VT_UP_TO, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReadEventIdsArgs<'a> {
+    pub table_id: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
+    pub from: Option<::flatbuffers::WIPOffset<IdPosition<'a>>>,
+    pub last_hash: u64,
+    pub up_to: u64,
+}
+impl<'a> Default for ReadEventIdsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReadEventIdsArgs {
+      table_id: None, // required field
+      from: None, // required field
+      last_hash: 0,
+      up_to: 0,
+    }
+  }
+}
+
+pub struct ReadEventIdsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadEventIdsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_table_id(&mut self, table_id: ::flatbuffers::WIPOffset<TableId<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TableId>>(ReadEventIds::VT_TABLE_ID, table_id);
+  }
+  #[inline]
+  pub fn add_from(&mut self, from: ::flatbuffers::WIPOffset<IdPosition<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<IdPosition>>(ReadEventIds::VT_FROM, from);
+  }
+  #[inline]
+  pub fn add_last_hash(&mut self, last_hash: u64) {
+    self.fbb_.push_slot::<u64>(ReadEventIds::VT_LAST_HASH, last_hash, 0);
+  }
+  #[inline]
+  pub fn add_up_to(&mut self, up_to: u64) {
+    self.fbb_.push_slot::<u64>(ReadEventIds::VT_UP_TO, up_to, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadEventIdsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReadEventIdsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReadEventIds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, ReadEventIds::VT_TABLE_ID,"table_id");
+    self.fbb_.required(o, ReadEventIds::VT_FROM,"from");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ReadEventIds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ReadEventIds");
+      ds.field("table_id", &self.table_id());
+      ds.field("from", &self.from());
+      ds.field("last_hash", &self.last_hash());
+      ds.field("up_to", &self.up_to());
+      ds.finish()
+  }
+}
+pub enum EventIdsReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct EventIdsReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for EventIdsReply<'a> {
+  type Inner = EventIdsReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> EventIdsReply<'a> {
+  pub const VT_IDS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NEXT: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    EventIdsReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args EventIdsReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<EventIdsReply<'bldr>> {
+    let mut builder = EventIdsReplyBuilder::new(_fbb);
+    if let Some(x) = args.next { builder.add_next(x); }
+    if let Some(x) = args.ids { builder.add_ids(x); }
+    builder.finish()
+  }
+
+
+  /// There may be none although more follow.
+  #[inline]
+  pub fn ids(&self) -> HashedIds<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HashedIds>>(EventIdsReply::VT_IDS, None).unwrap()}
+  }
+  /// Where the next read begins, perhaps in another shard. Absent after `last_hash`.
+  #[inline]
+  pub fn next(&self) -> Option<IdPosition<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<IdPosition>>(EventIdsReply::VT_NEXT, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for EventIdsReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("next", Self::VT_NEXT, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct EventIdsReplyArgs<'a> {
+    pub ids: Option<::flatbuffers::WIPOffset<HashedIds<'a>>>,
+    pub next: Option<::flatbuffers::WIPOffset<IdPosition<'a>>>,
+}
+impl<'a> Default for EventIdsReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    EventIdsReplyArgs {
+      ids: None, // required field
+      next: None,
+    }
+  }
+}
+
+pub struct EventIdsReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> EventIdsReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<HashedIds<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<HashedIds>>(EventIdsReply::VT_IDS, ids);
+  }
+  #[inline]
+  pub fn add_next(&mut self, next: ::flatbuffers::WIPOffset<IdPosition<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<IdPosition>>(EventIdsReply::VT_NEXT, next);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> EventIdsReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    EventIdsReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<EventIdsReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, EventIdsReply::VT_IDS,"ids");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for EventIdsReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("EventIdsReply");
+      ds.field("ids", &self.ids());
+      ds.field("next", &self.next());
+      ds.finish()
+  }
+}
+pub enum RestoreEventIdsOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 16. The shard that owns the first hash adds the ids of its range. Known ids stay as they are. It adds none if the
+/// table does not exist, or if the namespace has a later clear than `cleared`.
+pub struct RestoreEventIds<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for RestoreEventIds<'a> {
+  type Inner = RestoreEventIds<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> RestoreEventIds<'a> {
+  pub const VT_TABLE_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_CLEARED: ::flatbuffers::VOffsetT = 6;
+  pub const VT_IDS: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    RestoreEventIds { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args RestoreEventIdsArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<RestoreEventIds<'bldr>> {
+    let mut builder = RestoreEventIdsBuilder::new(_fbb);
+    builder.add_cleared(args.cleared);
+    if let Some(x) = args.ids { builder.add_ids(x); }
+    if let Some(x) = args.table_id { builder.add_table_id(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn table_id(&self) -> TableId<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TableId>>(RestoreEventIds::VT_TABLE_ID, None).unwrap()}
+  }
+  #[inline]
+  pub fn cleared(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(RestoreEventIds::VT_CLEARED, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn ids(&self) -> HashedIds<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HashedIds>>(RestoreEventIds::VT_IDS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for RestoreEventIds<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct RestoreEventIdsArgs<'a> {
+    pub table_id: Option<::flatbuffers::WIPOffset<TableId<'a>>>,
+    pub cleared: u64,
+    pub ids: Option<::flatbuffers::WIPOffset<HashedIds<'a>>>,
+}
+impl<'a> Default for RestoreEventIdsArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    RestoreEventIdsArgs {
+      table_id: None, // required field
+      cleared: 0,
+      ids: None, // required field
+    }
+  }
+}
+
+pub struct RestoreEventIdsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> RestoreEventIdsBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_table_id(&mut self, table_id: ::flatbuffers::WIPOffset<TableId<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TableId>>(RestoreEventIds::VT_TABLE_ID, table_id);
+  }
+  #[inline]
+  pub fn add_cleared(&mut self, cleared: u64) {
+    self.fbb_.push_slot::<u64>(RestoreEventIds::VT_CLEARED, cleared, 0);
+  }
+  #[inline]
+  pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<HashedIds<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<HashedIds>>(RestoreEventIds::VT_IDS, ids);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> RestoreEventIdsBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    RestoreEventIdsBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<RestoreEventIds<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, RestoreEventIds::VT_TABLE_ID,"table_id");
+    self.fbb_.required(o, RestoreEventIds::VT_IDS,"ids");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for RestoreEventIds<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("RestoreEventIds");
+      ds.field("table_id", &self.table_id());
+      ds.field("cleared", &self.cleared());
+      ds.field("ids", &self.ids());
+      ds.finish()
+  }
+}
+pub enum IdsRestoredOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct IdsRestored<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for IdsRestored<'a> {
+  type Inner = IdsRestored<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> IdsRestored<'a> {
+  pub const VT_LAST_HASH: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    IdsRestored { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args IdsRestoredArgs
+  ) -> ::flatbuffers::WIPOffset<IdsRestored<'bldr>> {
+    let mut builder = IdsRestoredBuilder::new(_fbb);
+    builder.add_last_hash(args.last_hash);
+    builder.finish()
+  }
+
+
+  /// The last hash that the shard owns. Later ids need another request.
+  #[inline]
+  pub fn last_hash(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(IdsRestored::VT_LAST_HASH, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for IdsRestored<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct IdsRestoredArgs {
+    pub last_hash: u64,
+}
+impl<'a> Default for IdsRestoredArgs {
+  #[inline]
+  fn default() -> Self {
+    IdsRestoredArgs {
+      last_hash: 0,
+    }
+  }
+}
+
+pub struct IdsRestoredBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> IdsRestoredBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_last_hash(&mut self, last_hash: u64) {
+    self.fbb_.push_slot::<u64>(IdsRestored::VT_LAST_HASH, last_hash, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> IdsRestoredBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    IdsRestoredBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<IdsRestored<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for IdsRestored<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("IdsRestored");
+      ds.field("last_hash", &self.last_hash());
       ds.finish()
   }
 }

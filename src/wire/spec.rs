@@ -19,6 +19,7 @@ use crate::wire::calls::AnyCall;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
+use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
@@ -142,10 +143,11 @@ impl AnyCall {
             AnyCall::CreateUser(_) | AnyCall::DropUser(_) | AnyCall::RestoreUsers(_) => {
                 Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
-            AnyCall::ReadRange(call) => {
-                Spec::read(Access::AllNamespaces(Read), Route::Owner(call.from.hash), FormatLevel::CALLS)
-                    .long()
-                    .reply_bytes(RangeReply::BYTES_MAX)
+            AnyCall::ReadRange(call) => backup(call.from.hash, FormatLevel::CALLS, RangeReply::BYTES_MAX),
+            AnyCall::ReadKeys(ReadKeys(call)) => backup(call.from.hash, FormatLevel::EVENT_IDS, RangeReply::BYTES_MAX),
+            AnyCall::ReadEventIds(call) => backup(call.from.0, FormatLevel::EVENT_IDS, EventIdsReply::BYTES_MAX),
+            AnyCall::RestoreEventIds(call) => {
+                Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash()), FormatLevel::EVENT_IDS)
             }
             AnyCall::ReadCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALLS)
                 .reply_bytes(CatalogReply::BYTES_MAX),
@@ -258,6 +260,11 @@ impl NamespacesRequest {
 
 fn level_of(scope: Scope) -> FormatLevel {
     if scope == Scope::default() { FormatLevel::FIRST } else { FormatLevel::TIMES }
+}
+
+/// The row of a backup's read that begins at this hash.
+fn backup(from: KeyHash, level: FormatLevel, reply_bytes: usize) -> Spec<'static> {
+    Spec::read(Access::AllNamespaces(Read), Route::Owner(from), level).long().reply_bytes(reply_bytes)
 }
 
 /// The row of a TopK whose reply has `number_bytes` beside each key.

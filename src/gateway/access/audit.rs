@@ -8,7 +8,7 @@ use crate::types::ids::{Micros, NamespaceId};
 use crate::types::user::Right;
 use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, Request};
-use crate::wire::spec::{Access, Spec};
+use crate::wire::spec::{Access, Route, Spec};
 
 /// Shortest time between two reports of one kind of failure.
 const FAILURE_INTERVAL_MICROS: u64 = 1_000_000;
@@ -94,7 +94,8 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
             true
         }
     };
-    is_privileged && !spec.is_read
+    // The data of a restore would flood the log.
+    is_privileged && !spec.is_read && !matches!(spec.route, Route::Owner(_))
 }
 
 /// Names a request and its subject. Texts of clients are escaped.

@@ -10,6 +10,7 @@ use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
+use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyCall, PlanCluster};
 use crate::wire::client::OperateOptions;
@@ -153,6 +154,9 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyCall)> {
         (Needs::Nothing, super::operators::admit(InvitationPurpose::Rebuild).into()),
         (Needs::AdminLogin, ConfirmUsers(Revision(1)).into()),
         (Needs::Everywhere(Right::Read), ReadRange::default().into()),
+        (Needs::Everywhere(Right::Read), ReadKeys::default().into()),
+        (Needs::Everywhere(Right::Read), ReadEventIds::default().into()),
+        (Needs::Anywhere(Right::Admin), RestoreEventIds::default().into()),
         (Needs::Everywhere(Right::Read), ReadCatalog::default().into()),
         (Needs::Everywhere(Right::Read), ReadFullCatalog::default().into()),
         (Needs::ByName(Right::Manage), CreateCalendar::new(name, CalendarUnit::Day, "UTC").into()),

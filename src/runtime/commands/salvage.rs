@@ -126,6 +126,7 @@ fn write(
             replicas.extend(found.replicas);
         }
     }
+    salvage.ids_left_out().lines().for_each(|line| say(&format!("{line}\n")));
     Ok((replicas, salvage.finish()?))
 }
 
@@ -192,18 +193,25 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     let splits: BTreeSet<ShardId> = shards.iter().flat_map(|shard| map.ancestors_of(*shard)).collect();
     let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), map.shards.len() + splits.len());
     let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
+    if totals.ids > 0 {
+        text += &format!("salvaged {}\n", counted(totals.ids, "event id", "event ids"));
+    }
     let has_lost = replicas.iter().any(|one| one.freshness.entries_lost > 0);
     let may_lack_more = replicas.iter().any(|one| one.freshness.may_lack_more);
     if may_lack_more {
         text += "Where no intact entry follows the damage, the number of lost entries is unknown.\n";
     }
-    text += if replicas.iter().flat_map(|one| &one.pieces).any(|piece| piece.is_damaged) {
+    let is_damaged = replicas.iter().flat_map(|one| &one.pieces).any(|piece| piece.is_damaged);
+    text += if is_damaged {
         "Keys of a damaged checkpoint may be missing or too low. Give `dkc restore` the last backup, too.\n"
     } else if has_lost || may_lack_more {
         "An entry is a batch of requests: increments, but perhaps also a delete or a clear.\n"
     } else {
         "These replicas have lost no entry to damage.\n"
     };
+    if totals.ids > 0 && (is_damaged || has_lost || may_lack_more) {
+        text += "The damage may have taken event ids without their counts. Copies of these events would count again.\n";
+    }
     text += "Requests that were never answered may be included.\n";
     let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
     if node.member().is_some() {

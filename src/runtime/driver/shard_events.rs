@@ -48,6 +48,12 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
             node = at.node.0,
             "a replica differs from the majority, and is quarantined; run `dkc-server rebuild` on its node"
         ),
+        ReplicaEvent::IdsLeftOut { shard } => tracing::warn!(
+            store,
+            shard = shard.0,
+            "an older dkc reads all keys; its backups leave out event ids, so events can count twice after a restore; \
+             upgrade that dkc"
+        ),
         ReplicaEvent::CheckPassEnded { shard } => tracing::debug!(store, shard = shard.0, "replica check pass ended"),
         ReplicaEvent::Leads { shard, term } => {
             tracing::debug!(store, shard = shard.0, term = term.0, "replica became leader");

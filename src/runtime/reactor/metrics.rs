@@ -243,6 +243,7 @@ impl Metrics {
             | ReplicaEvent::Begins { .. }
             | ReplicaEvent::Ends { .. }
             | ReplicaEvent::Lost { .. }
+            | ReplicaEvent::IdsLeftOut { .. }
             | ReplicaEvent::DamagedCheckpoints { .. } => {}
         }
     }

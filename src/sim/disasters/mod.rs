@@ -9,6 +9,8 @@
 //! - The restored counts are those of the chosen sources: no two sources are added.
 
 mod damage;
+#[cfg(test)]
+mod redelivery;
 mod truth;
 
 use std::collections::BTreeMap;
@@ -157,6 +159,7 @@ fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Co
                     }
                 }
             }
+            Item::Ids(_) => {}
             Item::End(..) => return Ok(ranges),
         }
     }

@@ -21,6 +21,7 @@ use crate::types::ids::{Micros, SessionEpoch, SessionId, ShardId, UnixSeconds};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, REQUEST_BYTES_MAX};
 use crate::types::operator::OperatorKey;
 use crate::types::session::Credentials;
+use crate::wire::calls::AnyCall;
 use crate::wire::client::{Encoder, Request, ScanRequest, decode_request};
 use crate::wire::frame::{Decoder, Frame, FrameKind};
 
@@ -119,7 +120,7 @@ impl Server {
         receiver.recv().expect("the server runs")
     }
 
-    /// Refuses the next `count` requests that continue a scan or finalize an upgrade.
+    /// Refuses the next `count` requests that continue a scan, finalize an upgrade, or restore event ids.
     pub fn refuse_next(&self, count: usize, code: ErrorCode) {
         self.run(move |server| server.faults.refusals = vec![code; count]);
     }
@@ -201,9 +202,11 @@ impl Faults {
                     Treatment::Serve
                 }
             }
-            Ok(Request::Scan { request: ScanRequest { piece: 1.., .. }, .. } | Request::Finalize { .. }) => {
-                self.refusals.pop().map_or(Treatment::Serve, Treatment::Refuse)
-            }
+            Ok(
+                Request::Scan { request: ScanRequest { piece: 1.., .. }, .. }
+                | Request::Finalize { .. }
+                | Request::Call(AnyCall::RestoreEventIds(_)),
+            ) => self.refusals.pop().map_or(Treatment::Serve, Treatment::Refuse),
             _ => Treatment::Serve,
         }
     }

@@ -190,7 +190,9 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
                         FormatLevel::RETENTION
                     }
-                    CommandPart::Call(_) => FormatLevel::CALLS,
+                    CommandPart::Call(call) => {
+                        calls::Payload::decode(call).map_or(FormatLevel::CALLS, |call: AnyCall| call.spec().level)
+                    }
                     CommandPart::Namespaces(_) => FormatLevel::TIMES,
                     CommandPart::Increments { scope, .. } if !scope.is_default() => FormatLevel::TIMES,
                     CommandPart::Increments { update, .. } if update != Update::Add => FormatLevel::UPDATES,

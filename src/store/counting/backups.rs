@@ -4,16 +4,15 @@ use crate::counters::{Counters, RangeRead};
 use crate::store::calls::Handled;
 use crate::store::counting::CountingShard;
 use crate::store::counting::expiry::omit_if_none;
+use crate::store::counting::tables::Tables;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
 
 /// Reads a table as it is, also a period that has expired and is not deleted yet.
 pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handled<ReadRange> {
-    let (first, last_hash) = replica.range();
-    let shard = replica.machine.counting().filter(|_| (first..=last_hash).contains(&call.from.hash));
-    let tables = &shard.ok_or(ErrorCode::WrongShard)?.tables;
+    let (tables, (_, last_hash)) = (tables_of_owner(replica, call.from.hash)?, replica.range());
     let mut reply = RangeReply {
         shard: replica.group.shard(),
         last_hash,
@@ -33,6 +32,13 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
     reply.next = next.map(|(hash, key)| RangePosition { hash, key: key.to_vec() });
     reply.periods = table.periods;
     Ok(reply)
+}
+
+/// The tables of a replica, if its shard owns this hash.
+pub(super) fn tables_of_owner(replica: &Replica, hash: KeyHash) -> Result<&Tables, ErrorCode> {
+    let (first, last) = replica.range();
+    let shard = replica.machine.counting().filter(|_| (first..=last).contains(&hash));
+    Ok(&shard.ok_or(ErrorCode::WrongShard)?.tables)
 }
 
 /// The keys that a range read returns.

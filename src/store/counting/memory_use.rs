@@ -11,6 +11,7 @@ use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandPart};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::are_known;
+use crate::store::counting::id_backups::adds_no_ids;
 use crate::store::counting::operations::may_create;
 use crate::store::counting::tables::key_of;
 use crate::store::replica::Replica;
@@ -20,6 +21,7 @@ use crate::types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use crate::types::location::StoreLocation;
 use crate::types::session::RequestSeq;
 use crate::types::update::Update;
+use crate::wire::calls::{AnyCall, Payload};
 use defragmenter::{Defragmenter, Usage};
 
 /// So long a store counts as full after it has said so. If it dies, the others go on without it.
@@ -192,6 +194,9 @@ impl CountingShard {
             }
             Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
                 is_admitted(session)
+            }
+            Ok(Some(CommandPart::Call(call))) if let Ok(AnyCall::RestoreEventIds(call)) = AnyCall::decode(call) => {
+                adds_no_ids(self, &call)
             }
             // Neither adds keys.
             Ok(Some(CommandPart::Namespaces(_) | CommandPart::Call(_))) => true,

@@ -11,6 +11,7 @@
 //! | `replay` | which increments a fuzzy checkpoint already has |
 //! | `reads`, `scans` | what reads return |
 //! | `backups` | what range reads return; the reset of time windows after a restore |
+//! | `id_backups` | which event ids a backup gets, and which a restore adds |
 //! | `namespaces` | how shards learn of namespaces, and which requests wait for that |
 //! | `checks` | whether the replicas have the same counters |
 //! | `divide` | what the children of a split get |
@@ -22,6 +23,7 @@ pub(super) mod checks;
 mod divide;
 pub(super) mod events;
 pub(super) mod expiry;
+pub(super) mod id_backups;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod operations;

@@ -14,7 +14,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
@@ -386,6 +386,11 @@ impl Tables {
     /// Table 0, without the others.
     pub(crate) fn into_default(self) -> Table {
         self.default
+    }
+
+    /// The hashes that the shard owns.
+    pub(crate) fn hashes(&self) -> &RangeInclusive<KeyHash> {
+        &self.setup.hashes
     }
 
     /// The key of the secret hash, which all tables share.

@@ -24,7 +24,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use crate::backup::{Freshness, Header, Range, Table, Totals, Writer};
+use crate::backup::{Freshness, HASH_KEYS_MAX, Header, IdsLeftOut, Range, Table, Totals, Writer};
 use crate::cluster::ClusterMap;
 use crate::cluster::state::ClusterState;
 use crate::counters::{HashSecret, Pool};
@@ -34,8 +34,9 @@ use crate::store::checkpoint::loader::tolerant::{Remains, Tolerance, load_remain
 use crate::store::checkpoint::loader::{LoadError, LoadOptions, load};
 use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::store::counting::CountingShard;
+use crate::store::counting::events::IdKey;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, Index, Lsn, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, Index, KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
@@ -96,6 +97,7 @@ pub struct SalvagedReplica {
 pub struct Salvage<W> {
     writer: Writer<W>,
     catalog: CatalogSources,
+    ids_left_out: IdsLeftOut,
 }
 
 impl<W: Write> Salvage<W> {
@@ -104,7 +106,11 @@ impl<W: Write> Salvage<W> {
     /// # Errors
     /// The output fails.
     pub fn new(output: W, header: &Header) -> io::Result<Salvage<W>> {
-        Ok(Salvage { writer: Writer::new(output, header)?, catalog: CatalogSources::default() })
+        Ok(Salvage {
+            writer: Writer::new(output, header)?,
+            catalog: CatalogSources::default(),
+            ids_left_out: IdsLeftOut::default(),
+        })
     }
 
     /// Adds the cluster state that the node has saved. It has the namespaces and the users, even if the node has no
@@ -155,6 +161,11 @@ impl<W: Write> Salvage<W> {
         Ok(report)
     }
 
+    /// The event ids that were left out so far.
+    pub fn ids_left_out(&self) -> IdsLeftOut {
+        self.ids_left_out
+    }
+
     /// Ends the file.
     ///
     /// # Errors
@@ -184,9 +195,24 @@ impl<W: Write> Salvage<W> {
         for ((namespace, period), table) in state.tables.iter() {
             let scope = PartScope { namespace, periods: table.periods, period };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
+            let ids_in =
+                |first, last| table.ids.iter_from(IdKey::first_of(first)).take_while(move |id| id.hash <= last);
+            // The number of keys of each hash that has ids.
+            let mut owners: BTreeMap<KeyHash, usize> = BTreeMap::new();
+            owners.extend(ids_in(first, last).map(|id| (id.hash, 0)));
+            if !owners.is_empty() {
+                table
+                    .counters
+                    .counters_in(first..=last)
+                    .for_each(|one| _ = owners.entry(one.hash).and_modify(|keys| *keys += 1));
+            }
+            ids_in(first, last).for_each(|id| _ = self.ids_left_out.note(owners[&id.hash]));
             for counter in table.counters.counters_in(first..=last) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };
                 counter.key.with(|key| self.writer.add(name, key, state))?;
+                if owners.get(&counter.hash).is_some_and(|keys| *keys <= HASH_KEYS_MAX) {
+                    ids_in(counter.hash, counter.hash).try_for_each(|id| self.writer.add_id(id.record))?;
+                }
                 keys += 1;
             }
         }

@@ -79,6 +79,16 @@ impl RangeReply {
     pub const KEY_BYTES_MAX: usize = 256 << 10;
     /// Maximum size of an encoded reply.
     pub const BYTES_MAX: usize = Self::KEY_BYTES_MAX + Self::KEYS_MAX * 20 + 2 * KEY_BYTES_MAX;
+
+    /// The last hash that the read has covered, wholly or in part.
+    #[must_use]
+    pub fn last_hash_read(&self) -> KeyHash {
+        match &self.next {
+            None => self.last_hash,
+            Some(next) if next.key.is_empty() => KeyHash(next.hash.0.saturating_sub(1)),
+            Some(next) => next.hash,
+        }
+    }
 }
 
 /// Reads what a backup needs from the meta shard, with some of the session names.
@@ -177,8 +187,8 @@ impl Payload for ReadRange {
     }
 }
 
-impl Payload for RangeReply {
-    fn encode(&self) -> Vec<u8> {
+impl RangeReply {
+    pub(super) fn encode_with(&self, has_ids: bool) -> Vec<u8> {
         let mut builder =
             FlatBufferBuilder::with_capacity(self.keys.size_bytes() + 8 * self.counts.len() + 2 * KEY_BYTES_MAX);
         let (period_seconds, periods_kept) = Periods::numbers(self.periods);
@@ -196,9 +206,16 @@ impl Payload for RangeReply {
             deadlines: create_deadlines(&mut builder, &self.deadlines),
             next: self.next.as_ref().map(|next| create_position(&mut builder, next)),
             next_table: self.next_table.map(|next| create_table_id(&mut builder, next)),
+            has_ids,
         };
         let table = fb::RangeReply::create(&mut builder, &args);
         finish(builder, table)
+    }
+}
+
+impl Payload for RangeReply {
+    fn encode(&self) -> Vec<u8> {
+        self.encode_with(false)
     }
 
     fn decode(bytes: &[u8]) -> Result<RangeReply, PayloadError> {
@@ -322,14 +339,14 @@ fn limited(bytes: Option<Vector<'_, u8>>, what: &str, length_max: usize) -> Resu
     }
 }
 
-fn create_table_id<'a>(
+pub(super) fn create_table_id<'a>(
     builder: &mut FlatBufferBuilder<'a>,
     (namespace, period): (NamespaceId, u64),
 ) -> WIPOffset<fb::TableId<'a>> {
     fb::TableId::create(builder, &fb::TableIdArgs { namespace: namespace.0, period })
 }
 
-fn table_id(table: fb::TableId<'_>) -> (NamespaceId, u64) {
+pub(super) fn table_id(table: fb::TableId<'_>) -> (NamespaceId, u64) {
     (NamespaceId(table.namespace()), table.period())
 }
 

@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod backups;
 pub mod calendars;
+pub mod event_ids;
 pub mod extension;
 mod locate;
 mod plan;
@@ -31,6 +32,7 @@ use crate::wire::payload::{PayloadError, create_bytes, root};
 use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
+use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
 /// The request or the reply of a call.
@@ -132,6 +134,9 @@ calls! {
     11 => ReadCatalog,
     12 => RestoreNames,
     13 => ResetWindows,
+    14 => ReadKeys,
+    15 => ReadEventIds,
+    16 => RestoreEventIds,
     20 => Admit,
     31 => LocateShards,
     50 => CreateCalendar,

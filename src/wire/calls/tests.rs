@@ -4,11 +4,13 @@ use std::fmt::Debug;
 
 use super::admission::{Admitted, GrantedSecrets};
 use super::backups::{CatalogReply, RangePosition, RangeReply};
+use super::event_ids::{CALL_IDS_MAX, EventIdsReply, IdsRestored, KeysReply};
 use super::users::{UserList, UsersChanged};
 use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use crate::types::cluster::NodeDescription;
-use crate::types::ids::{KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
+use crate::types::event::{EventDigest, EventRecord, EventVerdict};
+use crate::types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
 use crate::types::operator::{Invitation, InvitationPurpose, JoinProof, PlannedNode};
@@ -89,6 +91,25 @@ fn the_name_of_a_zone_cannot_leave_the_tz_database() {
     for zone in ["", "/UTC", "../UTC", "Europe/../../UTC", "localtime", "right/UTC", "UTC\n"] {
         let bytes = CreateCalendar::new("a", CalendarUnit::Day, zone).encode();
         assert_eq!(CreateCalendar::decode(&bytes).map_err(|error| error.code), Err(ErrorCode::Refused), "{zone}");
+    }
+}
+
+#[test]
+fn the_calls_about_event_ids_round_trip_and_survive_damage() {
+    let (table, from) = ((NamespaceId(2), 9), (KeyHash(5), EventDigest::of(b"k", b"id")));
+    let id = |hash| (KeyHash(hash), EventRecord::new(from.1, -3, EventVerdict::Counted, UnixSeconds(77)));
+    check(&AnyCall::from(ReadKeys(ReadRange { table, ..ReadRange::default() })));
+    check(&KeysReply { has_ids: true, ..KeysReply::default() });
+    check(&AnyCall::from(ReadEventIds { table, from, last_hash: KeyHash(8), up_to: Index(4) }));
+    check(&EventIdsReply { ids: vec![id(1), id(2)], next: Some(from) });
+    check(&AnyCall::from(RestoreEventIds { table, cleared: Revision(3), ids: vec![id(1), id(2)] }));
+    check(&IdsRestored { last_hash: KeyHash(6) });
+    let encoded = |ids| EventIdsReply { ids, next: Some(from) }.encode();
+    assert!(encoded(vec![id(1); CALL_IDS_MAX]).len() <= EventIdsReply::BYTES_MAX);
+    for (ids, code) in
+        [(vec![id(2), id(1)], ErrorCode::Malformed), (vec![id(1); CALL_IDS_MAX + 1], ErrorCode::TooLarge)]
+    {
+        assert_eq!(EventIdsReply::decode(&encoded(ids)).map_err(|error| error.code), Err(code));
     }
 }
 

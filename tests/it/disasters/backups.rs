@@ -27,15 +27,15 @@ fn command(endpoints: &[String], line: &str) -> Command {
 }
 
 /// Runs a command line that must succeed, and returns its output.
-fn run(server: &Server, line: &str) -> String {
+pub(super) fn run(server: &Server, line: &str) -> String {
     stdout(&run_dkc(server, &line.split(' ').collect::<Vec<_>>()))
 }
 
-fn start(folder: &Path, name: &str) -> Server {
+pub(super) fn start(folder: &Path, name: &str) -> Server {
     Server::start(&folder.join(name), &["--stores", "1"])
 }
 
-fn connect(server: &Server) -> Client {
+pub(super) fn connect(server: &Server) -> Client {
     Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).unwrap()
 }
 
@@ -57,7 +57,7 @@ fn fill(client: &mut Client, scope: Scope, keys: u64) {
 }
 
 /// The present period of a namespace, and the one before.
-fn last_two_periods(client: &mut Client, namespace: &Namespace) -> [Scope; 2] {
+pub(super) fn last_two_periods(client: &mut Client, namespace: &Namespace) -> [Scope; 2] {
     client.select(namespace.scope());
     let start = client.get_local(&["any"]).unwrap().period.unwrap().0;
     [namespace.at(start), namespace.at(start - 1)]
@@ -115,7 +115,7 @@ fn counts_of(backup: impl Read) -> BTreeMap<Vec<u8>, i64> {
     let (mut reader, mut counts) = (Reader::new(backup).unwrap(), BTreeMap::new());
     loop {
         match reader.next_item().unwrap() {
-            Item::Range(_) => {}
+            Item::Range(_) | Item::Ids(_) => {}
             Item::Block(block) => {
                 for (key, count) in block.keys.iter().zip(&block.counts) {
                     assert_eq!(counts.insert(key.to_vec(), *count), None);
@@ -127,7 +127,7 @@ fn counts_of(backup: impl Read) -> BTreeMap<Vec<u8>, i64> {
 }
 
 /// Ends a background load when the test ends or fails.
-struct StopOnDrop<'a>(&'a AtomicBool);
+pub(super) struct StopOnDrop<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {

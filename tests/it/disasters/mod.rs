@@ -1,6 +1,7 @@
 //! Backups, and ways back from damaged or lost disks.
 
 mod backups;
+mod event_ids;
 mod rebuild;
 mod replica_checks;
 mod salvage;

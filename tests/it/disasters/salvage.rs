@@ -25,7 +25,7 @@ fn salvage(data_dir: &Path, file: &Path) -> Output {
 }
 
 /// Salvages a directory, and returns the report.
-fn salvaged(data_dir: &Path, file: &Path) -> String {
+pub(super) fn salvaged(data_dir: &Path, file: &Path) -> String {
     let output = salvage(data_dir, file);
     assert!(output.status.success() && output.stdout.is_empty(), "{output:?}");
     String::from_utf8(output.stderr).expect("text")

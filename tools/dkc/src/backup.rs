@@ -10,7 +10,7 @@ use crate::requests::periods::{Retention, in_scope};
 use crate::requests::{ranges, users};
 use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
-use dkc::backup::{Catalog, Freshness, Header, Totals, Walk, Writer, mark_names_in_doubt};
+use dkc::backup::{Catalog, Freshness, Header, IdWalk, IdsLeftOut, Totals, Walk, Writer, mark_names_in_doubt};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
@@ -37,8 +37,11 @@ pub(crate) fn run(client: &mut Client, args: &BackupArgs) -> anyhow::Result<u8> 
     }
     let started = Instant::now();
     let totals = write_file(client, args).map_err(|error| explain(error, args));
-    let Totals { keys, bytes, .. } = totals.context("the backup has failed")?;
+    let Totals { keys, ids, bytes, .. } = totals.context("the backup has failed")?;
     warn(&format!("{} backed up in {}: {}", counted(keys, "key"), HumanDuration(started.elapsed()), HumanBytes(bytes)));
+    if ids > 0 {
+        warn(&format!("{} backed up", counted(ids, "event id")));
+    }
     Ok(0)
 }
 
@@ -69,7 +72,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     let header = Header { cluster: before.cluster, routing_seed: before.routing_seed, salvaged: None };
     let mut writer = Writer::new(output, &header)?;
     let progress = backups::progress("{wide_bar} {msg}, {elapsed}", u64::MAX);
-    let periods = write_keys(client, &mut writer, start, &progress);
+    let periods = write_keys(client, &mut writer, header.routing_seed, start, &progress);
     progress.finish_and_clear();
     let expired = expired_periods(client, &periods?)?;
 
@@ -127,28 +130,39 @@ fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Resul
     Ok(calendars)
 }
 
-/// Writes all keys. Returns the tables that are periods.
+/// Writes all keys and their event ids. Returns the tables that are periods.
 fn write_keys(
     client: &mut Client,
     writer: &mut Writer<&File>,
+    routing_seed: u64,
     start: Option<UnixSeconds>,
     progress: &ProgressBar,
 ) -> anyhow::Result<BTreeSet<PartScope>> {
     let (mut walk, mut periods, mut keys) = (Walk::everything(), BTreeSet::new(), 0);
-    while let Some(step) = ranges::next(client, &mut walk)? {
+    let mut left_out = IdsLeftOut::default();
+    while let Some(request) = walk.request() {
+        let reply = ranges::read(client, request)?;
+        let ids = IdWalk::after(routing_seed, request, &reply);
+        let step = walk.advance(reply.range)?;
         if let Some(mut range) = step.range {
             range.freshness.complete_before = start;
             writer.begin_range(&range)?;
         }
         let block = step.block;
-        for (key, state) in block.rows() {
-            writer.add(block.table, key, state)?;
+        match ids {
+            Some(mut ids) => {
+                while let Some(request) = ids.request() {
+                    writer.add_rows(&block, &ids.advance(&client.call(request)?, &mut left_out)?)?;
+                }
+            }
+            None => block.rows().try_for_each(|(key, state)| writer.add(block.table, key, state))?,
         }
         periods.extend(Some(block.table.scope).filter(|scope| scope.periods.is_some()));
         keys += block.keys.len() as u64;
         progress.set_position(walk.request().map_or(u64::MAX, |next| next.from.hash.0).max(progress.position()));
         progress.set_message(format!("{} keys", HumanCount(keys)));
     }
+    progress.suspend(|| left_out.lines().for_each(|line| warn(&line)));
     Ok(periods)
 }
 

@@ -12,11 +12,13 @@
 //! | `names` | makes the name of the session, and translates the names in the backup |
 //! | `earlier` | finds earlier restores, and refuses to add their counts again |
 //! | `sender` | sends blocks as numbered increments |
+//! | `event_ids` | sends the event ids of the keys that were restored |
 //! | `tally` | says what happens to each key, and counts the outcomes |
 //! | `cluster` | restores settings and users |
 
 mod cluster;
 mod earlier;
+mod event_ids;
 mod names;
 mod part;
 mod sender;
@@ -43,6 +45,7 @@ use dkc::types::limits::SESSIONS_LISTED_MAX;
 use dkc::types::session::NamedState;
 use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
 use earlier::Earlier;
+use event_ids::IdSender;
 use indicatif::HumanDuration;
 use part::Part;
 use sender::Sender;
@@ -65,8 +68,8 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     let tally = Tally::new(args).context(UNCHANGED)?;
     let restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
-        let Some((name, target)) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
-        let sender = Sender::open(client, &name, target, tally)?;
+        let Some((name, target, ids)) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
+        let sender = Sender::open(client, &name, target, tally, ids)?;
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
         let result = restore.apply(client, sender, &interrupt, started).map_err(|error| failed_after(true, error));
@@ -113,12 +116,13 @@ impl Restore<'_> {
     }
 
     /// Checks the cluster, and creates the namespaces. Returns the name of the session, or `None` if the restore is done.
-    fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target)>> {
+    fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target, Option<IdSender>)>> {
         // It changes nothing, but needs the right and the format level that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
         if self.mode == Mode::Missing || self.sources.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
             check_level_of_deadlines(client)?;
         }
+        let ids = if self.sources.has_ids(&self.part) { IdSender::new(client, self.args.partial)? } else { None };
         let earlier = Earlier::list(client)?;
         if self.mode == Mode::Missing {
             earlier.check_none_is_adding()?;
@@ -174,9 +178,27 @@ impl Restore<'_> {
         });
         target.check_periods(client, &self.part, tables.map(|table| table.scope), self.args)?;
         if begins_again {
+            if let Some(ids) = ids.as_ref().filter(|_| earlier.state(&name) != Some(NamedState::Complete)) {
+                self.finish_ids(client, &name, &target, ids)?;
+            }
             client.call(Op::ForgetSession { name: name.clone().into() })?;
         }
-        Ok(Some((name, target)))
+        Ok(Some((name, target, ids)))
+    }
+
+    /// Sends the event ids of the last keys that an interrupted restore of missing keys has created. These keys exist now,
+    /// so only the session of that run knows them.
+    fn finish_ids(&self, client: &mut Client, name: &str, target: &Target, ids: &IdSender) -> anyhow::Result<()> {
+        let opened = Sender::open(client, name, target.clone(), Tally::of_mode(self.mode), Some(ids.clone()));
+        let code = opened.as_ref().err().and_then(|error| error.downcast_ref().and_then(ClientError::code));
+        if matches!(code, Some(ErrorCode::SessionExpired | ErrorCode::OtherContent)) {
+            warn("an interrupted run cannot be resumed; the last keys that it has restored may lack their event ids");
+            return Ok(());
+        }
+        let mut sender = opened?;
+        let sent = self.sources.read("resuming", &self.part, |content| sender.send_again(client, content));
+        sent.and(sender.drain(client))?;
+        sender.close(client, false)
     }
 
     /// Changes the cluster. Each step can be repeated. Returns the exit code.
@@ -196,9 +218,9 @@ impl Restore<'_> {
         for names in names.chunks(SESSIONS_LISTED_MAX) {
             client.call(RestoreNames { session: sender.session(), names: names.to_vec() })?;
         }
-        let sent = self.sources.read("restoring", &self.part, |block| {
+        let sent = self.sources.read("restoring", &self.part, |content| {
             ensure!(interrupt.signal().is_none(), "stopped");
-            sender.send(client, block)
+            sender.send(client, content)
         });
         // After a failure, the requests in flight still have to end.
         sent.and(sender.drain(client))?;
@@ -217,6 +239,9 @@ impl Restore<'_> {
         backups::warn_of_names_in_doubt(&names);
         let (keys, names) = (counted(sender.tally.restored, "key"), counted(names.len() as u64, "session name"));
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
+        if let Some(ids) = &sender.ids {
+            ids.report();
+        }
         Ok(sender.tally.report())
     }
 }

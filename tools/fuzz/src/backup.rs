@@ -5,10 +5,13 @@
 //!         │ 1  envelopes, each as u8 kind │ u16 length │ content; they get the right checksums
 //! ```
 
+use std::collections::BTreeMap;
+
 use dkc::backup::{
     Catalog, EnvelopeWriter, Header, Item, Range, ReadError, Reader, Selection, SourceId, Summary, Table, Writer,
 };
 use dkc::cluster::codec::Encode;
+use dkc::types::event::EventRecord;
 use dkc::types::ids::{KeyHash, NamespaceId, SessionId, UnixMillis};
 use dkc::types::namespace::Namespace;
 use dkc::types::operation::KeyState;
@@ -31,6 +34,8 @@ type Row = (Table, Vec<u8>, i64, Option<UnixMillis>);
 struct Content {
     header: Header,
     ranges: Vec<(Range, Vec<Row>)>,
+    /// By the position of the range, the table and the key.
+    ids: BTreeMap<(usize, Table, Vec<u8>), Vec<EventRecord>>,
     catalog: Option<Box<Catalog>>,
 }
 
@@ -83,6 +88,7 @@ fn check_selection(file: &[u8], summary: Summary) {
                     );
                 }
             }
+            Item::Ids(_) => {}
             Item::End(..) => return,
         }
     }
@@ -91,16 +97,23 @@ fn check_selection(file: &[u8], summary: Summary) {
 fn read(file: &[u8]) -> Result<Content, ReadError> {
     let mut reader = Reader::new(file)?;
     let mut ranges: Vec<(Range, Vec<Row>)> = Vec::new();
+    let (mut ids, mut table) = (BTreeMap::<_, Vec<_>>::new(), Table::default());
     loop {
         match reader.next_item()? {
             Item::Range(range) => ranges.push((range, Vec::new())),
             Item::Block(block) => {
                 let rows = block.rows().map(|(key, state)| (block.table, key.to_vec(), state.count, state.deadline));
                 ranges.last_mut().expect("a block has a range").1.extend(rows);
+                table = block.table;
+            }
+            Item::Ids(block) => {
+                for (key, records) in block.rows() {
+                    ids.entry((ranges.len() - 1, table, key.to_vec())).or_default().extend_from_slice(records);
+                }
             }
             Item::End(catalog, _) => {
                 ranges.iter_mut().for_each(|(_, rows)| rows.sort());
-                return Ok(Content { header: reader.header(), ranges, catalog });
+                return Ok(Content { header: reader.header(), ranges, ids, catalog });
             }
         }
     }
@@ -111,11 +124,16 @@ fn write(content: &Content, fault: Fault) -> Vec<u8> {
     let mut file = Vec::new();
     let mut write = || {
         let mut writer = Writer::new(&mut file, &content.header)?;
-        for (range, rows) in &content.ranges {
+        let mut ids = content.ids.clone();
+        for (position, (range, rows)) in content.ranges.iter().enumerate() {
             writer.begin_range(range)?;
             for (table, key, count, deadline) in rows {
                 let count = if fault.is_planted() { count.wrapping_abs() } else { *count };
                 writer.add(*table, key, KeyState { count, deadline: *deadline })?;
+                ids.remove(&(position, *table, key.clone()))
+                    .into_iter()
+                    .flatten()
+                    .try_for_each(|id| writer.add_id(id))?;
             }
         }
         writer.finish(content.catalog.as_deref())
@@ -146,6 +164,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         (1, header.encode()),
         (2, range.encode()),
         (3, block),
+        // Two event ids of "ac".
+        (10, [&[2, 0][..], b"ac", &[2, 0], &[1; EventRecord::BYTES], &[2; EventRecord::BYTES]].concat()),
         (8, expiring),
         (2, Range { first: KeyHash(1 << 63), ..range }.encode()),
         (4, catalog.encode()),

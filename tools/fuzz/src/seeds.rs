@@ -16,6 +16,7 @@ use dkc::store::peer::starts::Start;
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
+use dkc::types::event::EventRecord;
 use dkc::types::ids::{
     AppendNumber, ClusterId, EntryId, FormatLevel, Index, KeyHash, Lsn, NamespaceId, NodeId, NodeNumber, OpeningId,
     ReadNumber, ReplicaId, Revision, Round, SegmentEpoch, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
@@ -34,6 +35,7 @@ use dkc::types::user::{NamespaceFilter, Right, Rights, User};
 use dkc::wal::GroupState;
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind};
 use dkc::wal::segment::{SegmentEnd, SegmentHeader};
+use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
 use dkc::wire::calls::users::CreateUser;
 use dkc::wire::client::{
     AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, Part, Resolution, ResolveReply,
@@ -213,6 +215,12 @@ fn requests() -> Vec<Message> {
             call.nonce = 1;
             e.call(out, 25, &call.into());
         }),
+        message("restore-event-ids", |e, out| {
+            let ids =
+                Vec::from_iter(EventRecord::of_bytes(&[1; EventRecord::BYTES]).map(|id| (Default::default(), id)));
+            e.call(out, 40, &RestoreEventIds { ids, ..RestoreEventIds::default() }.into());
+        }),
+        message("read-event-ids", |e, out| e.call(out, 41, &ReadEventIds::default().into())),
         message("join-cluster", |e, out| {
             let mac = SessionSecret(SECRET).invitation_mac(5, None);
             e.join_cluster(out, 18, &Invitation { number: 5, replaces: None, mac }, &description());

@@ -10,12 +10,16 @@
 use rkyv::util::AlignedVec;
 
 use super::{Assembly, CheckpointStream, LoadOptions, LoadedState, check_origin, extent_of};
-use crate::archive::{self, CheckpointFooter, CheckpointHeader};
+use crate::archive::{self, CheckpointFooter, CheckpointHeader, TablePiece};
+use crate::counters::checkpoint::CountersRestore;
+use crate::mutant::mutant;
 use crate::store::checkpoint::envelope::{
     ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, PREAMBLE_BYTES, Preamble,
 };
 use crate::store::checkpoint::files::CheckpointDir;
-use crate::types::ids::KeyHash;
+use crate::store::counting::events::IdKey;
+use crate::store::counting::tables::TableKey;
+use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 
@@ -57,6 +61,11 @@ pub(in crate::store) fn load_remains(
         IntactEnvelopes::open(CheckpointStream::new(&mut dir, preamble.file, reference.bytes), preamble)?;
     let mut assembly = Assembly::new(wanted, reference.from, reference.to);
     let (mut lost, mut envelopes_lost, mut knows_table, mut is_at_trends) = (Vec::new(), 0, true, false);
+    let mut fill_gap = |piece: &TablePiece, table: &mut CountersRestore, until| {
+        let ranges = table.fill_gap(until, reference.from.index, wanted.range).ok()?;
+        lost.extend(ranges.into_iter().map(|range| ((NamespaceId(piece.namespace), piece.period), range)));
+        Some(())
+    };
     while !assembly.is_whole()
         && let Some((kind, gap)) = envelopes.next()
     {
@@ -85,13 +94,13 @@ pub(in crate::store) fn load_remains(
             _ => None,
         };
         if extent.is_some() {
-            let (_, table) = assembly.tables.last_mut()?;
-            lost.extend(table.fill_gap(extent, reference.from.index, wanted.range).ok()?);
+            let (piece, table) = assembly.tables.last_mut()?;
+            fill_gap(piece, table, extent)?;
         }
         assembly.take(kind, &envelopes.archive).ok()?;
     }
-    for (_, table) in assembly.tables.iter_mut().filter(|(piece, _)| piece.is_gone == 0) {
-        lost.extend(table.fill_gap(None, reference.from.index, wanted.range).ok()?);
+    for (piece, table) in assembly.tables.iter_mut().filter(|(piece, _)| piece.is_gone == 0) {
+        fill_gap(piece, table, None)?;
     }
     let (head, foot) = (assembly.head.take()?, assembly.foot.take());
     let is_another = foot.is_some() && !envelopes.has_gaps && envelopes.position.digest() != reference.digest;
@@ -106,8 +115,22 @@ pub(in crate::store) fn load_remains(
         pages: 0,
         keys: 0,
     });
-    let lost = if tolerance == Tolerance::Pages { lost } else { vec![wanted.range] };
+    forget_ids(&mut assembly, &lost);
+    let lost = if tolerance == Tolerance::Pages {
+        lost.into_iter().map(|(_, range)| range).collect()
+    } else {
+        vec![wanted.range]
+    };
     Some(Remains { state: assembly.into_state(&head, &foot).ok()?, lost })
+}
+
+/// Removes the event ids of lost pages. Their counts are gone, so copies of these events must count.
+fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, (KeyHash, KeyHash))]) {
+    for (table, (first, last)) in lost.iter().filter(|_| !mutant!("ids-of-lost-pages-salvaged")) {
+        if let Some(ids) = assembly.ids.get_mut(table) {
+            ids.sweep(&(IdKey::first_of(*first)..=IdKey::last_of(*last)), UnixSeconds(u64::MAX));
+        }
+    }
 }
 
 /// What the log knows of a lost header. `None` for the meta shard.

@@ -129,7 +129,6 @@ impl CountingShard {
 
     /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they are only
     /// passed over.
-    #[allow(dead_code, reason = "for the restore")]
     pub(super) fn restore_ids(&mut self, index: Index, key: Option<TableKey>, ids: impl Iterator<Item = StoredId>) {
         let Some((key, table)) = key.and_then(|key| Some((key, self.tables.get_mut(key)?))) else {
             return self.verdicts.skip(index, ids.count() as u32);

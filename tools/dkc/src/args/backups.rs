@@ -57,7 +57,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
     /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future or
-    /// beyond a lowered retention, and users without the login of an admin
+    /// beyond a lowered retention, users without the login of an admin, and event ids in a cluster that needs an upgrade
     #[arg(long)]
     pub partial: bool,
     #[command(flatten)]

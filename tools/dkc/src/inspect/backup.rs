@@ -8,7 +8,7 @@ use crate::output::backups::{self, counted};
 use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
 use anyhow::Context;
-use dkc::backup::{Catalog, Freshness, RangeSummary, Selection, Summary};
+use dkc::backup::{Catalog, Freshness, RangeSummary, Selection, Summary, Table};
 use dkc::types::namespace::PartScope;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
@@ -50,8 +50,9 @@ fn tables<'a>(summary: &Summary, selection: &'a Selection<'_>) -> Tables<'a> {
     tables.into_values().collect()
 }
 
-fn keys_with_deadline(summary: &Summary, selection: &Selection<'_>) -> u64 {
-    summary.deadlines.iter().filter(|(table, _)| selection.includes(0, **table)).map(|(_, keys)| keys).sum()
+/// The sum over the tables that a restore takes.
+fn included(numbers: &BTreeMap<Table, u64>, selection: &Selection<'_>) -> u64 {
+    numbers.iter().filter(|(table, _)| selection.includes(0, **table)).map(|(_, number)| number).sum()
 }
 
 fn write_text(
@@ -71,8 +72,11 @@ fn write_text(
             counted(*keys, "key")
         )?;
     }
-    if let keys @ 1.. = keys_with_deadline(summary, selection) {
+    if let keys @ 1.. = included(&summary.deadlines, selection) {
         writeln!(out, "{} with a deadline; a restore adds none whose deadline has passed", counted(keys, "key"))?;
+    }
+    if let ids @ 1.. = included(&summary.ids, selection) {
+        writeln!(out, "{}", counted(ids, "event id"))?;
     }
     if summary.header.salvaged.is_some() {
         for RangeSummary { range, .. } in &summary.ranges {
@@ -121,7 +125,8 @@ fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &Tables<'_>) ->
         "bytes": summary.totals.bytes,
         "digest": format!("{:016x}", summary.totals.digest),
         "keys": tables.iter().map(|(_, _, keys)| keys).sum::<u64>(),
-        "keys_with_deadline": keys_with_deadline(summary, selection),
+        "keys_with_deadline": included(&summary.deadlines, selection),
+        "event_ids": included(&summary.ids, selection),
         "has_all_hashes": !selection.has_gaps(),
         "ranges": summary.ranges.iter().map(range).collect::<Value>(),
         "namespaces": selection.namespaces.values().map(|one| settings_of(one, selection.calendars.get(&one.id))).collect::<Value>(),

@@ -49,7 +49,7 @@ impl Part {
         Ok(Part { has_default: false, namespaces: vec![namespace.clone()], calendars, at, prefix, keys })
     }
 
-    fn has_namespace(&self, id: NamespaceId) -> bool {
+    pub(super) fn has_namespace(&self, id: NamespaceId) -> bool {
         if id == NamespaceId::DEFAULT { self.has_default } else { self.namespaces.iter().any(|one| one.id == id) }
     }
 

@@ -4,17 +4,21 @@
 //! options, so each run gives a block the same number, and the block counts once. A period that the cluster does not keep
 //! any more still uses up its numbers.
 
+use super::event_ids::IdSender;
+use super::sources::Content;
 use super::tally::{Mode, Tally};
 use super::target::Target;
 use crate::input::sink::WINDOW;
 use anyhow::{bail, ensure};
-use dkc::backup::Block;
+use dkc::backup::{Block, IdBlock};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Named, Op, OpId};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, SessionId};
+use dkc::types::keys::PackedKeys;
 use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX};
+use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
 use dkc::wire::client::IncrementReply;
 use std::collections::BTreeMap;
@@ -30,6 +34,12 @@ pub(super) struct Sender {
     number: Sequence,
     in_flight: BTreeMap<OpId, Request>,
     pub(super) tally: Tally,
+    /// `None` if no event ids are restored.
+    pub(super) ids: Option<IdSender>,
+    /// The table of the last block of the files, if this run has sent that block.
+    last_table: Option<PartScope>,
+    /// The keys of that block that got their counts, once the reply has come.
+    last_restored: PackedKeys,
 }
 
 struct Request {
@@ -39,7 +49,13 @@ struct Request {
 
 impl Sender {
     /// Opens the session, or takes it over from an earlier run.
-    pub(super) fn open(client: &mut Client, name: &str, target: Target, tally: Tally) -> anyhow::Result<Sender> {
+    pub(super) fn open(
+        client: &mut Client,
+        name: &str,
+        target: Target,
+        tally: Tally,
+        ids: Option<IdSender>,
+    ) -> anyhow::Result<Sender> {
         let (named, renew_at) = open_session(client, name)?;
         let digest = named.input.map_or(0, |input| input.digest);
         if digest != 0 && digest != target.digest() {
@@ -47,15 +63,52 @@ impl Sender {
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
         }
         let (name, in_flight) = (name.to_owned(), BTreeMap::new());
-        Ok(Sender { target, name, named, renew_at, number: Sequence(0), in_flight, tally })
+        let (last_table, last_restored) = Default::default();
+        Ok(Sender {
+            target,
+            name,
+            named,
+            renew_at,
+            number: Sequence(0),
+            in_flight,
+            tally,
+            ids,
+            last_table,
+            last_restored,
+        })
     }
 
     pub(super) fn session(&self) -> SessionId {
         self.named.session
     }
 
+    /// Sends the next content of the files.
+    pub(super) fn send(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
+        match content {
+            Content::Keys(block) => self.send_keys(client, block),
+            Content::Ids(ids) => self.send_ids(client, &ids),
+        }
+    }
+
+    /// The same, but only as far as earlier runs have come.
+    pub(super) fn send_again(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
+        if matches!(content, Content::Keys(_)) && self.number >= self.named.reached {
+            self.last_table = None;
+            return Ok(());
+        }
+        self.send(client, content)
+    }
+
+    fn send_ids(&mut self, client: &mut Client, block: &IdBlock) -> anyhow::Result<()> {
+        let Some(table) = self.last_table else { return Ok(()) };
+        self.drain(client)?;
+        let table = (&self.target.namespaces[&table.namespace], table.period);
+        self.ids.as_mut().map_or(Ok(()), |ids| ids.send(client, table, &self.last_restored, block))
+    }
+
     /// Sends the next block, if it is in the part that is restored and no earlier run has finished it.
-    pub(super) fn send(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
+    fn send_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
+        self.last_table = None;
         let (table, keys) = (block.table.scope, block.keys.len() as u64);
         let Some(scope) = self.target.scope(table).filter(|_| keys > 0) else { return Ok(()) };
         // A session can be closed only after all that earlier runs have sent was sent again.
@@ -80,6 +133,7 @@ impl Sender {
                 self.tally.existed += existing_keys(client, &request.block)?;
             }
             self.in_flight.insert(client.submit(Op::Increment { batch, want_values: false, delivery })?, request);
+            (self.last_table, self.last_restored) = (Some(table), PackedKeys::default());
         }
         Ok(())
     }
@@ -118,7 +172,10 @@ impl Sender {
         match result.and_then(accepted) {
             Ok(Some(reply)) => {
                 let table = self.target.distinguish(request.block.table.scope);
-                self.tally.note(&request.block, &reply, table.as_deref())?;
+                let restored = self.tally.note(&request.block, &reply, table.as_deref())?;
+                if request.number == self.number {
+                    self.last_restored = restored;
+                }
             }
             Ok(None) => self.tally.restored += request.block.keys.len() as u64,
             // Even if it is unknown whether the request was applied: nobody can read the period any more.

@@ -8,8 +8,16 @@ use crate::output::backups::{self, counted};
 use crate::output::keys::escape;
 use crate::warn;
 use anyhow::{Context, bail, ensure};
-use dkc::backup::{Block, Item, Prefer, Reader, Selection, SourceId, Summary};
+use dkc::backup::{Block, IdBlock, Item, Prefer, Reader, Selection, SourceId, Summary};
 use std::io::{BufReader, Seek};
+
+/// What a restore reads from its files.
+pub(super) enum Content {
+    /// The selected keys of a block.
+    Keys(Block),
+    /// Event ids of the last block, also of keys that are not selected.
+    Ids(IdBlock),
+}
 
 pub(super) struct Sources<'a> {
     files: &'a [Checked],
@@ -51,8 +59,10 @@ impl<'a> Sources<'a> {
             return Ok(());
         }
         let mut absent = part.keys.clone();
-        self.read("searching", part, |block| {
-            if period.is_none_or(|period| period == block.table.scope.period) {
+        self.read("searching", part, |content| {
+            if let Content::Keys(block) = content
+                && period.is_none_or(|period| period == block.table.scope.period)
+            {
                 block.keys.iter().for_each(|key| _ = absent.remove(key));
             }
             Ok(())
@@ -63,11 +73,19 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
+    /// Whether the namespaces of a part have event ids.
+    pub(super) fn has_ids(&self, part: &Part) -> bool {
+        let mut tables = self.summaries.iter().flat_map(|summary| summary.ids.keys());
+        tables.any(|table| part.has_namespace(table.scope.namespace))
+    }
+
     /// Describes how much of a part the selection has, in all periods.
     fn size(&self, part: &Part) -> anyhow::Result<String> {
         let mut keys = 0;
-        self.read("counting", part, |block| {
-            keys += block.keys.len() as u64;
+        self.read("counting", part, |content| {
+            if let Content::Keys(block) = content {
+                keys += block.keys.len() as u64;
+            }
             Ok(())
         })?;
         Ok(format!("{} and {}", counted(keys, "key"), counted(self.selection.names().count() as u64, "session name")))
@@ -108,12 +126,12 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// Reads the files again. Calls `each` for every block, with only the keys that are selected.
+    /// Reads the files again. Calls `each` for every block.
     pub(super) fn read(
         &self,
         activity: &str,
         part: &Part,
-        mut each: impl FnMut(Block) -> anyhow::Result<()>,
+        mut each: impl FnMut(Content) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let bytes = self.summaries.iter().map(|summary| summary.totals.bytes).sum();
         let progress =
@@ -133,8 +151,9 @@ impl<'a> Sources<'a> {
                     Item::Block(mut block) => {
                         self.selection.filter(SourceId { file: position, range: ranges - 1 }, &mut block);
                         part.filter(&mut block);
-                        each(block)?;
+                        each(Content::Keys(block))?;
                     }
+                    Item::Ids(ids) => each(Content::Ids(ids))?,
                     Item::End(_, totals) => {
                         ensure!(totals == summary.totals, changed());
                         break;

@@ -10,6 +10,7 @@ use dkc::backup::Block;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
+use dkc::types::keys::PackedKeys;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Verdict};
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::IncrementReply;
@@ -74,12 +75,22 @@ impl Tally {
         let skipped = args.skipped.as_deref().map(|path| {
             OutputFile::create(path, Existing::Refuse).with_context(|| format!("cannot create {}", path.display()))
         });
-        let (mode, skipped) = (Mode::of(args), skipped.transpose()?);
-        Ok(Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped })
+        Ok(Tally { skipped: skipped.transpose()?, ..Tally::of_mode(Mode::of(args)) })
+    }
+
+    pub(super) fn of_mode(mode: Mode) -> Tally {
+        Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped: None }
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not name.
-    pub(super) fn note(&mut self, block: &Block, reply: &IncrementReply, table: Option<&str>) -> anyhow::Result<()> {
+    /// Returns the keys that got their saved counts.
+    pub(super) fn note(
+        &mut self,
+        block: &Block,
+        reply: &IncrementReply,
+        table: Option<&str>,
+    ) -> anyhow::Result<PackedKeys> {
+        let mut restored = PackedKeys::default();
         let (mut lines, table) = (Vec::new(), table.map(|table| format!("\t{table}")).unwrap_or_default());
         for (position, (key, saved)) in block.rows().enumerate() {
             let unchanged = reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase);
@@ -92,11 +103,13 @@ impl Tally {
                     }
                 }
                 Some(_) => self.expired += 1,
-                None if reply.outcome(position) == ErrorCode::Ok => self.restored += 1,
+                None if reply.outcome(position) == ErrorCode::Ok => restored.push(key),
                 None => self.overflows += 1,
             }
         }
-        written(self.skipped.as_mut().map_or(Ok(()), |file| file.write_all(&lines)))
+        written(self.skipped.as_mut().map_or(Ok(()), |file| file.write_all(&lines)))?;
+        self.restored += restored.len() as u64;
+        Ok(restored)
     }
 
     /// Completes the file of --skipped.

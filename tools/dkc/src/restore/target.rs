@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 type TableKey = (NamespaceId, u64);
 
 /// Where a restore writes.
+#[derive(Clone)]
 pub(super) struct Target {
     /// The namespaces of the cluster, by their numbers in the backup. With the default one, if that is restored.
     pub(super) namespaces: BTreeMap<NamespaceId, Namespace>,

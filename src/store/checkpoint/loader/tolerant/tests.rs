@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::archive::{DeadlinePagePiece, PageImage, TablePiece};
+use crate::archive::{DeadlinePagePiece, EventIdsPiece, PageImage, TablePiece};
 use crate::counters::{Compression, Counters, CountersConfig, Increment};
 use crate::sim::host::MemoryDir;
+use crate::store::counting::events::StoredId;
+use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, NamespaceId, NodeId, ShardId, StoreId, Term};
 use crate::wal::WalIdentity;
 
@@ -64,6 +66,11 @@ fn checkpoint() -> (Vec<u8>, CheckpointRef, Vec<(usize, bool)>) {
                 cursor.seal_page(&piece, &mut file);
             }
         }
+        let record = EventRecord::new(EventDigest::default(), 1, EventVerdict::Counted, UnixSeconds(9));
+        let hashes: BTreeSet<_> = (0..KEYS).map(|key| hash(namespace, key)).collect();
+        let ids = hashes.into_iter().flat_map(|hash| StoredId::new(hash, record, at.index).to_bytes()).collect();
+        envelopes.push((file.len(), false));
+        cursor.seal(EnvelopeKind::EventIds, &EventIdsPiece { namespace, period, ttl_seconds_max: 1, ids }, &mut file);
     }
     let pages = envelopes.iter().filter(|(_, is_page)| *is_page).count() as u64;
     envelopes.push((file.len(), false));
@@ -92,6 +99,9 @@ fn no_key_changes_its_table_and_every_lost_key_is_reported() {
         let LoadedState::Counters(state) = state else { panic!("it has counters") };
         let mut found = BTreeSet::new();
         for ((_, period), table) in state.tables.iter() {
+            let counted: BTreeSet<_> = table.counters.counters_in(ALL.0..=ALL.1).map(|counter| counter.hash).collect();
+            let with_ids: BTreeSet<_> = table.ids.iter_from(IdKey::FIRST).map(|id| id.hash).collect();
+            assert!(with_ids == counted || (with_ids.is_empty() && run.iter().any(|(_, is_page)| !is_page)), "{run:?}");
             for counter in table.counters.counters_in(ALL.0..=ALL.1) {
                 assert_eq!(counter.count, period as i64 + 1, "{run:?}");
                 found.insert((period, counter.key.with(|key| key[0])));
@@ -111,4 +121,9 @@ fn a_damaged_preamble_loses_nothing_and_another_checkpoint_is_refused() {
     assert!(load(&file, &CheckpointRef { digest: 1, ..reference }, Tolerance::Anything).is_none());
     file[20] ^= 1;
     assert_eq!(load(&file, &reference, Tolerance::Pages).unwrap().lost, []);
+}
+
+#[test]
+fn event_ids_without_their_counts_are_noticed() {
+    crate::mutant::assert_caught("ids-of-lost-pages-salvaged", no_key_changes_its_table_and_every_lost_key_is_reported);
 }

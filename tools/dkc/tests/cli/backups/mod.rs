@@ -1,6 +1,7 @@
 //! Tests backups and exports of all namespaces. The clock of the server is years behind that of `dkc`.
 
 mod deadlines;
+mod event_ids;
 mod export_folder;
 mod mistakes;
 mod restore;

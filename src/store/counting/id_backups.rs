@@ -1,0 +1,89 @@
+//! The handlers that read and restore event ids. `backup::ids` has the rules.
+
+use crate::mutant::mutant;
+use crate::store::calls::Handled;
+use crate::store::counting::CountingShard;
+use crate::store::counting::backups::{read_range, tables_of_owner};
+use crate::store::counting::events::{IdKey, StoredId};
+use crate::store::output::ReplicaEvent;
+use crate::store::replica::Replica;
+use crate::types::error::ErrorCode;
+use crate::types::event::EventDigest;
+use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
+use crate::wire::calls::backups::ReadRange;
+use crate::wire::calls::event_ids::{
+    CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, KeysReply, ReadEventIds, ReadKeys, RestoreEventIds,
+};
+
+/// Shortest time between two warnings about backups without event ids.
+const WARNING_MICROS_MIN: u64 = 60_000_000;
+
+pub(in crate::store) fn read_keys(replica: &Replica, call: &ReadRange) -> Handled<ReadKeys> {
+    let range = read_range(replica, call)?;
+    let table = tables_of_owner(replica, call.from.hash)?.get(call.table);
+    let first = table.and_then(|table| table.ids.iter_from(IdKey::first_of(call.from.hash)).next());
+    Ok(KeysReply { has_ids: first.is_some_and(|id| id.hash <= range.last_hash_read()), range })
+}
+
+/// Visits a bounded number of ids, also if all are too new. A child continues the log indexes of its parent, so a split
+/// since the range read does no harm.
+pub(in crate::store) fn read_ids(replica: &Replica, call: &ReadEventIds) -> Handled<ReadEventIds> {
+    let ((hash, digest), (_, shard_end)) = (call.from, replica.range());
+    let table = tables_of_owner(replica, hash)?.get(call.table);
+    let all = table.into_iter().flat_map(|table| table.ids.iter_from(IdKey { hash, digest }));
+    let mut rest = all.take_while(|id| id.hash <= call.last_hash).fuse();
+    let is_in_count = |id: &StoredId| !id.is_after(call.up_to) || mutant!("backups-have-later-ids");
+    let ids = rest.by_ref().take(CALL_IDS_MAX).filter(is_in_count).map(|id| (id.hash, id.record)).collect();
+    let next_shard = (shard_end < call.last_hash && !mutant!("id-reads-end-with-the-shard"))
+        .then(|| (KeyHash(shard_end.0 + 1), EventDigest::default()));
+    Ok(EventIdsReply { ids, next: rest.next().map(|id| (id.hash, id.record.digest)).or(next_shard) })
+}
+
+/// The ids get the index of this entry, so that the next backup has them.
+pub(in crate::store) fn restore_ids(
+    shard: &mut CountingShard,
+    index: Index,
+    _: Option<UnixSeconds>,
+    call: &RestoreEventIds,
+) -> Handled<RestoreEventIds> {
+    let (ids, last_hash) = own_ids(shard, call)?;
+    let is_cleared = shard.tables.list.cleared(call.table.0).is_some_and(|cleared| cleared > call.cleared)
+        && !mutant!("ids-restored-after-a-clear");
+    let table = (!is_cleared && shard.tables.get(call.table).is_some()).then_some(call.table);
+    let own = if mutant!("restored-ids-have-foreign-indexes") { Index(index.0 + 1_000_000) } else { index };
+    shard.restore_ids(index, table, ids.iter().map(|(hash, record)| StoredId::new(*hash, *record, own)));
+    Ok(IdsRestored { last_hash })
+}
+
+/// Whether a shard knows all the ids that it would take from a call. Then a repeated call passes at full memory.
+pub(super) fn adds_no_ids(shard: &CountingShard, call: &RestoreEventIds) -> bool {
+    let (Ok((ids, _)), Some(table)) = (own_ids(shard, call), shard.tables.get(call.table)) else { return false };
+    ids.iter().all(|&(hash, record)| table.ids.get(IdKey { hash, digest: record.digest }).is_some())
+}
+
+/// The ids of a call that are in a shard's range, and the last hash of that range.
+fn own_ids<'a>(shard: &CountingShard, call: &'a RestoreEventIds) -> Result<(&'a [HashedId], KeyHash), ErrorCode> {
+    let hashes = shard.tables.hashes();
+    if !hashes.contains(&call.first_hash()) {
+        return Err(ErrorCode::WrongShard);
+    }
+    Ok((&call.ids[..call.ids.partition_point(|(hash, _)| hash <= hashes.end())], *hashes.end()))
+}
+
+/// Notices backups by programs that know nothing of event ids. Newer programs send [`ReadKeys`].
+#[derive(Default)]
+pub(in crate::store) struct OlderBackups {
+    quiet_until: Micros,
+}
+
+impl OlderBackups {
+    /// The warning about a range read, if one is due.
+    pub(in crate::store) fn check(&mut self, now: Micros, replica: &Replica, call: &ReadRange) -> Option<ReplicaEvent> {
+        let table = replica.machine.counting()?.tables.get(call.table)?;
+        if table.ids.is_empty() || !call.prefix.is_empty() || now < self.quiet_until {
+            return None;
+        }
+        self.quiet_until = now.plus(WARNING_MICROS_MIN);
+        Some(ReplicaEvent::IdsLeftOut { shard: replica.shard })
+    }
+}

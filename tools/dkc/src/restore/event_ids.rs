@@ -1,0 +1,95 @@
+//! Sends the event ids of the keys whose counts were restored.
+//!
+//! Only the reply to a block says which keys that are. The session keeps that reply until the next block is sent, and the
+//! next block waits for the ids. So a run that resumes gets the same reply, and sends the same ids.
+
+use crate::input::sink::WINDOW;
+use crate::output::backups::counted;
+use crate::warn;
+use anyhow::{Context, bail};
+use dkc::backup::{IdBlock, IdQueue};
+use dkc::client::blocking::Client;
+use dkc::client::core::Operation;
+use dkc::client::{ClientError, Namespace};
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
+use dkc::types::keys::PackedKeys;
+use dkc::wire::calls::backups::ReadFullCatalog;
+use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone)]
+pub(super) struct IdSender {
+    queue: IdQueue,
+    /// The cluster's time when the restore began; 0 if it was not known.
+    start: UnixSeconds,
+    restored: u64,
+    expired: u64,
+}
+
+impl IdSender {
+    /// Fails if the cluster cannot take event ids. With `is_partial`, returns `None` instead.
+    pub(super) fn new(client: &mut Client, is_partial: bool) -> anyhow::Result<Option<IdSender>> {
+        match client.call(ReadEventIds::default()) {
+            Ok(_) => {}
+            Err(error) if error.code() != Some(ErrorCode::Unsupported) => return Err(error.into()),
+            Err(_) if is_partial => {
+                warn("event ids left out: the cluster needs an upgrade for them");
+                return Ok(None);
+            }
+            Err(_) => {
+                let text =
+                    "the backup has event ids: upgrade the cluster and finalize that, or leave them out with --partial";
+                bail!(ClientError::Refused { code: ErrorCode::Unsupported, text: text.to_owned() });
+            }
+        }
+        let catalog = client.call(ReadFullCatalog::default())?;
+        let (queue, start) = (IdQueue::new(catalog.routing_seed), catalog.time.unwrap_or_default());
+        Ok(Some(IdSender { queue, start, restored: 0, expired: 0 }))
+    }
+
+    /// Restores the ids that a block has for these keys, and waits for all replies. No other request may be in flight.
+    pub(super) fn send(
+        &mut self,
+        client: &mut Client,
+        (namespace, period): (&Namespace, u64),
+        keys: &PackedKeys,
+        block: &IdBlock,
+    ) -> anyhow::Result<()> {
+        let keys: BTreeSet<&[u8]> = keys.iter().collect();
+        let rows = block.rows().filter(|(key, _)| keys.contains(key));
+        let ids = rows.flat_map(|(key, ids)| ids.iter().map(move |id| (key, *id)));
+        // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust it.
+        let ids = ids.inspect(|(_, id)| {
+            self.restored += 1;
+            self.expired += u64::from(u64::from(id.deadline) < self.start.0);
+        });
+        self.queue.push(namespace, period, ids);
+        self.flush(client).context("cannot restore event ids")
+    }
+
+    fn flush(&mut self, client: &mut Client) -> anyhow::Result<()> {
+        let mut in_flight = BTreeMap::new();
+        loop {
+            while in_flight.len() < WINDOW
+                && let Some(call) = self.queue.pop()
+            {
+                in_flight.insert(client.submit(call.clone().into_op())?, call);
+            }
+            if in_flight.is_empty() {
+                return Ok(());
+            }
+            let (id, result) = client.next_done().context("the result of a request was lost")?;
+            if let Some(call) = in_flight.remove(&id) {
+                self.queue.replied(call, result.and_then(RestoreEventIds::output)?)?;
+            }
+        }
+    }
+
+    pub(super) fn report(&self) {
+        warn(&format!("{} restored in this run", counted(self.restored, "event id")));
+        if self.expired > 0 {
+            warn(&format!("the TTL has passed for {}, so copies may count again", counted(self.expired, "event id")));
+        }
+    }
+}

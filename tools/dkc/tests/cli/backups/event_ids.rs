@@ -1,0 +1,122 @@
+//! A restore brings event ids only with the counts that it restores.
+
+use dkc::sim::host::Server;
+use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
+
+use super::{DAY, START, Site};
+
+/// The last three are in other tables.
+const EVENTS: [&str; 5] = [
+    "incr a:1 5 --id e",
+    "incr b:1 5 --id e",
+    "-n shop incr c 5 --id e",
+    "-n daily --at 2020-06-14T12:00:00Z incr d 5 --id e",
+    "-n daily --at 2020-06-15T12:00:00Z incr d 5 --id e",
+];
+const NAMESPACES: [&str; 2] = ["namespace create shop", "namespace create daily --every day --zone UTC --keep 2"];
+
+impl Site {
+    /// A site that has counted the events, and the command that restores its backup.
+    fn with_events() -> (Site, String) {
+        let site = Site::start();
+        site.run_all(&NAMESPACES);
+        site.run_all(&EVENTS);
+        site.assert_says(0, "backup night.dkc", "5 event ids backed up");
+        let restore = format!("restore {}", site.path("night.dkc"));
+        (site, restore)
+    }
+
+    /// An empty site in which the namespaces have other numbers.
+    fn for_events() -> Site {
+        let site = Site::of(Server::start_cluster(1, 3));
+        site.run_all(&[NAMESPACES[1], NAMESPACES[0]]);
+        site
+    }
+
+    /// Delivers the events, and returns their counts.
+    fn deliver(&self) -> [i64; 5] {
+        EVENTS.map(|line| self.printed(line).split_whitespace().next().unwrap().parse().unwrap())
+    }
+}
+
+#[test]
+fn each_part_brings_its_ids_and_no_others() {
+    let (from, restore) = Site::with_events();
+    assert!(from.printed("inspect backup night.dkc").contains("\n5 event ids\n"));
+    for (options, ids) in
+        [("", 5), (" --prefix a:", 1), (" --key b:1 --add", 1), (" -n shop", 1), (" -n daily --at 1d", 1)]
+    {
+        let to = Site::for_events();
+        to.assert_says(0, &format!("{restore}{options}"), &format!("{ids} event id"));
+        assert_eq!(to.deliver(), [5; 5], "{options}");
+    }
+}
+
+#[test]
+fn a_key_that_is_skipped_or_overflows_gets_no_ids() {
+    let (_from, restore) = Site::with_events();
+    for (option, code, count) in [("--missing", 0, 1), ("--add", 0, 1), ("--add", 4, i64::MAX)] {
+        let to = Site::for_events();
+        to.printed(&format!("incr a:1 {count}"));
+        to.run(code, &format!("{restore} {option}"));
+        to.printed(&format!("incr a:1 -{count}"));
+        assert_eq!(to.deliver(), [5; 5], "{option} with {count}");
+    }
+}
+
+#[test]
+fn a_restore_that_stops_between_counts_and_ids_resumes() {
+    let (_from, restore) = Site::with_events();
+    for option in ["", " --add", " --missing"] {
+        let (to, restore) = (Site::for_events(), format!("{restore}{option}"));
+        let before = i64::from(!option.is_empty());
+        if before > 0 {
+            to.printed("incr a:1");
+        }
+        for _ in 0..2 {
+            to.server.refuse_next(1, ErrorCode::Refused);
+            assert!(!to.command(&restore).output().unwrap().status.success());
+            assert_eq!(to.printed("get b:1"), "5\n");
+        }
+        to.printed(&restore);
+        assert_eq!(to.deliver(), [before + 5, 5, 5, 5, 5], "{option}");
+    }
+}
+
+#[test]
+fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
+    let (_from, restore) = Site::with_events();
+    let (to, restore) = (Site::for_events(), format!("{restore} --missing"));
+    let hindrances: [fn(&Site); 2] = [|to| to.run_all(&["namespace clear shop"]), |to| to.server.expire_sessions()];
+    for hinder in hindrances {
+        to.printed("delete --prefix a:");
+        to.server.refuse_next(1, ErrorCode::Refused);
+        assert!(!to.command(&restore).output().unwrap().status.success());
+        hinder(&to);
+        to.assert_says(0, &restore, "may lack their event ids");
+    }
+}
+
+#[test]
+fn ids_come_from_the_file_that_has_the_count_and_ids_without_a_key_are_reported() {
+    let ((from, restore), to) = (Site::with_events(), Site::for_events());
+    from.printed("delete a:1");
+    from.assert_says(0, "backup later.dkc", "1 event id left out: the key does not exist");
+    to.assert_says(0, &format!("{restore} {}", from.path("later.dkc")), "4 event ids restored");
+    assert_eq!(to.deliver(), [5; 5]);
+}
+
+#[test]
+fn a_refusal_is_restored_and_an_expired_key_gets_no_ids() {
+    let (from, to) = (Site::start(), Site::start());
+    let [brief, refused, expiring] = ["incr a --id 1 --id-ttl 1h", "incr a 9 --id 2 --max 5", "incr b --id 3"];
+    from.run_all(&[brief, expiring, "expire b 1h"]);
+    let refusal = from.command(refused).output().unwrap().status.code().filter(|code| *code != 0).unwrap();
+    from.printed("backup night.dkc");
+    to.server.set_time(UnixSeconds(START + DAY / 2));
+    to.assert_says(0, &format!("restore {}", from.path("night.dkc")), "the TTL has passed for 1 event id");
+    to.run_all(&["incr a -100", expiring]);
+    to.run(refusal, refused);
+    assert_eq!(to.printed("list --sorted"), "a\t-99\nb\t1\n");
+}
