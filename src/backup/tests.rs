@@ -160,7 +160,7 @@ fn an_unknown_kind_of_envelope_is_refused() {
     let mut bytes = Vec::new();
     let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
     envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
-    envelopes.write(envelope::BLOCK_WITH_DEADLINES + 1, b"news").unwrap();
+    envelopes.write(envelope::EVENT_IDS + 1, b"news").unwrap();
     envelopes.write(envelope::END, &[0, 0]).unwrap();
     assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Newer)));
 }
