@@ -66,7 +66,7 @@ impl Batch {
     }
 
     /// An empty batch for [`Batch::push_event`].
-    pub(super) fn of_events(update: Update, ttl_seconds: u32) -> Batch {
+    pub(crate) fn of_events(update: Update, ttl_seconds: u32) -> Batch {
         Batch { events: Some(Box::new(EventIds { ids: PackedKeys::default(), ttl_seconds })), ..Batch::of(update) }
     }
 
@@ -106,7 +106,7 @@ impl Batch {
     }
 
     /// Adds an increment with an id, whose length was checked.
-    pub(super) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
+    pub(crate) fn push_event(&mut self, key: &[u8], delta: i64, id: &[u8]) -> Result<(), BatchError> {
         let ids = &mut self.events.as_mut().expect("the batch is from `of_events`").ids;
         check_key_beside(&self.keys, key, ids.size_bytes() + id.len() + size_of::<u32>())?;
         ids.push(id);

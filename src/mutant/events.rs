@@ -4,6 +4,8 @@ use super::Mutant;
 
 /// The simulator of whole nodes must find each.
 pub const EVENTS: &[Mutant] = &[
+    Mutant { name: "ids-without-their-key", what: "an event with two keys counts only once in each shard" },
+    Mutant { name: "event-ids-without-a-time", what: "an event counts in the period in which it arrives" },
     Mutant { name: "refused-events-forgotten", what: "the copy of a refused event is decided again" },
     Mutant { name: "event-deltas-not-compared", what: "a known id with another delta passes for a duplicate" },
     Mutant { name: "deletes-forget-ids", what: "an event counts again after its key was deleted" },

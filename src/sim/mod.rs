@@ -11,6 +11,7 @@
 //! | `replay` | what a log means, implemented a second time and as simply as possible |
 //! | `model` | checks every answer against the replayed log |
 //! | `deadlines` | conditional operations, implemented a second time, and checks of expiry against the clocks |
+//! | `events` | event ids, implemented a second time, and a broker that delivers events again |
 //! | `recent` | checks answers about windows of time |
 //! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
 //! | `ranges` | checks replies to range reads |
@@ -29,6 +30,7 @@ pub mod consensus;
 mod deadlines;
 mod disasters;
 mod disk;
+mod events;
 pub mod host;
 mod ledger;
 mod lineage;

@@ -19,7 +19,8 @@
 //! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`);
 //! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard;
 //! 13. the totals of a TopK are those of the log;
-//! 14. keys expire by the cluster's time (`deadlines`).
+//! 14. keys expire by the cluster's time (`deadlines`);
+//! 15. an event counts once until its id is swept (`events`).
 //!
 //! The log of a child goes on from that of its parent (`lineage`), so these rules also hold across splits.
 
@@ -28,6 +29,7 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::{ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due};
+use super::events::check_logged;
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
@@ -341,6 +343,19 @@ impl Model {
         (applied().filter(|item| item.cases.is_some()).count() as u64 - sweeps, sweeps)
     }
 
+    /// Events that were reported as copies, and sweeps of event ids.
+    pub(super) fn events(&self) -> (u64, u64) {
+        let copies = |op: &ModelRequest| match &op.reply {
+            Some(Reply::Increment(reply)) => {
+                (0..reply.len()).filter(|at| is_of_a_copy(reply.outcome(*at))).count() as u64
+            }
+            _ => 0,
+        };
+        let changes = self.found.values().flat_map(Replay::own_changes);
+        let sweeps = changes.filter(|change| matches!(change, LoggedChange::IdsSwept(_))).count();
+        (self.requests.iter().map(copies).sum(), sweeps as u64)
+    }
+
     /// How often all keys of a namespace or of a period were deleted in a shard.
     pub(super) fn tables_emptied(&self) -> u64 {
         let changes = self.found.values().flat_map(Replay::own_changes);
@@ -483,6 +498,13 @@ impl Model {
                         tables.iter_mut().for_each(|(key, table)| table.divide(map, *child, key.0));
                         continue;
                     }
+                    LoggedChange::IdsSwept(sweep) if !self.clocks.admits_second(sweep.time) => {
+                        return Err(located(format!("{sweep:?} lacks the cluster's time")));
+                    }
+                    LoggedChange::IdsSwept(sweep) => {
+                        tables.entry(sweep.table).and_modify(|table| table.ids.sweep(map, sweep));
+                        continue;
+                    }
                     LoggedChange::WindowsReset(table) => {
                         tables.entry(*table).and_modify(|table| table.history.reset(&table.counts));
                         continue;
@@ -531,7 +553,7 @@ impl Model {
         (shard, table): (ShardId, &ModelTable<'_>),
         windows: &[&ShardWindow],
     ) -> Result<(), String> {
-        let ModelTable { counts, deadlines, history } = table;
+        let ModelTable { counts, deadlines, history, .. } = table;
         if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. } | ClientRequest::Scan(_)) {
             check_none_due(deadlines.values().copied(), op.clocks)?;
         }
@@ -678,7 +700,8 @@ fn check_increments(
     outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome)>,
 ) -> Result<(), String> {
     let (Some((items, _)), Some(Reply::Increment(reply))) = (op.ask.writes(), &op.reply) else { return Ok(()) };
-    let want_values = matches!(op.ask, ClientRequest::Increment { want_values: true, .. });
+    let want_values =
+        matches!(op.ask, ClientRequest::Increment { want_values: true, .. } | ClientRequest::Events { .. });
     let Some(part) = reply.parts.iter().find(|part| part.shard == shard && part.applied_index > Index(0)) else {
         return Ok(());
     };
@@ -693,15 +716,16 @@ fn check_increments(
     let points = (part.first_position..).map(|position| (index, position)).filter(|point| !is_foreign(point));
     for (position, point) in part_positions(&reply.parts, &reply.order, shard).into_iter().zip(points) {
         let (key, delta) = &items[position];
-        let refused = depends_on_count(reply.outcome(position));
+        let code = reply.outcome(position);
         let value = want_values.then(|| reply.values[position]);
         match outcomes.get(&point) {
             Some((logged, outcome))
                 if (&logged.key, logged.delta) == (key, *delta) && op.counters.include(logged.table) =>
             {
+                check_logged(op, position, logged)?;
                 let operation = reply.operation(position);
-                if !outcome.agrees(refused, value, operation) {
-                    let answer = (refused, value, operation);
+                if !outcome.agrees(code, value, operation) {
+                    let answer = (code, value, operation);
                     return Err(format!("shard {shard} at {point:?}: answered {answer:?}, the log says {outcome:?}"));
                 }
                 if let Some((time, clocks)) = logged.millis.zip(op.clocks).filter(|(time, all)| !all.contains(*time)) {
@@ -738,8 +762,13 @@ fn is_same_answer(one: &IncrementReply, other: &IncrementReply) -> bool {
 }
 
 /// Whether an outcome says that an entry has decided about the key, and something else was done than asked for.
-fn depends_on_count(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds | ErrorCode::NoKey)
+pub(super) fn depends_on_count(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::Overflow | ErrorCode::OutOfBounds | ErrorCode::NoKey) || is_of_a_copy(code)
+}
+
+/// Whether an outcome says that the id of an event was known.
+fn is_of_a_copy(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::Duplicate | ErrorCode::RefusedBefore | ErrorCode::OtherDelta)
 }
 
 /// Positions in the request of the keys that belong to a shard.

@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::fingerprint;
+use super::events::LoggedEvent;
 use super::tables::{ReplayTables, TableKey};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::name_version;
-use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, MetaPart};
+use crate::store::command::{self, Batch, BoundsFrom, Command, CommandPart, IdSweep, MetaPart};
 use crate::store::meta::MetaShard;
 use crate::types::cluster::ClusterChange;
 use crate::types::ids::{
@@ -45,6 +46,8 @@ pub(super) struct AppliedIncrement {
     pub(super) delta: i64,
     /// The cases, if it is a conditional operation.
     pub(super) cases: Option<Vec<Case>>,
+    /// Its event id. A duplicate is in the log like any other event.
+    pub(super) event: Option<LoggedEvent>,
     /// The time by which its entry deletes due keys.
     pub(super) millis: Option<UnixMillis>,
     /// The request that it belongs to, if that has a sequence number.
@@ -90,6 +93,8 @@ pub(super) enum LoggedChange {
     Emptied(TableKey),
     /// The time windows of a table have forgotten all increases.
     WindowsReset(TableKey),
+    /// Expired event ids are forgotten.
+    IdsSwept(IdSweep),
     /// The shard was split, and only the keys of this child are left.
     Divided(ShardId),
 }
@@ -99,7 +104,7 @@ impl LoggedChange {
     pub(super) fn applied(&self) -> Option<&AppliedIncrement> {
         match self {
             LoggedChange::Applied(applied) => Some(applied),
-            LoggedChange::Emptied(_) | LoggedChange::WindowsReset(_) | LoggedChange::Divided(_) => None,
+            _ => None,
         }
     }
 }
@@ -207,10 +212,11 @@ impl Replay {
         let text = |error: command::CommandError| error.to_string();
         while let Some(part) = batch.next_part().map_err(text)? {
             match part {
-                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists, .. } => {
+                CommandPart::Increments { scope, update, bounds_from, count, stamped, cases: lists, events } => {
                     let request_outcome = ReplayOutcome::Applied { index, first_position: position, increments: count };
                     let was_applied = stamped.is_some_and(|stamped| self.has_answer(&stamped.stamp));
-                    let lacks_time = lists.is_some() && !batch.applies_operations;
+                    let lacks_time =
+                        (lists.is_some() && !batch.applies_operations) || (events.is_some() && batch.time.is_none());
                     let is_refused = !was_applied && (lacks_time || !self.tables.admit(scope, bounds_from, batch.time));
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
@@ -221,13 +227,26 @@ impl Replay {
                         items.extend(self.tables.enter(scope, batch.time).into_iter().map(LoggedChange::Emptied));
                     }
                     let number = stamped.map(|stamped| (stamped.stamp.session, stamped.stamp.sequence));
+                    let mut events = events.into_iter().flat_map(|events| {
+                        events.digests().map(move |digest| LoggedEvent { digest, ttl_seconds: events.ttl_seconds })
+                    });
                     for _ in 0..count {
                         let one = batch.next_increment(0).map_err(text)?;
                         if applies {
                             let cases = lists.map(|lists| cases_at(lists, one.delta)).transpose().map_err(text)?;
                             let (key, delta) = (one.key.to_vec(), cases.as_deref().map_or(one.delta, fingerprint));
-                            let applied =
-                                AppliedIncrement { position, table, key, update, bounds, delta, cases, millis, number };
+                            let applied = AppliedIncrement {
+                                position,
+                                table,
+                                key,
+                                update,
+                                bounds,
+                                delta,
+                                cases,
+                                event: events.next(),
+                                millis,
+                                number,
+                            };
                             items.push(LoggedChange::Applied(applied));
                         }
                         position += 1;
@@ -302,6 +321,9 @@ fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<Shar
                 let gone = replay.tables.delete(&expired)?;
                 replay.entries.push((*index, gone.into_iter().map(LoggedChange::Emptied).collect()));
             }
+            Command::IdSweep(sweep) => {
+                found.entry(*shard).or_default().entries.push((*index, vec![LoggedChange::IdsSwept(sweep)]));
+            }
             Command::Split => {
                 let parent = found.entry(*shard).or_default();
                 let children = map.children_of(*shard).ok_or_else(|| format!("shard {shard} cannot be split"))?;
@@ -310,12 +332,10 @@ fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<Shar
                 found.extend(children);
             }
             Command::Meta(batch) => meta.batch(batch)?,
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::IdSweep(_)
-                if *shard != ShardId::META =>
-            {
+            Command::NoOp | Command::Configuration | Command::Check(_) if *shard != ShardId::META => {
                 found.entry(*shard).or_default().entries.push((*index, Vec::new()));
             }
-            Command::NoOp | Command::Configuration | Command::Check(_) | Command::IdSweep(_) | Command::Map(_) => {}
+            Command::NoOp | Command::Configuration | Command::Check(_) | Command::Map(_) => {}
         }
     }
     Ok((found, meta))

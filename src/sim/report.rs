@@ -106,6 +106,8 @@ report! {
     windows_shortened: "answers of shards about a shorter window than was asked for",
     operations: "conditional operations applied",
     swept: "keys named by sweeps, or read in the log",
+    event_copies: "copies of events that changed nothing",
+    id_sweeps: "sweeps of event ids",
     range_reads: "range reads that were answered",
     names_restored: "session names that were restored",
     windows_reset: "resets of time windows",

@@ -2,6 +2,7 @@
 //! counts tie, become negative and overflow.
 
 use super::deadlines;
+use super::events::Broker;
 use super::tables::TableKey;
 use crate::client::ClientError;
 use crate::client::batch::Batch;
@@ -28,6 +29,17 @@ pub enum ClientRequest {
         update: Update,
         /// Whether the reply is to hold the new counts.
         want_values: bool,
+    },
+    /// Increments with event ids.
+    Events {
+        /// Keys and deltas, in order.
+        items: Vec<(Vec<u8>, i64)>,
+        /// The id of each.
+        ids: Vec<Vec<u8>>,
+        /// Their bounds.
+        update: Update,
+        /// The TTL of new ids.
+        ttl_seconds: u32,
     },
     /// Conditional operations.
     Operate {
@@ -100,7 +112,9 @@ impl ClientRequest {
     /// The keys that it may change, each with its delta or the hash of its cases, and the update.
     pub(super) fn writes(&self) -> Option<(&Items, Update)> {
         match self {
-            ClientRequest::Increment { items, update, .. } => Some((items, *update)),
+            ClientRequest::Increment { items, update, .. } | ClientRequest::Events { items, update, .. } => {
+                Some((items, *update))
+            }
             ClientRequest::Operate { items, .. } => Some((items, Update::Add)),
             _ => None,
         }
@@ -116,6 +130,13 @@ impl ClientRequest {
                     batch.push(key, *delta).expect("a small batch");
                 }
                 Op::Increment { batch, want_values: *want_values, delivery }
+            }
+            ClientRequest::Events { items, ids, update, ttl_seconds } => {
+                let mut batch = Batch::of_events(*update, *ttl_seconds);
+                for ((key, delta), id) in items.iter().zip(ids) {
+                    batch.push_event(key, *delta, id).expect("a small batch");
+                }
+                Op::Increment { batch, want_values: true, delivery }
             }
             ClientRequest::Operate { operations, .. } => {
                 let mut batch = Batch::of(Update::Add);
@@ -200,6 +221,7 @@ pub struct Workload {
     /// The cluster's format level, which says what it can do.
     level: FormatLevel,
     has_deadlines: bool,
+    broker: Option<Broker>,
 }
 
 impl Workload {
@@ -216,7 +238,15 @@ impl Workload {
             key
         };
         let keys = (0..count).map(|number| key(number, prng)).collect();
-        Workload { keys, next_delta: 1, step: 1, batch_max: 1 + prng.below(12), level, has_deadlines: false }
+        Workload {
+            keys,
+            next_delta: 1,
+            step: 1,
+            batch_max: 1 + prng.below(12),
+            level,
+            has_deadlines: false,
+            broker: None,
+        }
     }
 
     /// For one of several clients that send requests at the same time: all use the same few keys, and no two use the
@@ -231,6 +261,7 @@ impl Workload {
             batch_max: 8,
             level: FormatLevel::NEWEST,
             has_deadlines: false,
+            broker: Some(Broker::default()),
         }
     }
 
@@ -244,6 +275,16 @@ impl Workload {
         self.has_deadlines
     }
 
+    /// From now on, a third of the requests are events.
+    pub(super) fn use_events(&mut self) {
+        self.broker = Some(Broker::default());
+    }
+
+    /// Whether there are events.
+    pub(super) fn has_events(&self) -> bool {
+        self.broker.is_some()
+    }
+
     /// All keys.
     #[must_use]
     pub fn keys(&self) -> &[Vec<u8>] {
@@ -252,6 +293,10 @@ impl Workload {
 
     /// Generates a request.
     pub fn next(&mut self, prng: &mut Prng) -> ClientRequest {
+        if self.has_events() && prng.chance(1, 3) {
+            let items = (0..=prng.below(self.batch_max)).map(|_| (self.key(prng), self.delta(prng))).collect();
+            return self.broker.get_or_insert_default().deliver(prng, items);
+        }
         match prng.below(20) {
             0..=6 if self.has_deadlines => self.operate(prng),
             0..=12 => {

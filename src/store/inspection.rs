@@ -5,6 +5,8 @@ use crate::counters::Increment;
 use crate::raft::{Entry, Group};
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
+use crate::store::counting::events::{IdKey, StoredId};
+use crate::store::counting::tables::Table;
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis, UnixSeconds};
@@ -18,14 +20,19 @@ impl Store {
     }
 
     /// Changes one counter of a replica behind the back of its log. `choice` selects the table, whether a key is changed,
-    /// deleted or added, and the key.
+    /// deleted or added, and the key. In a table with event ids it may change the deadline of an id instead.
     pub fn forge(&mut self, shard: ShardId, choice: u64) {
         let Some(replica) = self.replicas.iter_mut().find(|replica| replica.shard == shard) else { return };
         let (first, last) = replica.range();
         let Some(shard) = replica.machine.counting_mut() else { return };
         let tables: Vec<_> = shard.tables.iter().map(|(key, _)| key).collect();
         let (table, choice) = (tables[choice as usize % tables.len()], choice as usize / tables.len());
-        let Some(counters) = shard.tables.get_mut(table).map(|table| &mut table.counters) else { return };
+        let Some(Table { counters, ids, .. }) = shard.tables.get_mut(table) else { return };
+        let id = ids.iter_from(IdKey::FIRST).nth(choice % (2 * ids.len() as usize + 1));
+        if let Some(mut id) = id.filter(|id| id.record.deadline < u32::MAX) {
+            id.record.deadline = u32::MAX;
+            return ids.entry(id.key()).set(id, 0);
+        }
         let seed = table.0.routing_seed(self.cluster.map().routing_seed);
         let existing = counters.counters_in(first..=last).nth(choice / 3 % counters.len().max(1) as usize);
         let mut new_keys = (0u64..).map(|number| format!("forged {number}").into_bytes());
@@ -38,11 +45,13 @@ impl Store {
         counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());
     }
 
-    /// Whether a replica here may have a key that is due at `time`, by the bounds of its pages.
+    /// Whether a replica here has an event id that is due at `time`, or may have such a key by the bounds of its pages.
     #[must_use]
     pub fn may_have_due_keys(&self, shard: ShardId, time: UnixMillis) -> bool {
         let state = self.replicas.iter().find(|replica| replica.shard == shard).and_then(|one| one.machine.counting());
-        state.is_some_and(|state| state.tables.iter().any(|(_, table)| table.counters.may_have_due(time)))
+        let is_due = |id: StoredId| u64::from(id.record.deadline) < (time.0 / 1_000).min(u32::MAX.into());
+        let mut tables = state.into_iter().flat_map(|state| state.tables.iter());
+        tables.any(|(_, table)| table.counters.may_have_due(time) || table.ids.iter_from(IdKey::FIRST).any(is_due))
     }
 
     /// What `dkc node list` would show, if this store is the controller.
@@ -93,6 +102,12 @@ impl Store {
     #[must_use]
     pub fn retention_time(&self, periods: Periods) -> Option<UnixSeconds> {
         self.clock.at(self.now, &self.cluster).retention_time(periods)
+    }
+
+    /// The time by which event ids with this TTL may be swept, if any.
+    #[must_use]
+    pub fn id_sweep_time(&self, ttl_seconds: u32) -> Option<UnixSeconds> {
+        self.clock.at(self.now, &self.cluster).id_sweep_time(ttl_seconds)
     }
 
     /// From now on, applied entries are kept for [`Store::take_applied_entries`].

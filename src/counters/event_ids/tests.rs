@@ -95,7 +95,7 @@ fn indexes_compare_across_their_40_bits_and_the_last_deadline_never_comes() {
 
 #[test]
 fn only_whole_ascending_ids_of_the_shard_are_loaded() {
-    let [a, b, far] = [1, 2, 9].map(|hash| StoredId { hash: KeyHash(hash), ..id(1, 1, 1) }.to_bytes());
+    let [a, b, far] = [1, 2, 9].map(|hash| StoredId::new(KeyHash(hash), id(1, 1, 1).record, Index(1)).to_bytes());
     let loads = |pieces: [&[u8]; 2]| {
         let mut map = IdMap::new(&config());
         pieces.iter().all(|piece| map.load(&(KeyHash(0)..=KeyHash(2)), piece, 1).is_ok())

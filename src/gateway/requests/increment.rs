@@ -277,7 +277,8 @@ fn push_increments(encoded: &mut Vec<u8>, request: &IncrementRequest<'_>, positi
 fn push_events(encoded: &mut Vec<u8>, keys: &Keys<'_>, events: &EventColumn<'_>, positions: Option<&[u32]>) {
     let digest = |nth: usize| {
         let position = positions.map_or(nth, |positions| positions[nth] as usize);
-        EventDigest::of(keys.key(position), events.ids.key(position))
+        let key = if mutant!("ids-without-their-key") { &[][..] } else { keys.key(position) };
+        EventDigest::of(key, events.ids.key(position))
     };
     command::push_events(encoded, events.ttl_seconds, (0..positions.map_or(keys.len(), <[u32]>::len)).map(digest));
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::types::clock::WallClock;
-use crate::types::ids::{Micros, UnixMillis};
+use crate::types::ids::{Micros, UnixMillis, UnixSeconds};
 
 /// The earliest and the latest time that any store had during a part of the run.
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +70,12 @@ impl ClockLog {
     /// The times since a mark. `None` if no store had one.
     pub(in crate::sim) fn since(&self, mark: ClockMark) -> Option<TimeSpan> {
         self.spans[mark.0..].iter().flatten().copied().reduce(TimeSpan::join)
+    }
+
+    /// Whether an entry can have a time in this second.
+    pub(in crate::sim) fn admits_second(&self, UnixSeconds(second): UnixSeconds) -> bool {
+        self.shown.is_empty()
+            || self.shown.range(UnixMillis(second * 1_000)..UnixMillis((second + 1) * 1_000)).next().is_some()
     }
 
     /// Whether an entry can have this time.

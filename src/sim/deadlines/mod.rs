@@ -18,9 +18,11 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::model::depends_on_count;
 use super::replay::AppliedIncrement;
 use crate::counters::IncrementOutcome;
 use crate::counters::simple::updated;
+use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
@@ -43,12 +45,16 @@ pub(super) fn fingerprint(cases: &[Case]) -> i64 {
 pub(super) enum KeyOutcome {
     Increment(IncrementOutcome),
     Operation(Outcome),
+    /// The code and the count.
+    Event(ErrorCode, i64),
 }
 
 impl KeyOutcome {
     /// Whether a reply says the same about the key.
-    pub(super) fn agrees(self, is_refused: bool, value: Option<i64>, operation: Option<Outcome>) -> bool {
+    pub(super) fn agrees(self, code: ErrorCode, value: Option<i64>, operation: Option<Outcome>) -> bool {
+        let is_refused = depends_on_count(code);
         match self {
+            KeyOutcome::Event(own, count) => (own, Some(count)) == (code, value),
             KeyOutcome::Increment(own) => own.is_refused() == is_refused && value.is_none_or(|one| one == own.value()),
             KeyOutcome::Operation(own) => own.is_refused() == is_refused && operation == Some(own),
         }

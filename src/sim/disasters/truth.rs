@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::Counts;
 use crate::cluster::ClusterMap;
 use crate::raft::configuration::SPLIT;
+use crate::sim::events::ModelIds;
 use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
 use crate::sim::lineage::{is_split_entry, owns};
@@ -207,14 +208,19 @@ fn compare_counts(
 
 fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), KeyState> {
     let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
+    let mut ids = BTreeMap::<TableKey, ModelIds<'_>>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
-            LoggedChange::Emptied(emptied) => counts.retain(|(table, _), _| table != emptied),
+            LoggedChange::Emptied(emptied) => {
+                counts.retain(|(table, _), _| table != emptied);
+                ids.remove(emptied);
+            }
+            LoggedChange::IdsSwept(sweep) => ids.entry(sweep.table).or_default().sweep(map, sweep),
             LoggedChange::WindowsReset(_) => {}
             LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.0, key)),
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
-                let (after, _) = item.apply(item.unless_due(counts.remove(&key)));
+                let (after, _) = ids.entry(item.table).or_default().apply(item, item.unless_due(counts.remove(&key)));
                 counts.extend(after.map(|state| (key, state)));
             }
         }

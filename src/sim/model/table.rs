@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::ClusterMap;
 use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome};
+use crate::sim::events::ModelIds;
 use crate::sim::lineage::owns;
 use crate::sim::recent::History;
 use crate::sim::replay::AppliedIncrement;
@@ -16,6 +17,7 @@ use crate::types::totals::Totals;
 pub(in crate::sim) struct ModelTable<'a> {
     pub(in crate::sim) counts: BTreeMap<&'a [u8], i64>,
     pub(in crate::sim) deadlines: Deadlines<'a>,
+    pub(super) ids: ModelIds<'a>,
     pub(super) history: History<'a>,
 }
 
@@ -34,7 +36,7 @@ impl<'a> ModelTable<'a> {
 
     /// Applies an increment or an operation, and checks the time of its entry.
     pub(super) fn apply(&mut self, item: &'a AppliedIncrement, clocks: &ClockLog) -> Result<KeyOutcome, String> {
-        let needs_time = self.deadlines.contains_key(&item.key[..]) || item.names_a_time();
+        let needs_time = self.deadlines.contains_key(&item.key[..]) || item.names_a_time() || item.event.is_some();
         if !item.millis.map_or(!needs_time, |time| clocks.admits(time)) {
             return Err(format!("an entry lacks the cluster's time: {item:?}"));
         }
@@ -43,7 +45,7 @@ impl<'a> ModelTable<'a> {
         if before != stored {
             self.set(&item.key, None);
         }
-        let (after, outcome) = item.apply(before);
+        let (after, outcome) = self.ids.apply(item, before);
         self.set(&item.key, after);
         Ok(outcome)
     }

@@ -5,7 +5,7 @@
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - A single server deletes nothing by a time that has not held yet.
-//! - In a healed world every store gets the true time, and due keys go without any request.
+//! - In a healed world every store gets the true time, and due keys and event ids go without any request.
 
 use super::World;
 use crate::sim::workload::CountersAsked;
@@ -227,7 +227,8 @@ impl World {
         let stepped_at = process.clocks.note_reading(site % self.stores, self.now);
         let store = &process.stores[site % self.stores].store;
         if !is_cluster && self.now < stepped_at.plus(self.clocks.hold_micros) {
-            let is_trusted = stepped_at > Micros(0) && store.retention_time(DAILY).is_some();
+            let is_trusted =
+                stepped_at > Micros(0) && store.retention_time(DAILY).or(store.id_sweep_time(DAILY.seconds)).is_some();
             return if is_trusted {
                 Err(format!("store {site} would delete by a time that has not held"))
             } else {
@@ -286,17 +287,18 @@ impl World {
         Ok(())
     }
 
-    /// In a healed world with right clocks, leaders delete due keys by themselves.
+    /// In a healed world with right clocks, leaders delete due keys and event ids by themselves.
     pub(super) fn await_sweeps(&mut self) -> Result<(), String> {
         // A single server takes a faster time of day for one jump after another, and pauses its sweep.
-        if !self.workload.has_deadlines() || (self.clocks.pace > 1 && self.clocks.hold_micros > 0) {
+        let has_ttls = self.workload.has_deadlines() || self.workload.has_events();
+        if !has_ttls || (self.clocks.pace > 1 && self.clocks.hold_micros > 0) {
             return Ok(());
         }
         let due_at = UnixMillis(self.clocks.true_micros(self.now.plus(QUIET_MICROS)) / 1_000);
         let is_swept = |world: &World, shard| {
             world.leader_of(shard).is_some_and(|(store, _)| !store.may_have_due_keys(shard, due_at))
         };
-        self.fast_forward("due keys stay", |world| world.shards().all(|shard| is_swept(world, shard)))
+        self.fast_forward("due keys or event ids stay", |world| world.shards().all(|shard| is_swept(world, shard)))
     }
 
     /// In a healed world with right clocks, every running store of the cluster gets the true time.

@@ -201,13 +201,16 @@ pub fn run_sabotaged(seed: u64, sabotage: Sabotage) -> Result<Report, Violation>
 }
 
 /// Runs worlds with an injected bug until one notices it, `runs_max` at most. Bugs that a single node can show are
-/// searched for in worlds of one node, bugs of splits in worlds with splits, bugs of timing in slow worlds, and the rest in
-/// clusters with faults. A search from 0 first tries the [stored seed](Mutant::stored_seed).
+/// searched for in worlds of one node, bugs of splits and of event ids in worlds that have them, bugs of timing in slow worlds,
+/// and the rest in clusters with faults. A search from 0 first tries the [stored seed](Mutant::stored_seed).
 #[must_use]
 pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
     let of_one_node = mutant::NODE.contains(mutant);
     let seed = |number| match mutant {
         _ if mutant::SPLITS.contains(mutant) => Some(seed_with_splits(number)),
+        _ if mutant::EVENTS.contains(mutant) => {
+            (has_one_node(number) && World::new(number, Sabotage::None, None).workload.has_events()).then_some(number)
+        }
         _ if mutant::TURN.contains(mutant) || mutant::NETWORK.contains(mutant) => Some(slow_seed(number)),
         _ => (has_one_node(number) == of_one_node && !is_slow(number)).then_some(number),
     };
@@ -252,6 +255,9 @@ impl World {
         let mut workload = Workload::new(&mut prng, levels.last);
         if levels.last >= FormatLevel::DEADLINES && mix(seed ^ 0x771).is_multiple_of(2) {
             workload.use_deadlines();
+        }
+        if levels.last >= FormatLevel::EVENT_IDS && mix(seed ^ 0xe7e).is_multiple_of(3) {
+            workload.use_events();
         }
         let (raw, real) = (prng.below(4), if is_slow(seed) { 2 } else { 1 + prng.below(4) });
         let age = config.session_age_micros;
@@ -335,6 +341,7 @@ impl World {
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
         (self.report.operations, self.report.swept) = self.model.operations();
+        (self.report.event_copies, self.report.id_sweeps) = self.model.events();
         (self.report.scans, self.report.emptied) = (self.model.whole_scans, self.model.tables_emptied());
         (self.report.splits, self.report.split_worlds) = (self.splits.count(), self.splits.count().min(1));
         self.report.newest_worlds = u64::from(self.levels.present == FormatLevel::NEWEST);

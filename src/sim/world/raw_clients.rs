@@ -54,7 +54,7 @@ impl World {
         if self.is_healed || self.raw_clients[client].waiting.len() >= 8 {
             return;
         }
-        let (counters, ask) = match self.prng.below(24) {
+        let (mut counters, ask) = match self.prng.below(24) {
             0..=2 => {
                 let (scan, counters) = self.piece_of_a_scan(client);
                 (counters, ClientRequest::Scan(scan))
@@ -64,6 +64,12 @@ impl World {
             }
             _ => (self.choose_counters(false), self.workload.next(&mut self.prng)),
         };
+        // Some clients forget the time of their events.
+        let lacks_time =
+            matches!(ask, ClientRequest::Events { .. }) && counters.scope.at.is_some() && self.prng.chance(1, 4);
+        if lacks_time {
+            (counters.period, counters.scope.at) = (None, None);
+        }
         self.ask(client, counters, ask);
     }
 
@@ -106,6 +112,11 @@ impl World {
                     Update::Add => self.encoder.increment(&mut frame, id, &keys, &deltas, *want_values, None),
                     update => self.encoder.update(&mut frame, id, (&keys, &deltas), *update, None),
                 }
+            }
+            ClientRequest::Events { items, ids, update, ttl_seconds } => {
+                let (keys, ids) = (pack(&mut items.iter().map(|(key, _)| key)), pack(&mut ids.iter()));
+                let deltas: Vec<i64> = items.iter().map(|&(_, delta)| delta).collect();
+                self.encoder.events(&mut frame, id, (&keys, &deltas), (&ids, *ttl_seconds), *update, None);
             }
             ClientRequest::Operate { operations, .. } => {
                 self.encoder.operate(&mut frame, id, operations, OperateOptions::default());

@@ -153,6 +153,7 @@ fn ask(mut client: Client, seed: u64, watch: &Mutex<TimedAudit>, load: &Load) {
                 Some(&load.windows)
             }
             ClientRequest::Increment { update, .. } if *update != Update::Add => Some(&load.updates),
+            ClientRequest::Events { .. } => Some(&load.updates),
             _ => None,
         };
         // The first release reports too low an age for local reads.

@@ -22,8 +22,8 @@
 //!    of the history (`store::checkpoint`).
 
 use dkc::archive::{
-    CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, PageImage,
-    PagePiece, RegistryPiece,
+    CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, EventIdsPiece,
+    PageImage, PagePiece, RegistryPiece, VerdictsPiece,
 };
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
@@ -456,6 +456,12 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         envelope(EnvelopeKind::Page, &whole.archive()),
         envelope(EnvelopeKind::CheckpointFooter, &foot.archive()),
     ];
+    let mut event_parts = counting_parts.clone();
+    let ids = EventIdsPiece { ttl_seconds_max: 60, ids: [[1; 32], [2; 32]].concat(), ..EventIdsPiece::default() };
+    let verdicts = VerdictsPiece { indexes: vec![5, 6], ends: vec![1, 4], codes: vec![0b1110_0100] };
+    event_parts[3].extend(envelope(EnvelopeKind::EventIds, &ids.archive()));
+    event_parts[3].extend(envelope(EnvelopeKind::Verdicts, &verdicts.archive()));
+    event_parts[4] = envelope(EnvelopeKind::CheckpointFooter, &CheckpointFooter { index: 6, ..foot }.archive());
     let mut deadline_parts = counting_parts.clone();
     let expiring = DeadlinePagePiece { page: whole, deadlines: vec![9, dkc::archive::NO_DEADLINE] };
     deadline_parts[3] = envelope(EnvelopeKind::DeadlinePage, &expiring.archive());
@@ -485,6 +491,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     vec![
         ("file".to_owned(), [&[FILE][..], &counting].concat()),
         ("sealed-counters".to_owned(), counting_parts.concat()),
+        ("sealed-events".to_owned(), event_parts.concat()),
         ("sealed-deadlines".to_owned(), deadline_parts.concat()),
         ("sealed-image".to_owned(), image_parts.concat()),
         ("history-deadlines".to_owned(), history_with_deadlines()),

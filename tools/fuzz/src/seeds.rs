@@ -403,6 +403,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     batch.extend(command::resolve_part(&stamp));
     seed("batch", ENTRY, &batch);
     seed("namespace-batch", ENTRY, &namespace_batch());
+    crate::wal_record::event_entries().iter().for_each(|(name, entry)| seed(name, ENTRY, entry));
     let periods = vec![(NamespaceId(1), 300)];
     seed("periods", ENTRY, &ExpiredPeriods { time: UnixSeconds(86_400), revision: Revision(3), periods }.entry());
     let mut meta = Vec::new();

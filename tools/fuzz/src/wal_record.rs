@@ -12,11 +12,13 @@
 use dkc::cluster::ClusterMap;
 use dkc::cluster::codec::Encode;
 use dkc::cluster::state::ClusterCommand;
+use dkc::counters::event_ids::IdKey;
 use dkc::raft::configuration::{Configuration, SPLIT};
 use dkc::store::command::{
     self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
 };
-use dkc::types::ids::{SegmentEpoch, ShardId, StoreId};
+use dkc::types::event::EventDigest;
+use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixSeconds};
 use dkc::types::namespace::{NamespaceList, PartScope};
 use dkc::types::session::RequestSeq;
 use dkc::types::update::Update;
@@ -135,6 +137,19 @@ fn check_entry(entry: &[u8]) {
         Ok(Command::Expire(mark)) => assert_eq!(command::decode(&command::expire(mark)), command),
         Err(_) => {}
     }
+}
+
+/// Seeds: the entries about event ids.
+pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 3] {
+    let (mut batch, digest, time) = (Vec::new(), EventDigest::of(b"key", b"id"), UnixSeconds(86_400));
+    command::begin_batch(&mut batch, ShardEpoch(1), Some(time));
+    command::push_events(&mut batch, 60, [digest].into_iter());
+    command::begin_part(&mut batch, Update::Add, 1, None);
+    command::push_increment(&mut batch, b"key", 5);
+    let (table, first, last) = ((NamespaceId(1), 300), IdKey::FIRST, IdKey::LAST);
+    let sweep = command::IdSweep { time, table, range: first..=last };
+    let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
+    [("events", batch), ("id-sweep", sweep.entry()), ("id-check", command::CheckEntry::Range(check).encode())]
 }
 
 /// A decoded part of a batch.

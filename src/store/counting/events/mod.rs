@@ -27,7 +27,7 @@ use crate::store::counting::tables::{Table, TableKey, key_of};
 use crate::store::machine::PartOutcome;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
-use crate::types::ids::{Index, UnixSeconds};
+use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::update::{Bounds, Update};
 use verdicts::Effect;
@@ -51,7 +51,8 @@ impl EventWriter<'_> {
     fn apply(&mut self, increment: Increment<'_>, digest: EventDigest) -> EventOutcome {
         let (Increment { hash, key, delta }, index) = (increment, self.index);
         let Table { counters, ids, applied, .. } = &mut *self.table;
-        let entry = ids.entry(IdKey { hash, digest });
+        let id_hash = if mutant!("ids-without-their-key") { KeyHash(0) } else { hash };
+        let entry = ids.entry(IdKey { hash: id_hash, digest });
         let known = entry.stored().map(|id| id.record).filter(|first| {
             !(mutant!("entry-times-expire-ids") && u64::from(first.deadline) < self.time.0
                 || mutant!("deletes-forget-ids") && is_deleted(counters, increment, *first))
@@ -85,7 +86,10 @@ impl EventWriter<'_> {
         self.verdicts.record(index, Effect::New(verdict));
         if verdict == EventVerdict::Counted || !mutant!("refused-events-forgotten") {
             let deadline = UnixSeconds(self.time.0.saturating_add(self.ttl_seconds.into()));
-            entry.set(StoredId::new(hash, EventRecord::new(digest, delta, verdict, deadline), index), self.ttl_seconds);
+            entry.set(
+                StoredId::new(id_hash, EventRecord::new(digest, delta, verdict, deadline), index),
+                self.ttl_seconds,
+            );
         }
         EventOutcome { count, is_new: true, code: verdict.code() }
     }

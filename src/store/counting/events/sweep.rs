@@ -1,7 +1,7 @@
 //! The leader's search for expired event ids. A pass over all tables begins at each maintenance tick, and runs in slices.
 //!
 //! Ids are spread by their hashes, so under a steady load every page has a few due ids all the time. A page gets an entry
-//! when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass makes up for a
+//! when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass repeats a
 //! lost entry.
 
 use crate::counters::event_ids::{DueIds, IdKey};

@@ -1,1 +1,288 @@
-//! Event ids in one shard.
+//! Event ids in one shard: verdicts, fuzzy checkpoints, replica checks, memory, and the leader's sweep.
+
+use super::*;
+use crate::counters::CountersConfig;
+use crate::mutant::assert_caught;
+use crate::raft::configuration::Configuration;
+use crate::store::checkpoint::builder::CheckpointBuilder;
+use crate::store::checkpoint::decoder::CheckpointDecoder;
+use crate::store::checkpoint::envelope::Preamble;
+use crate::store::checkpoint::loader::LoadOptions;
+use crate::store::command::{self, CheckEntry, IdSweep, Original};
+use crate::store::counting::expiry::{SweepConditions, SweepTotals};
+use crate::store::counting::tables::DEFAULT_TABLE;
+use crate::store::machine::{EntryResults, StateMachine};
+use crate::store::replica::Replica;
+use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, node_at, view_of};
+use crate::types::ids::*;
+use crate::types::namespace::{NamespaceList, PartScope};
+use crate::types::prng::Prng;
+use crate::types::session::RequestSeq;
+use crate::wal::{CheckpointFile, WalIdentity};
+use crate::wire::calls::event_ids::RestoreEventIds;
+use crate::wire::calls::{AnyCall, Payload};
+
+const SEED: u64 = 9;
+const RANGE: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+const TTL: u32 = 10;
+const QUOTA: Update = Update::AddWithin(Bounds { minimum: 0, maximum: 7 });
+const OTHER: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
+
+/// Key, id and delta.
+type Event = (u8, u64, i64);
+
+fn part(scope: PartScope, update: Update, sequence: Option<u64>, events: &[Event]) -> Vec<u8> {
+    let (session, epoch, acked_up_to, mut part) = (SessionId(1), SessionEpoch(1), Sequence(0), Vec::new());
+    let stamp = sequence.map(|number| RequestSeq { session, epoch, sequence: Sequence(number), acked_up_to });
+    let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest: 1, want_values: true, positions: None }));
+    if update != Update::Delete {
+        let digests = events.iter().map(|(key, id, _)| EventDigest::of(&[*key], &id.to_le_bytes()));
+        command::push_events(&mut part, TTL, digests);
+    }
+    command::push_scope(&mut part, scope);
+    command::begin_part(&mut part, update, events.len() as u32, stamped);
+    events.iter().for_each(|(key, _, delta)| command::push_increment(&mut part, &[*key], *delta));
+    part
+}
+
+fn plain(update: Update, events: &[Event]) -> Vec<u8> {
+    part(PartScope::DEFAULT, update, None, events)
+}
+
+fn hot_key(ids: u64) -> Vec<Event> {
+    (0..ids).map(|id| (0, id, 1)).collect()
+}
+
+fn clear(revision: u64) -> Vec<u8> {
+    let (revision, last) = (Revision(revision), OTHER.namespace);
+    command::namespaces_part(&NamespaceList { revision, last, existing: vec![(last, revision)], settings: None })
+}
+
+fn batch(seconds: Option<u64>, parts: &[u8]) -> Vec<u8> {
+    let mut entry = Vec::new();
+    command::begin_batch(&mut entry, ShardEpoch(1), seconds.map(UnixSeconds));
+    [&entry, parts].concat()
+}
+
+fn sweep(seconds: u64) -> Vec<u8> {
+    IdSweep { time: UnixSeconds(seconds), table: DEFAULT_TABLE, range: IdKey::FIRST..=IdKey::LAST }.entry()
+}
+
+fn config() -> CountersConfig {
+    CountersConfig { page_keys_max: 3, ..CountersConfig::of_shard(RANGE.0..=RANGE.1, SEED, 1) }
+}
+
+struct Shard {
+    machine: StateMachine,
+    last: EntryId,
+}
+
+impl Shard {
+    fn new() -> Shard {
+        Shard { machine: StateMachine::new(ShardId(1), Some(config())), last: EntryId::default() }
+    }
+
+    fn state(&mut self) -> &mut CountingShard {
+        self.machine.counting_mut().unwrap()
+    }
+
+    fn apply(&mut self, entry: &[u8]) -> Option<PartOutcome> {
+        let (index, mut results) = (self.last.index.next(), EntryResults::default());
+        self.last.index = index;
+        self.state().apply(SEED, index, command::decode(entry).unwrap(), &mut results).unwrap();
+        results.part_outcomes.pop()
+    }
+
+    /// The outcome of the last event of a part: the count, whether the id was new, and the code.
+    fn send(&mut self, seconds: u64, part: &[u8]) -> (i64, bool, ErrorCode) {
+        let Some(PartOutcome::Operated { values, .. } | PartOutcome::Repeated { values, .. }) =
+            self.apply(&batch(Some(seconds), part))
+        else {
+            panic!("the part is refused")
+        };
+        let EventOutcome { count, is_new, code } = EventOutcome::of_words(*values.last_chunk().unwrap());
+        (count, is_new, code)
+    }
+}
+
+#[test]
+fn a_copy_gets_the_first_verdict_and_the_present_count() {
+    let mut shard = Shard::new();
+    for (update, event, expected) in [
+        (QUOTA, (0, 1, 5), (5, true, ErrorCode::Ok)),
+        (QUOTA, (1, 1, 5), (5, true, ErrorCode::Ok)),
+        (QUOTA, (0, 2, 3), (5, true, ErrorCode::OutOfBounds)),
+        (Update::Add, (0, 3, i64::MAX), (5, true, ErrorCode::Overflow)),
+        (QUOTA, (0, 4, -5), (0, true, ErrorCode::Ok)),
+        (QUOTA, (0, 1, 5), (0, false, ErrorCode::Ok)),
+        (QUOTA, (0, 2, 3), (0, false, ErrorCode::OutOfBounds)),
+        (Update::Add, (0, 3, i64::MAX), (0, false, ErrorCode::Overflow)),
+        (QUOTA, (0, 1, 6), (0, false, ErrorCode::OtherContent)),
+    ] {
+        assert_eq!(shard.send(100, &plain(update, &[event])), expected, "{event:?}");
+    }
+}
+
+#[test]
+fn a_refused_part_leaves_no_id_and_a_retry_is_no_duplicate() {
+    let (mut shard, request) = (Shard::new(), |number| part(PartScope::DEFAULT, QUOTA, Some(number), &hot_key(1)));
+    assert_eq!(shard.apply(&batch(None, &request(1))), Some(PartOutcome::Refused(ErrorCode::Unavailable)));
+    assert_eq!([1, 1, 2].map(|number| shard.send(100, &request(number)).1), [true, true, false]);
+}
+
+#[test]
+fn only_a_sweep_after_the_deadline_forgets_an_id() {
+    let (mut shard, event) = (Shard::new(), plain(QUOTA, &hot_key(1)));
+    shard.send(100, &event);
+    shard.apply(&batch(Some(100), &plain(Update::Delete, &[(0, 0, 0)])));
+    shard.apply(&sweep(110));
+    assert_eq!(shard.send(999_999, &event), (0, false, ErrorCode::Ok));
+    shard.apply(&sweep(111));
+    assert_eq!(shard.send(111, &event), (1, true, ErrorCode::Ok));
+}
+
+#[test]
+fn a_clear_forgets_ids_at_once_and_frees_them_in_slices() {
+    let mut shard = Shard::new();
+    shard.apply(&batch(Some(100), &clear(1)));
+    let empty = shard.state().memory_bytes();
+    shard.send(100, &part(OTHER, Update::Add, None, &hot_key(500)));
+    shard.apply(&batch(Some(100), &clear(2)));
+    assert!(shard.state().memory_bytes() > empty + 500 * 32);
+    assert!((0..1_000).take_while(|_| shard.state().tables.run_maintenance_slice(&mut 0)).count() > 10);
+    assert_eq!(shard.state().memory_bytes(), empty);
+    assert_eq!(shard.send(100, &part(OTHER, Update::Add, None, &hot_key(1))), (1, true, ErrorCode::Ok));
+}
+
+#[test]
+fn at_full_memory_only_duplicates_pass_even_if_their_key_is_gone() {
+    let mut shard = Shard::new();
+    shard.send(100, &plain(QUOTA, &[(0, 0, 1), (1, 0, 99)]));
+    let passes = |events: &[Event]| shard.state().needs_no_memory(SEED, None, &plain(QUOTA, events), true);
+    assert_eq!([&[(0, 0, 1), (1, 0, 99)][..], &[(0, 1, 1)], &hot_key(2)].map(passes), [true, false, false]);
+}
+
+fn restore(scope: PartScope, (key, id, delta): Event, deadline: u64) -> Vec<u8> {
+    let digest = EventDigest::of(&[key], &id.to_le_bytes());
+    let record = EventRecord::new(digest, delta, EventVerdict::Counted, UnixSeconds(deadline));
+    let ids = vec![(KeyHash::of(scope.namespace.routing_seed(SEED), &[key]), record)];
+    let call = RestoreEventIds { table: key_of(scope), cleared: Revision(20), ids };
+    command::call_part(&AnyCall::RestoreEventIds(call).encode())
+}
+
+fn random_entry(prng: &mut Prng, seconds: u64) -> Vec<u8> {
+    if prng.chance(1, 5) {
+        return sweep(seconds + prng.below(10));
+    }
+    let parts = [0; 3].map(|_| {
+        let events = [0; 3].map(|_| (prng.below(12) as u8, prng.below(9))).map(|(key, id)| (key, id, id as i64 - 3));
+        let scope = if prng.chance(1, 3) { OTHER } else { PartScope::DEFAULT };
+        match prng.below(40) {
+            0 => clear(seconds),
+            4..10 => restore(scope, events[0], seconds + 20),
+            1..4 => part(scope, Update::Delete, None, &events),
+            _ => part(scope, QUOTA, prng.chance(1, 2).then(|| seconds + prng.below(2)), &events),
+        }
+    });
+    batch(Some(seconds), &parts.concat())
+}
+
+#[test]
+fn a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids() {
+    let store = WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) };
+    let preamble = Preamble { store, file: CheckpointFile { shard: ShardId(1), number: CheckpointNumber(1) } };
+    let alone = Configuration::initial(&[node_at(1)]).unwrap();
+    for seed in 0..30 {
+        let (mut prng, mut live, mut log) = (Prng::new(seed), Shard::new(), Vec::new());
+        (1..20).for_each(|seconds| drop(live.apply(&random_entry(&mut prng, seconds))));
+        let mut builder = CheckpointBuilder::begin(&preamble, &live.machine, RANGE, (Index(0), &alone), live.last);
+        while !builder.is_whole() {
+            if prng.chance(1, 1 + seed % 4) {
+                log.push(random_entry(&mut prng, live.last.index.0));
+                live.apply(log.last().unwrap());
+            }
+            builder.step(&live.machine, live.last, FormatLevel::NEWEST);
+        }
+        let writes: Vec<_> = std::iter::from_fn(|| builder.take_write(&mut None)).collect();
+        let (file, wanted) = (builder.reference(), LoadOptions { range: RANGE, setup: Some(config()) });
+        let mut decoder = CheckpointDecoder::new(preamble, &wanted, file.from, file.to);
+        writes.iter().for_each(|(_, bytes)| decoder.push(bytes));
+        while decoder.step().unwrap() {}
+        let machine = StateMachine::of_checkpoint(decoder.finish(file.bytes).unwrap().0.state, file.to.index);
+        let mut restored = Shard { machine, last: file.from };
+        log.iter().for_each(|entry| drop(restored.apply(entry)));
+        assert_eq!(restored.state().digest(), live.state().digest(), "seed {seed}");
+    }
+}
+
+#[test]
+fn replica_checks_find_any_wrong_id_of_a_hot_key_in_bounded_ranges() {
+    for wrong in 0..=20 {
+        let mut replicas = [Shard::new(), Shard::new()];
+        for replica in &mut replicas {
+            replica.send(100, &plain(Update::Add, &hot_key(20)));
+        }
+        let [leader, follower] = replicas.each_mut().map(Shard::state);
+        let ids = &mut leader.tables.get_mut(DEFAULT_TABLE).unwrap().ids;
+        let found = ids.iter_from(IdKey::FIRST).nth(wrong);
+        match found {
+            Some(id) => ids.entry(id.key()).set(StoredId::new(id.hash, id.record, Index(7)), TTL),
+            None => *ids = IdMap::new(&config()),
+        }
+        let (mut checks, mut mismatches) = (0, 0);
+        while let (range, false) = leader.next_check(RANGE, 4) {
+            checks += 1;
+            mismatches += u32::from(leader.sum_range(range, RANGE) != follower.sum_range(range, RANGE));
+            leader.checks.apply(CheckEntry::Range(range));
+        }
+        assert!((1..=2).contains(&mismatches) && checks == found.map_or(1, |_| 6), "{wrong}: {mismatches} of {checks}");
+    }
+}
+
+/// Runs a pass of the leader, whose clock showed `start` when it began `held` seconds ago. Returns how many ids are left.
+fn pass(all: &mut TestGroup, start: u64, held: u64) -> u64 {
+    let (cluster, now) = (view_of(1), NOW.plus(held * 1_000_000));
+    let clock = clock_of(&cluster, start);
+    let conditions = SweepConditions {
+        time: clock.at(now, &cluster),
+        is_readable: true,
+        is_blocked: false,
+        is_stopping: false,
+        is_memory_full: true,
+        is_read_only: false,
+        log_can_grow: true,
+        log_accepts: &|_| true,
+        record_bytes_max: 4_096,
+    };
+    let Replica { id_sweeper, machine, .. } = &mut all.replicas[0];
+    id_sweeper.tick(now, &machine.counting().unwrap().tables);
+    while all.replicas[0].id_sweeper.run_at.is_some() {
+        let Replica { id_sweeper, group, machine, .. } = &mut all.replicas[0];
+        let tables = &machine.counting().unwrap().tables;
+        id_sweeper.run(&conditions, &mut SweepTotals::default(), group, tables, &mut all.effects);
+        if id_sweeper.run_at.is_none() {
+            all.replicate();
+        }
+    }
+    all.replicas[0].machine.counting().unwrap().tables.iter().map(|(_, table)| table.ids.len()).sum()
+}
+
+#[test]
+fn one_pass_sweeps_all_tables_once_the_clock_has_held_also_at_full_memory() {
+    let mut all = TestGroup::elect();
+    all.replicas[0].machine = Shard::new().machine;
+    let parts = [PartScope::DEFAULT, OTHER].map(|scope| part(scope, Update::Add, None, &hot_key(400)));
+    all.replicas[0].group.propose(batch(Some(100), &parts.concat()), &mut all.effects).unwrap();
+    all.replicate();
+    assert_eq!([(999_999, 9), (100, 10), (100, 11)].map(|(start, held)| pass(&mut all, start, held)), [800, 800, 0]);
+}
+
+#[test]
+fn broken_rules_are_noticed() {
+    assert_caught("replay-decides-events-again", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
+    assert_caught("events-replayed-over-newer-pages", a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids);
+    assert_caught("refused-events-forgotten", a_copy_gets_the_first_verdict_and_the_present_count);
+    assert_caught("deletes-forget-ids", only_a_sweep_after_the_deadline_forgets_an_id);
+    assert_caught("entry-times-expire-ids", only_a_sweep_after_the_deadline_forgets_an_id);
+    assert_caught("ids-swept-by-a-new-time", one_pass_sweeps_all_tables_once_the_clock_has_held_also_at_full_memory);
+}

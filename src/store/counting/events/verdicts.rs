@@ -41,7 +41,8 @@ impl Verdicts {
     /// Records verdicts until the result is dropped.
     pub(crate) fn begin_recording(&self) -> Recording {
         let recording = Recording::default();
-        self.recording.replace(Rc::downgrade(&recording));
+        let earlier = self.recording.replace(Rc::downgrade(&recording));
+        assert_eq!(earlier.strong_count(), 0, "a shard writes one checkpoint at a time");
         recording
     }
 

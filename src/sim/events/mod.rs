@@ -1,0 +1,89 @@
+//! Event ids, implemented a second time. The model keeps whole keys and deltas, and knows no checkpoints. Each reply must
+//! agree with it. The laws beyond that:
+//!
+//! 1. an event is in the log with the digest of its own key and id, and with its TTL;
+//! 2. in a namespace with periods, no event without a time of its own is applied;
+//! 3. the time of a sweep is one that a store had for the cluster's time.
+
+mod workload;
+
+use std::collections::BTreeMap;
+
+use super::deadlines::KeyOutcome;
+use super::model::ModelRequest;
+use super::replay::AppliedIncrement;
+use super::workload::ClientRequest;
+use crate::cluster::ClusterMap;
+use crate::counters::IncrementOutcome;
+use crate::counters::event_ids::IdKey;
+use crate::store::command::IdSweep;
+use crate::types::error::ErrorCode;
+use crate::types::event::EventDigest;
+use crate::types::ids::KeyHash;
+use crate::types::operation::KeyState;
+pub(super) use workload::Broker;
+
+/// The id of an increment in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LoggedEvent {
+    pub(super) digest: EventDigest,
+    pub(super) ttl_seconds: u32,
+}
+
+/// The first copy of an event.
+struct FirstCopy {
+    delta: i64,
+    /// The outcome of later copies with that delta.
+    repeated: ErrorCode,
+    kept_until_seconds: u64,
+}
+
+/// The ids of one table. The child of a split also keeps the ids of its sibling, whose keys it never sees.
+#[derive(Default)]
+pub(super) struct ModelIds<'a>(BTreeMap<(&'a [u8], EventDigest), FirstCopy>);
+
+impl<'a> ModelIds<'a> {
+    /// What an increment, with or without an id, makes of a key that is not due.
+    pub(super) fn apply(
+        &mut self,
+        item: &'a AppliedIncrement,
+        before: Option<KeyState>,
+    ) -> (Option<KeyState>, KeyOutcome) {
+        let (after, outcome) = item.apply(before);
+        let Some(LoggedEvent { digest, ttl_seconds }) = item.event else { return (after, outcome) };
+        let reply = |state: Option<KeyState>, code| (state, KeyOutcome::Event(code, state.unwrap_or_default().count));
+        if let Some(first) = self.0.get(&(&item.key[..], digest)) {
+            return reply(before, if first.delta == item.delta { first.repeated } else { ErrorCode::OtherDelta });
+        }
+        let (code, repeated) = match outcome {
+            KeyOutcome::Increment(IncrementOutcome::Applied(_)) => (ErrorCode::Ok, ErrorCode::Duplicate),
+            KeyOutcome::Increment(IncrementOutcome::Overflow) => (ErrorCode::Overflow, ErrorCode::Overflow),
+            _ => (ErrorCode::OutOfBounds, ErrorCode::RefusedBefore),
+        };
+        let kept_until_seconds = item.millis.unwrap_or_default().0 / 1_000 + u64::from(ttl_seconds);
+        self.0.insert((&item.key, digest), FirstCopy { delta: item.delta, repeated, kept_until_seconds });
+        reply(after, code)
+    }
+
+    pub(super) fn sweep(&mut self, map: &ClusterMap, sweep: &IdSweep) {
+        let seed = sweep.table.0.routing_seed(map.routing_seed);
+        self.0.retain(|&(key, digest), first| {
+            sweep.time.0.min(u32::MAX.into()) <= first.kept_until_seconds
+                || !sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
+        });
+    }
+}
+
+/// Checks the first two laws for the increment at a position of a request.
+pub(super) fn check_logged(request: &ModelRequest, position: usize, logged: &AppliedIncrement) -> Result<(), String> {
+    let asked = match &request.ask {
+        ClientRequest::Events { .. } if request.counters.period.is_none() => {
+            return Err(format!("an event counts in the period in which it arrives: {logged:?}"));
+        }
+        ClientRequest::Events { ids, ttl_seconds, .. } => {
+            Some(LoggedEvent { digest: EventDigest::of(&logged.key, &ids[position]), ttl_seconds: *ttl_seconds })
+        }
+        _ => None,
+    };
+    if asked == logged.event { Ok(()) } else { Err(format!("{asked:?} was requested, the log has {logged:?}")) }
+}
