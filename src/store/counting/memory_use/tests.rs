@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::cluster::ClusterMap;
-use crate::counters::{Counters, FRAME_BYTES};
+use crate::counters::{Counters, CountersConfig, FRAME_BYTES};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
 use crate::store::counting::memory_use::*;
@@ -31,8 +31,13 @@ impl Subject {
     fn new() -> Subject {
         let location = StoreLocation { node: NodeId(1), store: StoreId(0) };
         let config = store_config(Arc::new(ClusterMap::even(ROUTING_SEED, NodeId(1), 1, 1)), location);
-        let config = StoreConfig { memory_bytes_max: LIMIT, compression: None, ..config };
-        Subject(StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0)).expect("an empty disk"))
+        let (config, pool) = (StoreConfig { memory_bytes_max: LIMIT, ..config }, Pool::borrowed());
+        let mut subject =
+            Subject(StoreHost::start(pool.clone(), config, MemoryDir::default(), Micros(0)).expect("empty"));
+        // A candidate set of the usual size would take much of so small a limit.
+        let setup = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), ROUTING_SEED, 16);
+        subject.turn(|tables| *tables = Tables::new(CountersConfig { pool, compression: None, ..setup }));
+        subject
     }
 
     fn memory(&mut self) -> &mut MemoryUse {
@@ -124,8 +129,9 @@ fn the_pool_shrinks_only_when_the_heap_needs_its_free_memory() {
     for bytes in [120, 8, 600] {
         let mut subject = Subject::new();
         let keys = subject.fragment(bytes);
-        assert!(subject.memory().pool.reusable_bytes() as u64 > LIMIT / 5 * 2);
+        (0..100).for_each(|_| subject.turn(|_| {}));
         assert!(!subject.memory().needs_defragmenting(LIMIT));
+        assert!(subject.memory().pool.reusable_bytes() as u64 > LIMIT / 5 * 2);
         while !subject.memory().is_full(LIMIT) {
             // As if by sessions, and faster than slices of the usual size could follow.
             subject.memory().replicas.bytes += 2 * FRAME_BYTES as u64;
