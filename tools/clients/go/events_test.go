@@ -29,6 +29,7 @@ func TestAnInvalidEventCountsNothing(t *testing.T) {
 	for _, option := range []Option{IDTTL(0), IDTTL(math.MaxInt64), TTL(time.Hour), Saturate()} {
 		matches(t, failure(client.IncrementEvents(background, []Event{{key, 1, "x"}}, option)), ErrInvalid)
 	}
+	matches(t, failure(client.IncrementEvents(background, []Event{{key, 1, "x"}}, IDTTL(36*24*time.Hour))), ErrRefused, ErrTooLarge)
 	matches(t, failure(client.Increment(background, key, 1, IDTTL(time.Hour))), ErrInvalid)
 	equal(t, must(client.Get(background, key)), 0)
 }

@@ -37,6 +37,15 @@ def test_a_large_batch_is_checked_first_and_sent_in_several_requests(client: dkc
     assert client.increment_events([*events, events[0]]) == [(n + 1, True) for n in range(4000)] + [(4000, False)]
 
 
+def test_an_impossible_ttl_counts_nothing(client: dkc.Client, key: str) -> None:
+    for seconds in (35 * 86400 + 1, float("inf")):
+        with pytest.raises(dkc.Refused, match="35 days"):
+            client.increment_once(key, id="a", id_ttl=seconds)
+    with pytest.raises(ValueError, match="id_ttl"):
+        client.increment_once(key, id="a", id_ttl=0)
+    assert client.get(key) is None
+
+
 def test_an_event_with_an_unknown_outcome_can_be_repeated(client: dkc.Client, key: str) -> None:
     client.increment_once(key, id="a")
     with PLAIN.paused(), pytest.raises(dkc.Unknown):
