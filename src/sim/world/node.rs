@@ -601,12 +601,13 @@ impl World {
         }
     }
 
-    /// In half of the worlds, most starts of a node compress keys, with symbol tables that change after a few new keys.
+    /// In most worlds, most starts of a node compress keys, with symbol tables that change after a few new keys. Often that is
+    /// one key, or worlds with few keys would have no page images.
     fn compression(&self, node: usize) -> Option<Compression> {
         let HashSecret([of_world, seed]) = self.config.secret;
         let of_start = mix(seed ^ mix(self.now.0) ^ node as u64);
-        (of_world.is_multiple_of(2) && !self.is_slow() && !of_start.is_multiple_of(4))
-            .then(|| Compression::restless(1 + (of_start >> 2) % 16))
+        (!of_world.is_multiple_of(4) && !self.is_slow() && !of_start.is_multiple_of(4))
+            .then(|| Compression::restless([1, 1, 1, 1, 2, 3, 7, 16][(of_start >> 2) as usize % 8]))
     }
 
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {
