@@ -272,16 +272,27 @@ fn replay(counters: &mut Counters, (applied, index): (&AppliedUpTo, Index), rout
 }
 
 #[test]
+fn a_key_that_moves_to_another_block_is_found_when_due() {
+    let mut counters = Counters::new(CountersConfig { compression: None, ..CountersConfig::new(ALL_HASHES, 0, 4) });
+    let mut set = |number: u128, deadline: Option<UnixMillis>| {
+        let key = number.to_le_bytes();
+        counters.operate(KeyHash::of(0, &key), &key, |_| Some(KeyState { count: 1, deadline }));
+    };
+    (0..200).for_each(|number| set(number, None));
+    // With a deadline, the first table entry is appended again.
+    set(0, Some(UnixMillis(5)));
+    let mut due = PackedKeys::default();
+    let search = counters.find_due(UnixMillis(5), PageCursor::START, &mut due);
+    assert_eq!(due.len(), 1);
+    assert!(search.visited <= 56, "only one block is visited");
+}
+
+#[test]
 fn bugs_with_deadlines_are_noticed() {
-    for name in [
-        "due-keys-are-incremented",
-        "bound-without-due-keys",
-        "block-bounds-not-lowered",
-        "deadline-noted-in-the-old-block",
-        "set-not-reported",
-    ] {
+    for name in ["due-keys-are-incremented", "bound-without-due-keys", "block-bounds-not-lowered", "set-not-reported"] {
         mutant::assert_caught(name, reads_and_scans_equal_the_reference_while_keys_expire);
     }
+    mutant::assert_caught("deadline-noted-in-the-old-block", a_key_that_moves_to_another_block_is_found_when_due);
     mutant::assert_caught("deadlines-not-saved", a_fuzzy_checkpoint_and_the_rest_of_the_log_restore_deadlines);
 }
 
