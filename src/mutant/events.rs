@@ -15,4 +15,5 @@ pub const EVENTS: &[Mutant] = &[
     Mutant { name: "replay-decides-events-again", what: "replay asks a fuzzy id map instead of the saved verdicts" },
     Mutant { name: "events-replayed-over-newer-pages", what: "replay counts an event that its page already has" },
     Mutant { name: "ids-go-to-one-child", what: "the lower child of a split keeps all event ids" },
+    Mutant { name: "backups-have-later-ids", what: "a backup has the ids of events that its counts lack" },
 ];

@@ -4,7 +4,6 @@ use super::Mutant;
 
 /// Each is named in the test that finds it.
 pub const ID_BACKUPS: &[Mutant] = &[
-    Mutant { name: "backups-have-later-ids", what: "a backup has the ids of events that its counts lack" },
     Mutant { name: "ranges-end-within-a-hash", what: "two keys with the same hash are read at different log indexes" },
     Mutant { name: "ids-saved-for-one-key-of-a-hash", what: "only one of the keys with the same hash gets its ids" },
     Mutant { name: "id-reads-end-with-the-shard", what: "after a split, a backup lacks the ids of the upper child" },

@@ -16,7 +16,7 @@
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
 //!    was sent;
 //! 10. changes of namespaces take effect in all shards (`namespace_changes`);
-//! 11. a range read has exactly the keys of its range, as of the log index that it named (`ranges`);
+//! 11. a range read has exactly the keys and event ids of its range, as of the log index that it named (`ranges`);
 //! 12. a shard counts and reads only keys of its own range, and a TopK has each hash from exactly one shard;
 //! 13. the totals of a TopK are those of the log;
 //! 14. keys expire by the cluster's time (`deadlines`);
@@ -389,7 +389,7 @@ impl Model {
         let mut totals = TopTotals::new();
         for (shard, replay) in &found {
             check_owner(map, *shard, replay)?;
-            self.check_shard(map, (*shard, replay), &mut totals)?;
+            self.check_shard(map, (*shard, replay), &found, &mut totals)?;
         }
         for (shard, index) in std::mem::take(&mut self.ranges).into_keys() {
             if found.get(&shard).is_none_or(|replay| replay.entries.iter().all(|(entry, _)| *entry != index)) {
@@ -472,6 +472,7 @@ impl Model {
         &self,
         map: &ClusterMap,
         (shard, replay): (ShardId, &Replay),
+        found: &BTreeMap<ShardId, Replay>,
         totals: &mut TopTotals,
     ) -> Result<(), String> {
         let mut tables: BTreeMap<TableKey, ModelTable<'_>> = BTreeMap::new();
@@ -525,9 +526,9 @@ impl Model {
                 let cleared = replay.namespaces.range(..=index).last().and_then(|(_, list)| list.cleared(table.0));
                 let next =
                     tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
-                answer
-                    .check(map, tables.get(&table).unwrap_or(&nothing), cleared.unwrap_or_default(), next)
-                    .map_err(located)?;
+                let state = tables.get(&table).unwrap_or(&nothing);
+                answer.check(map, state, cleared.unwrap_or_default(), next).map_err(located)?;
+                answer.check_ids(map, &state.ids, found).map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
                 let key = (op.counters.namespace, op.counters.period.unwrap_or(0));

@@ -1,14 +1,21 @@
 //! Checks the replies to range reads against the log.
 
+use std::collections::BTreeMap;
+
 use super::deadlines::{TimeSpan, check_column};
+use super::events::ModelIds;
+use super::lineage::of_relatives;
 use super::model::ModelTable;
+use super::replay::{LoggedChange, Replay};
 use super::tables::TableKey;
+use crate::backup::Row;
 use crate::cluster::ClusterMap;
-use crate::types::ids::{Index, KeyHash, Revision};
+use crate::counters::event_ids::IdKey;
+use crate::types::ids::{Index, KeyHash, Revision, ShardId};
 use crate::wire::calls::backups::{RangeReply, ReadRange};
 
 /// A range read that was answered.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct RangeAnswer {
     pub(super) request: ReadRange,
     pub(super) reply: RangeReply,
@@ -16,9 +23,45 @@ pub(super) struct RangeAnswer {
     pub(super) seen_before: Index,
     /// The times that the stores had during the read.
     pub(super) clocks: Option<TimeSpan>,
+    /// Its keys with their event ids, once all have been read.
+    pub(super) rows: Option<Vec<Row>>,
 }
 
 impl RangeAnswer {
+    /// Each key must have the ids that it had after the reply's entry. Only a later entry of the `logs` may have removed some.
+    pub(super) fn check_ids(
+        &self,
+        map: &ClusterMap,
+        ids: &ModelIds<'_>,
+        logs: &BTreeMap<ShardId, Replay>,
+    ) -> Result<(), String> {
+        let RangeAnswer { request, reply, rows: Some(rows), .. } = self else { return Ok(()) };
+        let is_removed = |id: IdKey, deadline: u64| {
+            let entries = of_relatives(map, reply.shard, logs).flat_map(|log| &log.entries);
+            let mut later = entries.filter(|(index, _)| *index > reply.applied.index).flat_map(|(_, changes)| changes);
+            later.any(|change| match change {
+                LoggedChange::IdsSwept(sweep) => {
+                    sweep.table == request.table && sweep.range.contains(&id) && deadline < sweep.time.0
+                }
+                other => *other == LoggedChange::Emptied(request.table),
+            })
+        };
+        let mut groups = rows.chunk_by(|_, next| matches!(next, Row::Id(_)));
+        for (position, key) in reply.keys.iter().enumerate() {
+            let saved = groups.next().and_then(|rows| rows.strip_prefix(&[Row::Key(position)]));
+            let (mut expected, hash) =
+                (ids.of_key(key), KeyHash::of(request.table.0.routing_seed(map.routing_seed), key));
+            let is_expected =
+                |row: &Row| matches!(row, Row::Id(id) if expected.remove(&id.digest) == Some(id.deadline.into()));
+            if !saved.is_some_and(|saved| saved.iter().all(is_expected))
+                || !expected.into_iter().all(|(digest, deadline)| is_removed(IdKey { hash, digest }, deadline))
+            {
+                return Err(format!("in a backup, key {key:?} should have the ids {:?}: {self:?}", ids.of_key(key)));
+            }
+        }
+        Ok(())
+    }
+
     /// Compares the reply with the state after its entry: the table's counts, the last clear of its namespace, and the next
     /// table that has keys.
     pub(super) fn check(

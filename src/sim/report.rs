@@ -108,6 +108,7 @@ report! {
     swept: "keys named by sweeps, or read in the log",
     event_copies: "copies of events that changed nothing",
     id_sweeps: "sweeps of event ids",
+    ids_backed_up: "event ids that backups have read",
     range_reads: "range reads that were answered",
     names_restored: "session names that were restored",
     windows_reset: "resets of time windows",

@@ -1,7 +1,7 @@
 //! A disaster drill: only some nodes survive, perhaps with damaged files. They are salvaged, a restore chooses among their
 //! files, and the result is compared with the undamaged logs and with what was committed.
 //!
-//! - A replica that reports no loss has the counts of its whole log, committed or not.
+//! - A replica that reports no loss has the counts and event ids of its whole log, committed or not.
 //! - A replica that reports lost entries lacks no others.
 //! - With a damaged checkpoint, both hold for all hashes that are not reported as damaged.
 //! - The time in the report is that of a committed entry with no lost entry before it.
@@ -25,14 +25,16 @@ use crate::cluster::PresentMap;
 use crate::counters::Pool;
 use crate::store::StoreConfig;
 use crate::store::salvage::{Salvage, SalvageConfig};
+use crate::types::event::EventDigest;
 use crate::types::ids::{KeyHash, NodeId, ShardId, StoreId};
 use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
 use crate::wal::WalIdentity;
 use truth::{TrueLog, TrueStore};
 
-/// Counts and deadlines by table and key.
-type Counts = BTreeMap<(Table, Vec<u8>), KeyState>;
+/// The count and deadline of a key, and the deadline of each of its event ids.
+type SavedKey = (KeyState, BTreeMap<EventDigest, u64>);
+type Counts = BTreeMap<(Table, Vec<u8>), SavedKey>;
 
 /// A node that has survived.
 pub(super) struct Survivor {
@@ -146,20 +148,28 @@ impl Drill<'_> {
 /// The counts of each range of a file. `filter` may remove keys from a block of a range.
 fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Counts>, String> {
     let mut reader = Reader::new(file).map_err(|error| error.to_string())?;
-    let mut ranges = Vec::<Counts>::new();
+    let (mut ranges, mut table) = (Vec::<Counts>::new(), Table::default());
     loop {
         match reader.next_item().map_err(|error| error.to_string())? {
             Item::Range(_) => ranges.push(Counts::new()),
             Item::Block(mut block) => {
                 let range = ranges.len() - 1;
                 filter(range, &mut block);
+                table = block.table;
                 for (key, state) in block.rows() {
-                    if ranges[range].insert((block.table, key.to_vec()), state).is_some() {
+                    if ranges[range].insert((block.table, key.to_vec()), (state, BTreeMap::new())).is_some() {
                         return Err(format!("key {key:?} is twice in a salvaged range"));
                     }
                 }
             }
-            Item::Ids(_) => {}
+            Item::Ids(block) => {
+                for (key, ids) in block.rows() {
+                    if let Some((_, saved)) = ranges.last_mut().and_then(|range| range.get_mut(&(table, key.to_vec())))
+                    {
+                        saved.extend(ids.iter().map(|id| (id.digest, u64::from(id.deadline))));
+                    }
+                }
+            }
             Item::End(..) => return Ok(ranges),
         }
     }

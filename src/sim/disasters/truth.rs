@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::Counts;
+use super::{Counts, SavedKey};
 use crate::cluster::ClusterMap;
 use crate::raft::configuration::SPLIT;
 use crate::sim::events::ModelIds;
@@ -192,8 +192,9 @@ fn compare_counts(
         let left = (1..).zip(entries).filter(|(index, entry)| !lost.contains(&Index(*index)) || is_split_entry(entry));
         replay = replay_shard(map, shard, &left.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())?;
     }
-    let found =
-        counts.iter().map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), *count));
+    let found = counts
+        .iter()
+        .map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), count.clone()));
     let (mut found, mut expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
     // A checkpoint of a child may have begun before the split entry was durable.
     expected.retain(|(table, key), _| owns(map, shard, table.0, key));
@@ -206,7 +207,7 @@ fn compare_counts(
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 
-fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), KeyState> {
+fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), SavedKey> {
     let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
     let mut ids = BTreeMap::<TableKey, ModelIds<'_>>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
@@ -225,7 +226,7 @@ fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'
             }
         }
     }
-    counts
+    counts.into_iter().map(|((table, key), state)| ((table, key), (state, ids[&table].of_key(key)))).collect()
 }
 
 fn term_of(entry: &Record) -> Term {

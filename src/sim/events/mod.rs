@@ -65,6 +65,12 @@ impl<'a> ModelIds<'a> {
         reply(after, code)
     }
 
+    /// The ids of a key, each with the last second in which it must be known.
+    pub(super) fn of_key<'k>(&'k self, key: &'k [u8]) -> BTreeMap<EventDigest, u64> {
+        let ids = self.0.range((key, EventDigest::default())..).take_while(|((other, _), _)| *other == key);
+        ids.map(|((_, digest), first)| (*digest, first.kept_until_seconds.min(u32::MAX.into()))).collect()
+    }
+
     pub(super) fn sweep(&mut self, map: &ClusterMap, sweep: &IdSweep) {
         let seed = sweep.table.0.routing_seed(map.routing_seed);
         self.0.retain(|&(key, digest), first| {

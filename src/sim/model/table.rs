@@ -17,7 +17,7 @@ use crate::types::totals::Totals;
 pub(in crate::sim) struct ModelTable<'a> {
     pub(in crate::sim) counts: BTreeMap<&'a [u8], i64>,
     pub(in crate::sim) deadlines: Deadlines<'a>,
-    pub(super) ids: ModelIds<'a>,
+    pub(in crate::sim) ids: ModelIds<'a>,
     pub(super) history: History<'a>,
 }
 

@@ -1,11 +1,11 @@
 //! The calls of backup and restore, which applications send among their other requests.
 //!
-//! Each application walks over all keys again and again. The model checks every reply. Some applications restore session
+//! Each application walks over all keys and event ids repeatedly. The model checks every reply. Some applications restore session
 //! names, and then take one of them for their own job. Resets of time windows are checked by the answers about windows.
 
 use std::collections::BTreeMap;
 
-use crate::backup::Walk;
+use crate::backup::{IdWalk, IdsLeftOut, Row, Walk};
 use crate::client::ClientError;
 use crate::client::core::{Answer, Named, Op};
 use crate::sim::deadlines::ClockMark;
@@ -15,11 +15,13 @@ use crate::sim::world::World;
 use crate::types::ids::{FormatLevel, Index, NamespaceId, Sequence, SessionId, ShardId};
 use crate::types::session::{ClosedSession, SavedName};
 use crate::wire::calls::Payload;
-use crate::wire::calls::backups::{RangeReply, ResetWindows, RestoreNames};
+use crate::wire::calls::backups::{ResetWindows, RestoreNames};
+use crate::wire::calls::event_ids::{EventIdsReply, KeysReply, ReadKeys};
 
 /// Which call an application has sent.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim::world) enum BackupCall {
+    /// A read of keys, or of their event ids.
     Range,
     /// The number of the name.
     Name(usize),
@@ -31,6 +33,8 @@ pub(in crate::sim::world) enum BackupCall {
 pub(in crate::sim::world) struct Backups {
     /// The walk of each application, when it sent its last read, and what had been acknowledged by then.
     walks: BTreeMap<usize, (Walk, ClockMark, BTreeMap<ShardId, Index>)>,
+    /// The range read whose event ids an application is reading.
+    id_walks: BTreeMap<usize, (IdWalk, RangeAnswer)>,
     /// The names that were sent to be restored, and whether that was acknowledged.
     names: Vec<(SavedName, bool)>,
 }
@@ -67,12 +71,20 @@ impl World {
                 Some((Op::Call(RestoreNames { session, names }.into()), BackupCall::Name(number)))
             }
             _ if is_reading => None,
+            _ if let Some((ids, _)) = self.backups.id_walks.get(&position) => {
+                Some((Op::Call(ids.request()?.into()), BackupCall::Range))
+            }
             _ => {
                 let walk = self.backups.walks.remove(&position).map(|(walk, ..)| walk);
                 let walk = walk.filter(|walk| walk.request().is_some()).unwrap_or_else(Walk::everything);
                 let request = walk.request()?.clone();
                 self.backups.walks.insert(position, (walk, self.model.clocks.mark(), self.model.last_seen()));
-                Some((Op::Call(request.into()), BackupCall::Range))
+                let call = if self.levels.present < FormatLevel::EVENT_IDS {
+                    request.into()
+                } else {
+                    ReadKeys(request).into()
+                };
+                Some((Op::Call(call), BackupCall::Range))
             }
         }
     }
@@ -86,15 +98,31 @@ impl World {
     ) -> Result<Option<Vec<u8>>, String> {
         let Ok(Answer::Called(reply)) = result else { return Ok(None) };
         match call {
+            BackupCall::Range if let Some((mut ids, mut answer)) = self.backups.id_walks.remove(&position) => {
+                let reply = EventIdsReply::decode(&reply).map_err(|error| error.to_string())?;
+                let rows =
+                    ids.advance(&reply, &mut IdsLeftOut::default()).map_err(|error| format!("{error}: {reply:?}"))?;
+                answer.rows.get_or_insert_default().extend(rows);
+                self.report.ids_backed_up += reply.ids.len() as u64;
+                match ids.request() {
+                    Some(_) => _ = self.backups.id_walks.insert(position, (ids, answer)),
+                    None => self.model.range_answered(answer),
+                }
+            }
             BackupCall::Range => {
-                let reply = RangeReply::decode(&reply).map_err(|error| error.to_string())?;
+                let reply = KeysReply::decode(&reply).map_err(|error| error.to_string())?;
                 let (walk, mark, seen) = self.backups.walks.get_mut(&position).ok_or("a reply without a walk")?;
                 let request = walk.request().ok_or("a reply after the end of a walk")?.clone();
+                let (ids, reply) =
+                    (IdWalk::after(self.config.founding_map.routing_seed, &request, &reply), reply.range);
                 walk.advance(reply.clone()).map_err(|error| format!("{error}: {request:?}, {reply:?}"))?;
                 let seen = of_relatives(&self.config.founding_map, reply.shard, seen);
                 let seen_before = seen.copied().max().unwrap_or_default();
                 let clocks = self.model.clocks.since(*mark);
-                self.model.range_answered(RangeAnswer { request, reply, seen_before, clocks });
+                let rows = ids.is_none().then(|| (0..reply.keys.len()).map(Row::Key).collect());
+                let answer = RangeAnswer { request, reply, seen_before, clocks, rows };
+                self.backups.id_walks.extend(ids.map(|ids| (position, (ids, answer.clone()))));
+                self.model.range_answered(answer);
                 self.report.range_reads += 1;
             }
             BackupCall::Name(number) => {

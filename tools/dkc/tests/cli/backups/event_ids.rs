@@ -87,7 +87,7 @@ fn a_restore_that_stops_between_counts_and_ids_resumes() {
 #[test]
 fn a_restore_of_missing_keys_warns_if_it_cannot_resume() {
     let (_from, restore) = Site::with_events();
-    let (to, restore) = (Site::for_events(), format!("{restore} --missing"));
+    let (to, restore) = (Site::start(), format!("{restore} --missing"));
     let hindrances: [fn(&Site); 2] = [|to| to.run_all(&["namespace clear shop"]), |to| to.server.expire_sessions()];
     for hinder in hindrances {
         to.printed("delete --prefix a:");
