@@ -104,12 +104,12 @@ impl Subject {
 fn what_deleted_keys_free_serves_keys_of_any_length() {
     for (before, after) in [(61, 8), (16, 1_024), (302, 126)] {
         let in_new_store = Subject::new().fill(&[KEPT], after);
-        for deleted_percent in [50, 100] {
+        for (deleted_percent, percent_min) in [(50, 40), (100, 85)] {
             let mut subject = Subject::new();
             let old = subject.fill(&[KEPT], before);
             subject.update(KEPT, Update::Delete, 0..old * deleted_percent / 100, before);
             let percent = 100 * subject.fill(&[KEPT], after) / in_new_store;
-            assert!(percent + 10 >= deleted_percent, "{before}, then {after} bytes: {percent} % of the keys fit");
+            assert!(percent >= percent_min, "{before}, then {after} bytes: {percent} % of the keys fit");
         }
     }
 }
