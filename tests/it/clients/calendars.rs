@@ -9,7 +9,6 @@ use dkc::skip::skip;
 use dkc::types::error::ErrorCode;
 
 use crate::harness::cluster::{Cluster, Setup};
-use crate::harness::operator::failure;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, run_dkc, stdout};
 
@@ -39,6 +38,7 @@ fn nodes_with_different_tz_databases_share_a_quota_that_survives_salvage() {
     let created = create(0).expect("created");
     assert_eq!([create(1).ok(), create(2).ok()], [Some(created.clone()), Some(created.clone())]);
 
+    cluster.await_agreement();
     // A Redis connection uses the gateway of its node.
     let mut nodes: Vec<_> = cluster.servers().iter().map(|server| RedisClient::connect(&server.address)).collect();
     let passed = (0..30).filter(|number| !nodes[number % 3].ask("ZINCRBY usage 50 acme").starts_with('-')).count();
@@ -61,5 +61,5 @@ fn nodes_with_different_tz_databases_share_a_quota_that_survives_salvage() {
     client.select(restored.namespace.at(present.start.0));
     assert_eq!(client.series("acme", 2).expect("read"), series);
     assert!(stdout(&run_dkc(&server, &["namespace", "set", "usage", "--zone", "Asia/Tokyo"])).contains("Tokyo"));
-    assert!(failure(&run_dkc(&server, &["namespace", "set", "usage", "--zone", "Asia"])).contains("unknown time zone"));
+    assert_eq!(run_dkc(&server, &["namespace", "set", "usage", "--zone", "Asia"]).status.code(), Some(4));
 }
