@@ -83,7 +83,7 @@ impl<'a> ModelIds<'a> {
 /// Checks the first two laws for the increment at a position of a request.
 pub(super) fn check_logged(request: &ModelRequest, position: usize, logged: &AppliedIncrement) -> Result<(), String> {
     let asked = match &request.ask {
-        ClientRequest::Events { .. } if request.counters.period.is_none() => {
+        ClientRequest::Events { .. } if request.counters.scope.at.is_none() && logged.table.1 > 0 => {
             return Err(format!("an event counts in the period in which it arrives: {logged:?}"));
         }
         ClientRequest::Events { ids, ttl_seconds, .. } => {
