@@ -242,7 +242,8 @@ fn replica_checks_find_any_wrong_id_of_a_hot_key_in_bounded_ranges() {
 /// Runs a pass of the leader, whose clock showed `start` when it began `held` seconds ago. Returns how many ids are left.
 fn pass(all: &mut TestGroup, start: u64, held: u64) -> u64 {
     let (cluster, now) = (view_of(1), NOW.plus(held * 1_000_000));
-    let clock = clock_of(&cluster, start);
+    let mut clock = clock_of(&cluster, start);
+    clock.tick(NOW, &cluster, true);
     let conditions = SweepConditions {
         time: clock.at(now, &cluster),
         is_readable: true,
