@@ -29,7 +29,7 @@ mod reports;
 pub use reports::Items;
 
 use super::batch::Batch;
-use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
+use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
 use super::process::{self, Process};
 use super::request_id::RequestId;
@@ -43,6 +43,7 @@ use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
+use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use ::tokio::net::{TcpStream, lookup_host};
 use ::tokio::sync::{mpsc, oneshot};
@@ -84,7 +85,7 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Command {
-    op: Op,
+    op: AnyOp,
     scope: Scope,
     deadline: Instant,
     reply: Reply,
@@ -507,12 +508,20 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn call<O: super::core::Operation>(&self, op: O) -> Result<O::Output, ClientError> {
-        self.run(op.into_op(), None).await.and_then(O::output)
+        self.run(op.into_op().into(), None).await.and_then(O::output)
     }
 
-    async fn run(&self, op: Op, shards: Option<ShardsSender>) -> Result<Answer, ClientError> {
+    /// Runs a call of any kind, and returns its reply.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn control<C: Control>(&self, call: C) -> Result<C::Reply, ClientError> {
+        self.run(AnyOp::from(call), None).await?.into_reply::<C>()
+    }
+
+    async fn run(&self, op: AnyOp, shards: Option<ShardsSender>) -> Result<Answer, ClientError> {
         let increments = match &op {
-            Op::Increment { batch, .. } => batch.len() as u64,
+            AnyOp::Op(Op::Increment { batch, .. }) => batch.len() as u64,
             _ => 0,
         };
         if !self.process.is_current() {
@@ -602,17 +611,17 @@ impl Driver {
             let Command { op, scope, deadline, reply } = command;
             self.core.select(scope);
             let until = Micros(1 + deadline.duration_since(self.origin).as_micros() as u64);
-            match self.core.submit(self.now(), op, until) {
+            match self.core.submit_any(self.now(), op, until) {
                 Ok(id) => {
                     self.replies.insert(id, reply);
                     busy = true;
                 }
                 // The caller has dropped its future if this fails.
-                Err(SubmitError::Refused(error)) => drop(reply.outcome.send(Err(error))),
-                Err(SubmitError::Full(op)) if self.replies.is_empty() || until <= self.now() => {
-                    drop(reply.outcome.send(Err(self.core.too_late(&op))));
+                Err(Rejected::Refused(error)) => drop(reply.outcome.send(Err(error))),
+                Err(Rejected::Full(op)) if self.replies.is_empty() || until <= self.now() => {
+                    drop(reply.outcome.send(Err(self.core.any_not_sent(&op, NO_ROOM))));
                 }
-                Err(SubmitError::Full(op)) => {
+                Err(Rejected::Full(op)) => {
                     self.refused = Some(Command { op, scope, deadline, reply });
                     return busy;
                 }

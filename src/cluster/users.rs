@@ -184,7 +184,7 @@ mod tests {
     use crate::mutant::assert_caught;
     use crate::types::limits::REQUEST_BYTES_MAX;
     use crate::types::user::{NamespaceFilter, Right, Rights, Token};
-    use crate::wire::calls::{AnyCall, Payload as _};
+    use crate::wire::calls::{AnyControl, Payload as _};
 
     fn user(name: &str, secret: u128) -> User {
         let hash = Token { revision: Revision(0), secret }.hash();
@@ -242,7 +242,7 @@ mod tests {
             let count = USERS_MAX.min(USERS_BYTES_MAX / stored_bytes(&nth(0)));
             let mut users = Users::of(UserList::of((0..count).map(nth).collect()));
             assert_eq!(UserList::decode(&users.list().encode()).as_ref(), Ok(users.list()));
-            let restore = AnyCall::from(RestoreUsers { users: users.all().to_vec(), last_drop: Revision(0) });
+            let restore = AnyControl::from(RestoreUsers { users: users.all().to_vec(), last_drop: Revision(0) });
             assert!(restore.encode().len() <= USERS_BYTES_MAX.min(REQUEST_BYTES_MAX));
             assert_eq!(
                 users.create(&CreateUser { user: nth(count), last_drop: Revision(0) }),

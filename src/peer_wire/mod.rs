@@ -49,7 +49,7 @@ use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, PartScope, Periods};
 use crate::types::session::{InputProgress, NamedSession, NamedState, RequestSeq};
 use crate::types::totals::{TopWindow, Totals};
-use crate::wire::calls::{AnyCall, Payload as _};
+use crate::wire::calls::{AnyControl, Payload as _};
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{
@@ -439,7 +439,7 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
         fb::PartKind::ChangeCluster => PartBody::ChangeCluster(encoded(bytes())?),
         fb::PartKind::ListNamespaces => PartBody::ListNamespaces,
         fb::PartKind::LearnNamespaces => PartBody::LearnNamespaces(encoded(bytes())?),
-        fb::PartKind::Call => PartBody::Call(Arc::new(AnyCall::decode(bytes())?)),
+        fb::PartKind::Call => PartBody::Call(Arc::new(AnyControl::decode(bytes())?)),
         other => return Err(unknown("a part", other.0)),
     })
 }

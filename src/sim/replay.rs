@@ -26,7 +26,7 @@ use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wal::Record;
 use crate::wire::calls::backups::RestoreNames;
-use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::calls::{AnyControl, Payload};
 
 /// A request of a session: its idempotency key.
 pub(super) type RequestKey = (SessionId, Sequence);
@@ -253,7 +253,7 @@ impl Replay {
                     }
                 }
                 CommandPart::Call(encoded) => {
-                    if let AnyCall::ResetWindows(call) = decode_call(encoded)? {
+                    if let AnyControl::ResetWindows(call) = decode_call(encoded)? {
                         items.extend(call.namespaces.iter().map(|id| LoggedChange::WindowsReset((*id, 0))));
                     }
                 }
@@ -346,7 +346,7 @@ fn cases_at(lists: command::CaseLists<'_>, offset: i64) -> Result<Vec<Case>, com
     lists.read(offset, &mut cases).map(|()| cases)
 }
 
-fn decode_call(encoded: &[u8]) -> Result<AnyCall, String> {
+fn decode_call(encoded: &[u8]) -> Result<AnyControl, String> {
     Payload::decode(encoded).map_err(|error| error.to_string())
 }
 
@@ -433,7 +433,7 @@ impl ReplayMeta {
                     self.change_cluster(&ClusterCommand::decode(bytes).map_err(|error| error.to_string())?);
                 }
                 MetaPart::Call(encoded) => {
-                    if let AnyCall::RestoreNames(call) = decode_call(encoded)? {
+                    if let AnyControl::RestoreNames(call) = decode_call(encoded)? {
                         self.restore_names(call);
                     } else {
                         _ = self.engine.apply_call(encoded);

@@ -21,36 +21,36 @@ use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
-use crate::wire::calls::{AnyCall, Call, Payload};
+use crate::wire::calls::{AnyControl, Control, Payload};
 
 /// The handler of each call.
-fn handler(call: &AnyCall) -> Handler<'_> {
+fn handler(call: &AnyControl) -> Handler<'_> {
     match call {
-        AnyCall::PlanCluster(call) => store_read(call, Store::plan_cluster),
-        AnyCall::LocateShards(call) => store_read(call, |store, _, _| match store.is_controller() {
+        AnyControl::PlanCluster(call) => store_read(call, Store::plan_cluster),
+        AnyControl::LocateShards(call) => store_read(call, |store, _, _| match store.is_controller() {
             true => store.controller.locate_shards(&store.cluster.state),
             false => Err(CallError::Postponed),
         }),
-        AnyCall::CreateCalendar(call) => meta_write(call, calendars::create),
-        AnyCall::SetZone(call) => meta_write(call, calendars::set_zone),
-        AnyCall::DescribeNamespace(call) => meta_read(call, calendars::describe),
-        AnyCall::ListUsers(call) => meta_read(call, users::list),
-        AnyCall::CreateUser(call) => meta_write(call, users::create),
-        AnyCall::DropUser(call) => meta_write(call, users::remove),
-        AnyCall::RestoreUsers(call) => meta_write(call, users::restore),
-        AnyCall::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
-        AnyCall::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
-        AnyCall::ReadRange(call) => Handler::Read(Box::new(|store, at| {
+        AnyControl::CreateCalendar(call) => meta_write(call, calendars::create),
+        AnyControl::SetZone(call) => meta_write(call, calendars::set_zone),
+        AnyControl::DescribeNamespace(call) => meta_read(call, calendars::describe),
+        AnyControl::ListUsers(call) => meta_read(call, users::list),
+        AnyControl::CreateUser(call) => meta_write(call, users::create),
+        AnyControl::DropUser(call) => meta_write(call, users::remove),
+        AnyControl::RestoreUsers(call) => meta_write(call, users::restore),
+        AnyControl::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
+        AnyControl::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
+        AnyControl::ReadRange(call) => Handler::Read(Box::new(|store, at| {
             store.output.events.extend(store.older_backups.check(store.now, &store.replicas[at], call));
             encoded(read_keys(&store.replicas[at], call))
         })),
-        AnyCall::ReadKeys(call) => store_read(call, |store, at, call| read_keys(&store.replicas[at], &call.0)),
-        AnyCall::ReadEventIds(call) => store_read(call, |store, at, call| read_ids(&store.replicas[at], call)),
-        AnyCall::RestoreEventIds(call) => shard_write(call, restore_ids),
-        AnyCall::RestoreNames(call) => meta_write(call, restore_names),
-        AnyCall::ResetWindows(call) => shard_write(call, reset_windows),
-        AnyCall::Admit(_) => Handler::Gateway,
-        AnyCall::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
+        AnyControl::ReadKeys(call) => store_read(call, |store, at, call| read_keys(&store.replicas[at], &call.0)),
+        AnyControl::ReadEventIds(call) => store_read(call, |store, at, call| read_ids(&store.replicas[at], call)),
+        AnyControl::RestoreEventIds(call) => shard_write(call, restore_ids),
+        AnyControl::RestoreNames(call) => meta_write(call, restore_names),
+        AnyControl::ResetWindows(call) => shard_write(call, reset_windows),
+        AnyControl::Admit(_) => Handler::Gateway,
+        AnyControl::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
     }
 }
 
@@ -72,7 +72,7 @@ impl From<ErrorCode> for CallError {
 /// The encoded reply of a handler.
 pub(crate) type CallResult = Result<Vec<u8>, CallError>;
 /// What the handler of a call returns.
-pub(crate) type Handled<C> = Result<<C as Call>::Reply, CallError>;
+pub(crate) type Handled<C> = Result<<C as Control>::Reply, CallError>;
 
 /// Runs in a store, with the position of the shard's replica.
 type InStore<'a> = Box<dyn FnOnce(&mut Store, usize) -> CallResult + 'a>;
@@ -94,22 +94,22 @@ fn encoded<R: Payload>(reply: Result<R, CallError>) -> CallResult {
 }
 
 /// A read that needs the whole store. It must do a bounded amount of work.
-fn store_read<C: Call>(call: &C, read: fn(&mut Store, usize, &C) -> Handled<C>) -> Handler<'_> {
+fn store_read<C: Control>(call: &C, read: fn(&mut Store, usize, &C) -> Handled<C>) -> Handler<'_> {
     Handler::Read(Box::new(move |store, position| encoded(read(store, position, call))))
 }
 
-fn meta_read<C: Call>(call: &C, read: fn(&MetaShard, &C) -> Handled<C>) -> Handler<'_> {
+fn meta_read<C: Control>(call: &C, read: fn(&MetaShard, &C) -> Handled<C>) -> Handler<'_> {
     Handler::Read(Box::new(move |store, position| {
         encoded(read(store.replicas[position].machine.meta().ok_or(ErrorCode::WrongShard)?, call))
     }))
 }
 
-fn meta_write<C: Call>(call: &C, write: fn(&mut MetaShard, &C) -> Handled<C>) -> Handler<'_> {
+fn meta_write<C: Control>(call: &C, write: fn(&mut MetaShard, &C) -> Handled<C>) -> Handler<'_> {
     Handler::MetaWrite(Box::new(move |meta| encoded(write(meta, call))))
 }
 
 /// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect already.
-fn shard_write<C: Call>(
+fn shard_write<C: Control>(
     call: &C,
     write: fn(&mut CountingShard, Index, Option<UnixSeconds>, &C) -> Handled<C>,
 ) -> Handler<'_> {
@@ -127,19 +127,19 @@ pub(super) fn answer(result: CallResult) -> PartAnswer {
 
 impl Store {
     /// Answers a call that needs no replica.
-    pub(super) fn answer_local_call(&self, call: &AnyCall) -> PartAnswer {
+    pub(super) fn answer_local_call(&self, call: &AnyControl) -> PartAnswer {
         let Handler::Local(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
         answer(read(self))
     }
 
     /// Answers a read from the present state.
-    pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyCall>) -> PartAnswer {
+    pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyControl>) -> PartAnswer {
         let Handler::Read(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
         reply_or_postpone(read(self, position), call, &self.replicas[position])
     }
 
     /// As the leader: answers a call, unless it has to be proposed.
-    pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyCall>) -> Option<PartAnswer> {
+    pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyControl>) -> Option<PartAnswer> {
         let is_meta = self.replicas[position].machine.meta().is_some();
         match handler(call) {
             Handler::Read(read) => Some(reply_or_postpone(read(self, position), call, &self.replicas[position])),
@@ -152,7 +152,7 @@ impl Store {
     }
 }
 
-fn reply_or_postpone(result: CallResult, call: &Arc<AnyCall>, replica: &Replica) -> PartAnswer {
+fn reply_or_postpone(result: CallResult, call: &Arc<AnyControl>, replica: &Replica) -> PartAnswer {
     match result {
         Err(CallError::Postponed) => replica.postpone(PartBody::Call(Arc::clone(call))),
         result => answer(result),
@@ -162,7 +162,7 @@ fn reply_or_postpone(result: CallResult, call: &Arc<AnyCall>, replica: &Replica)
 impl MetaShard {
     /// Applies a call from the log.
     pub(crate) fn apply_call(&mut self, encoded: &[u8]) -> Result<CallResult, ApplyError> {
-        let call = AnyCall::decode(encoded).map_err(ApplyError::Call)?;
+        let call = AnyControl::decode(encoded).map_err(ApplyError::Call)?;
         let Handler::MetaWrite(write) = handler(&call) else { return Err(ApplyError::WrongShard) };
         Ok(write(self))
     }
@@ -176,7 +176,7 @@ impl CountingShard {
         time: Option<UnixSeconds>,
         encoded: &[u8],
     ) -> Result<CallResult, ApplyError> {
-        let call = AnyCall::decode(encoded).map_err(ApplyError::Call)?;
+        let call = AnyControl::decode(encoded).map_err(ApplyError::Call)?;
         let Handler::ShardWrite(write) = handler(&call) else { return Err(ApplyError::WrongShard) };
         Ok(write(self, index, time))
     }

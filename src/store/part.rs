@@ -27,7 +27,7 @@ use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::{InputProgress, RequestSeq};
 use crate::types::status::StoreStatus;
 use crate::types::totals::{TopWindow, Totals};
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{ScanReply, ScanRequest, SessionList};
 use crate::wire::spec::{Route, Spec};
 
@@ -166,7 +166,7 @@ pub enum PartBody {
     /// Change the cluster.
     ChangeCluster(ClusterChange),
     /// A control request, as the client has sent it (`store/calls.rs`).
-    Call(Arc<AnyCall>),
+    Call(Arc<AnyControl>),
 }
 
 /// Who answers a part.
@@ -195,7 +195,7 @@ pub struct PartSpec {
 
 impl PartSpec {
     #[cold]
-    fn of_call(call: &AnyCall) -> PartSpec {
+    fn of_call(call: &AnyControl) -> PartSpec {
         let Spec { route, level, is_read, .. } = call.spec();
         let target = match route {
             Route::Gateway | Route::Store | Route::OwnStores | Route::AllNodes => Target::Store,

@@ -28,7 +28,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ReadToken, ShardId, UnixMillis, UnixSeconds};
 use crate::types::limits::{SCAN_PIECE_KEYS_MAX, TURN_LONG_READ_KEYS_MAX};
 use crate::types::namespace::PartScope;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::ScanRequest;
 
 /// A top-k read, a scan or a call of one shard. It waits for `Input::RunLongReads`.
@@ -46,7 +46,7 @@ enum LongReadKind {
     Top { k: u32, reading: ReadConsistency },
     TopRecent { k: u32, from: UnixSeconds, reading: ReadConsistency },
     Scan(ScanRequest),
-    Call(Arc<AnyCall>),
+    Call(Arc<AnyControl>),
 }
 
 /// The reads that wait.

@@ -51,7 +51,7 @@ use crate::types::operator::{Invitation, OperatorKey, PlannedNode};
 use crate::types::prng::mix;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::types::user::{LoginError, Token};
-use crate::wire::calls::{AnyCall, Payload as _, PlanCluster};
+use crate::wire::calls::{AnyControl, Payload as _, PlanCluster};
 use crate::wire::frame::FrameKind;
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{cluster_id, elements, number, root};
@@ -69,7 +69,7 @@ pub enum Request<'a> {
     /// The same with a token, to log in.
     Login(Hello<'a>, Token),
     /// A control request.
-    Call(AnyCall),
+    Call(AnyControl),
     /// Add deltas to counts.
     Increment(IncrementRequest<'a>),
     /// Conditional operations.
@@ -427,7 +427,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         Some(FrameKind::ChangeCluster) => cluster::decode_change(root(payload, 2)?),
         Some(FrameKind::PlanCluster) => PlanCluster::decode(payload)
             .map(|PlanCluster { leaving, joining }| Request::PlanCluster { leaving, joining }),
-        Some(FrameKind::Call) => AnyCall::decode(payload).map(Request::Call),
+        Some(FrameKind::Call) => AnyControl::decode(payload).map(Request::Call),
         Some(FrameKind::JoinCluster) => cluster::decode_join(root(payload, 1)?),
         Some(FrameKind::OpenSession) => decode_open(root(payload, 1)?),
         Some(FrameKind::AttachSession) => {

@@ -15,7 +15,7 @@ use crate::types::operation::Case;
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::update::Update;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::CallRef;
 use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
@@ -128,47 +128,46 @@ impl<'a> Spec<'a> {
     }
 }
 
-impl AnyCall {
+impl<'a> CallRef<'a> {
     /// The row of this call.
-    #[must_use]
-    pub fn spec(&self) -> Spec<'_> {
+    pub(super) fn spec(self) -> Spec<'a> {
         match self {
-            AnyCall::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
+            CallRef::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
                 .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
-            AnyCall::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::SPLITS)
+            CallRef::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::SPLITS)
                 .shard_bytes(super::calls::ShardLocations::SHARD_BYTES_MAX),
-            AnyCall::ListUsers(_) => {
+            CallRef::ListUsers(_) => {
                 Spec::read(Access::Operator, Route::Meta, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
-            AnyCall::CreateUser(_) | AnyCall::DropUser(_) | AnyCall::RestoreUsers(_) => {
+            CallRef::CreateUser(_) | CallRef::DropUser(_) | CallRef::RestoreUsers(_) => {
                 Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
-            AnyCall::ReadRange(call) => backup(call.from.hash, FormatLevel::CALLS, RangeReply::BYTES_MAX),
-            AnyCall::ReadKeys(ReadKeys(call)) => backup(call.from.hash, FormatLevel::EVENT_IDS, RangeReply::BYTES_MAX),
-            AnyCall::ReadEventIds(call) => backup(call.from.0, FormatLevel::EVENT_IDS, EventIdsReply::BYTES_MAX),
-            AnyCall::RestoreEventIds(call) => {
+            CallRef::ReadRange(call) => backup(call.from.hash, FormatLevel::CALLS, RangeReply::BYTES_MAX),
+            CallRef::ReadKeys(ReadKeys(call)) => backup(call.from.hash, FormatLevel::EVENT_IDS, RangeReply::BYTES_MAX),
+            CallRef::ReadEventIds(call) => backup(call.from.0, FormatLevel::EVENT_IDS, EventIdsReply::BYTES_MAX),
+            CallRef::RestoreEventIds(call) => {
                 Spec::write(Access::Cluster(Admin), Route::Owner(call.first_hash()), FormatLevel::EVENT_IDS)
             }
-            AnyCall::ReadCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALLS)
+            CallRef::ReadCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALLS)
                 .reply_bytes(CatalogReply::BYTES_MAX),
-            AnyCall::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
-            AnyCall::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
-            AnyCall::Admit(call) => Spec::write(Access::Admission(call), Route::Gateway, FormatLevel::CALLS)
+            CallRef::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
+            CallRef::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
+            CallRef::Admit(call) => Spec::write(Access::Admission(call), Route::Gateway, FormatLevel::CALLS)
                 .reply_bytes(CLUSTER_STATE_BYTES_MAX),
-            AnyCall::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
-            AnyCall::CreateCalendar(call) => {
+            CallRef::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
+            CallRef::CreateCalendar(call) => {
                 Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta, FormatLevel::CALENDARS)
                     .reply_bytes(calendars::REPLY_BYTES_MAX)
             }
-            AnyCall::SetZone(call) => {
+            CallRef::SetZone(call) => {
                 Spec::write(Access::Namespace(Manage, call.id), Route::Meta, FormatLevel::CALENDARS)
                     .reply_bytes(calendars::REPLY_BYTES_MAX)
             }
-            AnyCall::DescribeNamespace(call) => {
+            CallRef::DescribeNamespace(call) => {
                 Spec::read(Access::Namespace(Read, call.0), Route::Meta, FormatLevel::CALENDARS)
                     .reply_bytes(calendars::REPLY_BYTES_MAX)
             }
-            AnyCall::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
+            CallRef::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
                 .reply_bytes(CatalogReply::BYTES_MAX),
         }
     }

@@ -262,7 +262,7 @@ impl Connection {
     pub fn admit(&mut self, request: Admit) -> Result<Admitted, ClientError> {
         self.ready_to_send()?;
         let call = request.into();
-        let request_id = self.pipeline.request(Expected::Call, |encoder, out, id| encoder.call(out, id, &call));
+        let request_id = self.pipeline.request(Expected::Call, |encoder, out, id| encoder.control(out, id, &call));
         match self.receive_until(Some(request_id), self.deadline()).map_err(|error| in_doubt(&error))?.1 {
             Reply::Call(reply) => Admitted::decode(&reply).map_err(|_| unexpected_reply()),
             Reply::Error { code, text } => Err(change_error(code, text)),

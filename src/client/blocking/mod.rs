@@ -66,7 +66,7 @@ pub use reports::Items;
 pub use sockets::Wakeup;
 pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
 
-use super::core::{self, Answer, ClusterOp, Delivery, Event, LinkId, Named, Op, OpId, SubmitError};
+use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::process::{self, Process};
 use super::request_id::RequestId;
 use super::resolved::Resolved;
@@ -82,6 +82,7 @@ use crate::types::ids::{Micros, NodeNumber, Sequence};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
 use crate::types::update::{Bounds, Update};
+use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
 use descriptor::Descriptor;
 use dial::Dialling;
@@ -480,12 +481,24 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub fn call<O: super::core::Operation>(&mut self, op: O) -> Result<O::Output, ClientError> {
-        let id = self.submit(op.into_op())?;
+        self.run(op.into_op().into()).and_then(O::output)
+    }
+
+    /// Runs a call of any kind, and returns its reply.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn control<C: Control>(&mut self, call: C) -> Result<C::Reply, ClientError> {
+        self.run(AnyOp::from(call))?.into_reply::<C>()
+    }
+
+    fn run(&mut self, op: AnyOp) -> Result<Answer, ClientError> {
+        let id = self.submit_any(op)?;
         loop {
             if let Some(index) = self.done.iter().position(|(done, _)| *done == id)
                 && let Some((_, result)) = self.done.remove(index)
             {
-                return result.and_then(O::output);
+                return result;
             }
             self.turn();
         }
@@ -498,6 +511,14 @@ impl Client {
     /// # Errors
     /// The operation is invalid, or too many others were in flight until the timeout. It was not sent.
     pub fn submit(&mut self, op: Op) -> Result<OpId, ClientError> {
+        self.submit_any(op.into())
+    }
+
+    /// Like [`Client::submit`], also for calls that are no [`Op`].
+    ///
+    /// # Errors
+    /// As for [`Client::submit`].
+    pub fn submit_any(&mut self, op: AnyOp) -> Result<OpId, ClientError> {
         self.resume();
         let timeout_micros = self.timeout().as_micros() as u64;
         // On a slow network, a bulk load would otherwise use up its timeouts in the client's own queue.
@@ -508,19 +529,19 @@ impl Client {
         let mut op = op;
         loop {
             if self.interactive.is_stopped() {
-                return Err(self.core.not_sent(&op, None, "cancelled before it was sent".to_owned()));
+                return Err(self.core.any_not_sent(&op, "cancelled before it was sent"));
             }
             let now = self.now();
-            match self.core.submit(now, op, deadline) {
+            match self.core.submit_any(now, op, deadline) {
                 Ok(id) => {
                     self.take_output();
                     self.send();
                     self.called = Instant::now();
                     return Ok(id);
                 }
-                Err(SubmitError::Refused(error)) => return Err(error),
-                Err(SubmitError::Full(back)) if now < deadline && self.core.in_flight() > 0 => op = back,
-                Err(SubmitError::Full(back)) => return Err(self.core.too_late(&back)),
+                Err(Rejected::Refused(error)) => return Err(error),
+                Err(Rejected::Full(back)) if now < deadline && self.core.in_flight() > 0 => op = back,
+                Err(Rejected::Full(back)) => return Err(self.core.any_not_sent(&back, NO_ROOM)),
             }
             self.turn();
         }

@@ -2,7 +2,7 @@
 
 use super::descriptor::Descriptor;
 use super::{Client, Wakeup};
-use crate::client::core::{Answer, Op, OpId, SubmitError};
+use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Rejected, SubmitError};
 use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
 use crate::types::ids::{KeyHash, Micros, ShardId};
 use rustix::event::epoll::EventFlags;
@@ -57,11 +57,28 @@ impl Polled {
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.
     pub fn submit(&mut self, op: Op, scope: Scope, deadline: Micros) -> Result<OpId, SubmitError> {
+        self.start(scope, deadline, |core, now, deadline| core.submit(now, op, deadline))
+    }
+
+    /// Like [`Polled::submit`], also for calls that are no [`Op`].
+    ///
+    /// # Errors
+    /// As for [`Polled::submit`].
+    pub fn submit_any(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
+        self.start(scope, deadline, |core, now, deadline| core.submit_any(now, op, deadline))
+    }
+
+    fn start<E>(
+        &mut self,
+        scope: Scope,
+        deadline: Micros,
+        submit: impl FnOnce(&mut Core, Micros, Micros) -> Result<OpId, E>,
+    ) -> Result<OpId, E> {
         let client = &mut self.0;
         client.core.select(scope);
         // Even the shortest timeout gives a result, and not an error here.
         let now = client.now();
-        let id = client.core.submit(now, op, deadline.max(now.plus(1)))?;
+        let id = submit(&mut client.core, now, deadline.max(now.plus(1)))?;
         client.take_output();
         client.send();
         Ok(id)

@@ -44,7 +44,7 @@ impl Client {
         loop {
             let (scope, op) = report.request();
             self.select(scope);
-            let result = self.call(op);
+            let result = self.run(op);
             self.select(selected);
             if let Some(output) = report.step(result, &self.shard_starts())? {
                 return Ok(output);

@@ -1,8 +1,8 @@
 //! What the `call` method of the clients takes: an [`Op`], or a typed control request.
 
 use super::{Answer, Op};
-use crate::client::{ClientError, unexpected_reply};
-use crate::wire::calls::{Call, Payload};
+use crate::client::ClientError;
+use crate::wire::calls::Call;
 
 /// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its reply.
 pub trait Operation {
@@ -39,7 +39,6 @@ impl<C: Call> Operation for C {
     }
 
     fn output(answer: Answer) -> Result<C::Reply, ClientError> {
-        let Answer::Called(reply) = answer else { return Err(unexpected_reply()) };
-        C::Reply::decode(&reply).map_err(|_| unexpected_reply())
+        answer.decode()
     }
 }

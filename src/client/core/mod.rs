@@ -43,6 +43,7 @@
 //! inputs.
 
 mod answers;
+mod any_op;
 mod call;
 mod cluster;
 mod flow;
@@ -78,6 +79,7 @@ use crate::types::session::{Credentials, InputProgress};
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::AnyCall;
 use crate::wire::client::{NamespacesRequest, ScanRequest};
+pub use any_op::{AnyOp, Rejected};
 pub use call::Operation;
 pub use cluster::{ClusterAnswer, ClusterOp};
 use hedging::HedgePolicy;
@@ -93,7 +95,7 @@ use std::sync::Arc;
 const REASON_CHARACTERS_MAX: usize = 300;
 /// Endpoints that an error names, each with its reason.
 const REASONS_MAX: usize = 8;
-const NO_ROOM: &str = "timed out: too many requests were in flight to send it";
+pub(super) const NO_ROOM: &str = "timed out: too many requests were in flight to send it";
 
 /// Identifies an operation. Never reused in a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -400,14 +402,27 @@ impl Client {
         }
         let closing = if matches!(op, Op::Close | Op::CloseTracked { .. }) { Some(self.closing()?) } else { None };
         let bytes = operation::bytes(&op);
+        if self.is_full(bytes) || !self.has_room(number, &op) {
+            return Err(SubmitError::Full(op));
+        }
+        let request = Request::of(op, closing, self.next_opening());
+        Ok(self.enqueue(now, Pending::new(request, bytes, now, deadline), number))
+    }
+
+    /// Whether there is no room for an operation of this size.
+    fn is_full(&self, bytes: usize) -> bool {
         let taken = self.in_flight().max(self.output.done.len());
         let Config { requests_max, request_bytes_max, .. } = self.options().config;
         let full = taken > 0 && self.bytes + bytes > request_bytes_max;
-        if full || taken >= requests_max || !self.has_room(number, &op) {
-            return Err(SubmitError::Full(op));
-        }
-        let opening = OpeningId(self.prng.bits() | 1);
-        let mut pending = Pending::new(Request::of(op, closing, opening), bytes, now, deadline);
+        full || taken >= requests_max
+    }
+
+    fn next_opening(&mut self) -> OpeningId {
+        OpeningId(self.prng.bits() | 1)
+    }
+
+    /// Starts an operation that was checked.
+    fn enqueue(&mut self, now: Micros, mut pending: Pending, number: Option<Sequence>) -> OpId {
         pending.scope = self.scope;
         if let Request::Resolve { keys, .. } = &mut pending.request
             && self.scope != Scope::default()
@@ -432,7 +447,7 @@ impl Client {
         } else {
             Stage::Ready
         };
-        if closing.is_some()
+        if matches!(pending.request, Request::Close { .. })
             && let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key))
         {
             numbers.closing = !mutant!("numbers-after-close");
@@ -448,7 +463,7 @@ impl Client {
             self.push_ready(id);
         }
         self.pump(now);
-        Ok(id)
+        id
     }
 
     /// The error of an operation that reached its deadline before there was room for it.
@@ -459,7 +474,7 @@ impl Client {
 
     /// The error of an operation that was not sent, with a code if it is invalid. If its number was used before, by
     /// this client or an earlier holder of the session, the outcome of that attempt is unknown.
-    pub(super) fn not_sent(&self, op: &Op, code: Option<ErrorCode>, text: String) -> ClientError {
+    fn not_sent(&self, op: &Op, code: Option<ErrorCode>, text: String) -> ClientError {
         match op {
             Op::Increment { batch, delivery, .. }
                 if let Some(number) = delivery.number().filter(|number| self.was_used(*number)) =>

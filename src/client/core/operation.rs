@@ -17,7 +17,7 @@ use crate::types::namespace::Scope;
 use crate::types::operation::Operations;
 use crate::types::session::{Credentials, InputProgress, Opened};
 use crate::types::update::Update;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::calendars::SetZone;
 use crate::wire::client::{NamespacesRequest, ScanRequest, SessionStamp};
 use crate::wire::spec::Route;
@@ -30,7 +30,7 @@ const OUTCOME_EVENT_BYTES: usize = 24;
 /// The same for each conditional operation.
 const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
-const OPERATION_BYTES: usize = 512;
+pub(super) const OPERATION_BYTES: usize = 512;
 /// From this size on, an attempt is a *bulk* transfer: repeating it adds noticeable load.
 pub(super) const BULK_BYTES_MIN: usize = 4 << 10;
 /// A bulk transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow commit.
@@ -100,7 +100,7 @@ pub(super) enum Request {
     },
     Cluster(Box<ClusterOp>),
     Namespaces(NamespacesRequest),
-    Call(Box<AnyCall>),
+    Call(Box<AnyControl>),
     /// Sends nothing. It ends when the client is connected to a server.
     Connect,
 }
@@ -401,7 +401,7 @@ impl Pending {
             Request::ForgetSession { name, version } => pipeline
                 .request(Expected::Forgotten, |encoder, out, id| encoder.forget_session(out, id, name, *version)),
             Request::Cluster(op) => op.write(pipeline),
-            Request::Call(call) => pipeline.request(Expected::Call, |encoder, out, id| encoder.call(out, id, call)),
+            Request::Call(call) => pipeline.request(Expected::Call, |encoder, out, id| encoder.control(out, id, call)),
             Request::Namespaces(request) => {
                 pipeline.request(Expected::Namespaces, |encoder, out, id| encoder.namespaces(out, id, request))
             }
@@ -438,6 +438,16 @@ pub(super) fn bytes(op: &Op) -> usize {
 }
 
 impl Request {
+    /// The request for a call. `opening` becomes its nonce, if it needs one.
+    pub(super) fn of_call(mut call: AnyControl, opening: OpeningId) -> Request {
+        if let AnyControl::SetZone(SetZone { nonce, .. }) = &mut call
+            && *nonce == 0
+        {
+            *nonce = opening.0;
+        }
+        Request::Call(Box::new(call))
+    }
+
     /// The request for an operation that was submitted. `closing` is the session to close, with its last sequence
     /// number. `opening` identifies this opening of a named session.
     pub(super) fn of(op: Op, closing: Option<(Credentials, Sequence)>, opening: OpeningId) -> Request {
@@ -460,10 +470,7 @@ impl Request {
             Op::CloseTracked { input } => close(input),
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
-            Op::Call(AnyCall::SetZone(call)) if call.nonce == 0 => {
-                Request::Call(Box::new(SetZone { nonce: opening.0, ..call }.into()))
-            }
-            Op::Call(call) => Request::Call(Box::new(call)),
+            Op::Call(call) => Request::of_call(call.into(), opening),
             Op::Cluster(op) => Request::Cluster(op),
             Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {
                 Request::Namespaces(NamespacesRequest::Set { id, change, nonce: opening.0 })

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::operation::{self, BULK_BYTES_MIN, Stage};
-use super::{Client, Delivery, Op, OpId};
+use super::{AnyOp, Client, Delivery, Op, OpId};
 use crate::types::ids::Micros;
 use crate::types::window::CongestionWindow;
 
@@ -53,10 +53,9 @@ impl Pacer {
 impl Client {
     /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should if the
     /// window is full. But a cluster that applies no batch for a third of the timeout may be down rather than slow.
-    pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &Op, timeout_micros: u64) -> bool {
+    pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &AnyOp, timeout_micros: u64) -> bool {
         !self.pacer.window.has_room()
-            && matches!(op, Op::Increment { .. })
-            && operation::bytes(op) >= BULK_BYTES_MIN
+            && matches!(op, AnyOp::Op(op @ Op::Increment { .. }) if operation::bytes(op) >= BULK_BYTES_MIN)
             && now < self.pacer.waiting_since.get_or_insert(now).plus(timeout_micros / 3)
     }
 

@@ -5,7 +5,7 @@
 //! rows of the lost scan, the listing fails: it never returns a key twice.
 
 use super::{Report, Scan, ShardStarts, get, refused};
-use crate::client::core::{Answer, Op};
+use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, pack, process};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
@@ -89,9 +89,9 @@ impl PageReport {
 impl Report for PageReport {
     type Output = Page;
 
-    fn request(&self) -> (Scope, Op) {
+    fn request(&self) -> (Scope, AnyOp) {
         let piece = self.scan.as_ref().and_then(|scan| scan.request(&self.prefix));
-        (self.scope, piece.unwrap_or_else(|| get(&pack(&["?"]).expect("a valid key"))))
+        (self.scope, piece.unwrap_or_else(|| get(&pack(&["?"]).expect("a valid key"))).into())
     }
 
     fn step(&mut self, result: Result<Answer, ClientError>, shards: &ShardStarts) -> Result<Option<Page>, ClientError> {

@@ -32,7 +32,7 @@ pub use top::TopOfPeriods;
 #[doc(hidden)]
 pub use {namespaces::NamespacesReport, rank::RankReport, scan::Scan, series::SeriesReport, top::TopReport};
 
-use super::core::{Answer, Op};
+use super::core::{Answer, AnyOp, Op};
 use super::{ClientError, Scope};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -54,7 +54,7 @@ pub trait Report {
     type Output;
 
     /// The request to send now.
-    fn request(&self) -> (Scope, Op);
+    fn request(&self) -> (Scope, AnyOp);
 
     /// Takes the result of that request, and the client's shard map after it.
     fn step(

@@ -1,7 +1,7 @@
 //! Namespaces with their calendars. The list of namespaces has no calendars, so each takes a request.
 
 use super::{Report, ShardStarts};
-use crate::client::core::{Answer, Op, Operation};
+use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{ClientError, Namespace, NamespaceInfo, Scope};
 use crate::types::error::ErrorCode;
 use crate::wire::calls::calendars::DescribeNamespace;
@@ -33,9 +33,9 @@ impl NamespacesReport {
 impl Report for NamespacesReport {
     type Output = Vec<NamespaceInfo>;
 
-    fn request(&self) -> (Scope, Op) {
-        let describe = |at: &usize| DescribeNamespace(self.namespaces[*at].namespace.id).into_op();
-        (Scope::default(), self.unread.last().map_or(Op::Namespaces(NamespacesRequest::List), describe))
+    fn request(&self) -> (Scope, AnyOp) {
+        let describe = |at: &usize| DescribeNamespace(self.namespaces[*at].namespace.id).into();
+        (Scope::default(), self.unread.last().map_or(Op::Namespaces(NamespacesRequest::List).into(), describe))
     }
 
     fn step(
@@ -46,7 +46,7 @@ impl Report for NamespacesReport {
         let Some(at) = self.unread.pop() else {
             return Ok(NamespacesReport::of(result?.into_namespaces()?).map(|report| *self = report).err());
         };
-        match described(&self.namespaces[at].namespace, result.and_then(DescribeNamespace::output)) {
+        match described(&self.namespaces[at].namespace, result.and_then(Answer::into_reply::<DescribeNamespace>)) {
             Err(error) if error.code() == Some(ErrorCode::NoNamespace) => _ = self.namespaces.remove(at),
             info => self.namespaces[at] = info?,
         }

@@ -1,7 +1,7 @@
 //! A key's position among the highest counts. Shards keep no order of the other keys.
 
 use super::{Depth, Report, ShardStarts, get, refused};
-use crate::client::core::{Answer, Op};
+use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, pack};
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
@@ -39,9 +39,9 @@ impl RankReport {
 impl Report for RankReport {
     type Output = Option<Rank>;
 
-    fn request(&self) -> (Scope, Op) {
+    fn request(&self) -> (Scope, AnyOp) {
         // A single reply gives the result, so the period need not be fixed.
-        (self.scope, self.depth.map_or_else(|| get(&self.key), Depth::request))
+        (self.scope, self.depth.map_or_else(|| get(&self.key), Depth::request).into())
     }
 
     fn step(

@@ -2,7 +2,7 @@
 
 use super::periods::PeriodWalk;
 use super::{Report, ShardStarts, get};
-use crate::client::core::{Answer, Op};
+use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, pack, unexpected_reply};
 use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
@@ -52,8 +52,8 @@ impl SeriesReport {
 impl Report for SeriesReport {
     type Output = Series;
 
-    fn request(&self) -> (Scope, Op) {
-        (self.walk.scope(), get(&self.key))
+    fn request(&self) -> (Scope, AnyOp) {
+        (self.walk.scope(), get(&self.key).into())
     }
 
     fn step(&mut self, result: Result<Answer, ClientError>, _: &ShardStarts) -> Result<Option<Series>, ClientError> {

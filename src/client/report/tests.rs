@@ -33,7 +33,7 @@ fn run<R: Report>(tables: &[Table], ticks: bool, report: Result<R, ClientError>)
     let code = |error: ClientError| error.code().expect("a refusal");
     let (mut report, mut present, empty) = (report.map_err(code)?, tables.len() as u64, Table::new());
     loop {
-        let (scope, op) = report.request();
+        let (scope, AnyOp::Op(op)) = report.request() else { panic!("a call") };
         let number = scope.at.map_or(present, |at| at.0.isqrt());
         present += u64::from(ticks);
         let table = tables.get((number as usize).wrapping_sub(1)).unwrap_or(&empty);
@@ -135,7 +135,9 @@ fn a_lost_scan_is_an_error_once_a_page_has_its_rows() {
     piece.counts.iter().for_each(|_| piece.keys.push(&[0; KEY_BYTES_MAX]));
     let cursor = report.step(Ok(Answer::Scanned(piece)), &shards).unwrap().unwrap().next.unwrap().to_string();
     let mut report = PageReport::new(Scope::default(), b"", cursor.parse().ok()).unwrap();
-    assert!(matches!(report.request(), (scope, Op::ScanPrefix { scan, .. }) if scope.at == period && scan.piece == 1));
+    assert!(
+        matches!(report.request(), (scope, AnyOp::Op(Op::ScanPrefix { scan, .. })) if scope.at == period && scan.piece == 1)
+    );
     assert_eq!(report.step(lost(), &shards).err(), lost().err());
     for bad in ["", "x", "1.2.3.4.5", "1.2.3.4.5.6", "1.2.3.4.5.99999999999.7"] {
         assert!(bad.parse::<Cursor>().is_err(), "{bad}");

@@ -8,7 +8,7 @@
 use super::periods::PeriodWalk;
 use super::{Depth, Report, ShardStarts, get, refused};
 use crate::client::batch::check_key;
-use crate::client::core::{Answer, Op};
+use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, check_top_k};
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
@@ -157,10 +157,10 @@ impl TopReport {
 impl Report for TopReport {
     type Output = TopOfPeriods;
 
-    fn request(&self) -> (Scope, Op) {
+    fn request(&self) -> (Scope, AnyOp) {
         match self.round.next_read() {
-            Some((start, keys)) => (self.walk.at(start), get(keys)),
-            None => (self.walk.scope(), self.depth.request()),
+            Some((start, keys)) => (self.walk.at(start), get(keys).into()),
+            None => (self.walk.scope(), self.depth.request().into()),
         }
     }
 

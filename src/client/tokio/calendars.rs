@@ -12,7 +12,7 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
     pub async fn create_calendar(&self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        self.call(settings).await
+        self.control(settings).await
     }
 
     /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.
@@ -20,7 +20,7 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: the namespace has no calendar, or the zone is unknown.
     pub async fn set_zone(&self, namespace: &Namespace, zone: &str) -> Result<NamespaceInfo, ClientError> {
-        self.call(SetZone::new(namespace.id, zone)).await
+        self.control(SetZone::new(namespace.id, zone)).await
     }
 
     /// Reads the calendar of a namespace. It sends no request if the namespace cannot have one.
@@ -31,7 +31,7 @@ impl Client {
         if !namespace.may_have_calendar() {
             return Ok(namespace.clone().into());
         }
-        described(namespace, self.call(DescribeNamespace(namespace.id)).await)
+        described(namespace, self.control(DescribeNamespace(namespace.id)).await)
     }
 
     /// Like [`Client::namespaces`], with their calendars.

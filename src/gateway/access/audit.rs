@@ -6,7 +6,7 @@
 use crate::cluster::namespaces::Namespaces;
 use crate::types::ids::{Micros, NamespaceId};
 use crate::types::user::Right;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{NamespacesRequest, Request};
 use crate::wire::spec::{Access, Route, Spec};
 
@@ -131,15 +131,15 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Finalize { .. } => "finalize the upgrade".into(),
         Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
         Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
-        Request::Call(AnyCall::CreateUser(call)) => {
+        Request::Call(AnyControl::CreateUser(call)) => {
             format!("create user {} with {:?}", call.user.name, call.user.rights)
         }
-        Request::Call(AnyCall::CreateCalendar(call)) => format!("create namespace {:?}", call.name),
-        Request::Call(AnyCall::SetZone(call)) => {
+        Request::Call(AnyControl::CreateCalendar(call)) => format!("create namespace {:?}", call.name),
+        Request::Call(AnyControl::SetZone(call)) => {
             format!("set the time zone of {} to {}", namespace(call.id), call.zone)
         }
-        Request::Call(AnyCall::Admit(call)) => format!("join as {:?}", call.description.clients),
-        Request::Call(AnyCall::DropUser(call)) => format!("drop user {}", call.name),
+        Request::Call(AnyControl::Admit(call)) => format!("join as {:?}", call.description.clients),
+        Request::Call(AnyControl::DropUser(call)) => format!("drop user {}", call.name),
         Request::Call(call) => call.name().into(),
     }
 }

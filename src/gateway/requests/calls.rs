@@ -7,13 +7,13 @@ use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::spec::Route;
 
 /// A call that has no reply yet.
 pub(crate) struct PendingCall {
-    call: Arc<AnyCall>,
+    call: Arc<AnyControl>,
     /// The kind of the reply's frame. A request that is older than calls has its own.
     reply_kind: FrameKind,
     /// The replies so far, merged.
@@ -24,7 +24,7 @@ pub(crate) struct PendingCall {
 }
 
 impl PendingCall {
-    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyCall, reply_kind: FrameKind) -> Self {
+    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyControl, reply_kind: FrameKind) -> Self {
         let call = Arc::new(call);
         let body = PartBody::Call(Arc::clone(&call));
         match call.spec().route {

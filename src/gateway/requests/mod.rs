@@ -37,7 +37,7 @@ use crate::types::namespace::PartScope;
 use crate::types::operator::PlannedNode;
 use crate::types::session::Credentials;
 use crate::types::update::Bounds;
-use crate::wire::calls::{AnyCall, PlanCluster};
+use crate::wire::calls::{AnyControl, PlanCluster};
 use crate::wire::client::Request;
 use crate::wire::frame::FrameKind;
 use crate::wire::spec::Route;
@@ -122,10 +122,10 @@ impl RequestState {
             Request::Namespaces(request) => Self::Namespaces(PendingNamespaces::start(sender, &request)),
             Request::Status => Self::Status(PendingStatus::start(sender, &view.config)),
             Request::Finalize { without } => Self::Finalize(Finalization::start(sender, view.present_nodes(), without)),
-            Request::Call(AnyCall::Admit(call)) => {
+            Request::Call(AnyControl::Admit(call)) => {
                 cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))
             }
-            Request::Call(call @ (AnyCall::CreateCalendar(_) | AnyCall::SetZone(_))) => {
+            Request::Call(call @ (AnyControl::CreateCalendar(_) | AnyControl::SetZone(_))) => {
                 Self::AwaitsZone(ZoneCall(Box::new(call)))
             }
             Request::Call(call) if call.spec().route == Route::MetaThenAllStores => {

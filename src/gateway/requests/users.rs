@@ -24,7 +24,7 @@ use crate::types::ids::Micros;
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::calls::users::{ConfirmUsers, UsersChanged};
-use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::calls::{AnyControl, Payload};
 use crate::wire::frame::FrameKind;
 
 /// First pause between two rounds of requests for a confirmation. It doubles with each round.
@@ -49,7 +49,7 @@ struct Confirming {
 }
 
 impl UsersChange {
-    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyCall) -> Self {
+    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyControl) -> Self {
         UsersChange { call: PendingCall::start(sender, call, FrameKind::CallReply), confirming: None }
     }
 
@@ -72,7 +72,7 @@ impl UsersChange {
                 |at: &StoreLocation| at.node != ticket.origin.node && mutant!("only-own-node-confirms-users");
             confirming.stores = state.stores().into_iter().map(|at| (at, is_skipped(&at))).collect();
         }
-        let call = Arc::new(AnyCall::from(ConfirmUsers(revision)));
+        let call = Arc::new(AnyControl::from(ConfirmUsers(revision)));
         for (part, (at, _)) in (1..).zip(&confirming.stores).filter(|(_, (_, has_confirmed))| !has_confirmed) {
             sender.send_to_store(part, *at, PartBody::Call(Arc::clone(&call)));
         }

@@ -8,19 +8,19 @@ use super::calls::PendingCall;
 use crate::gateway::routing::PartSender;
 use crate::gateway::view::ClusterView;
 use crate::types::calendar::UtcOffsets;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::calendars::{CreateCalendar, SetZone};
 use crate::wire::frame::FrameKind;
 
 /// A [`CreateCalendar`] or a [`SetZone`] that was not sent yet.
-pub(crate) struct ZoneCall(pub(super) Box<AnyCall>);
+pub(crate) struct ZoneCall(pub(super) Box<AnyControl>);
 
 impl ZoneCall {
     /// The zone to read, unless the client has sent the offsets.
     pub(crate) fn missing_zone(&self) -> Option<&str> {
         match &*self.0 {
-            AnyCall::CreateCalendar(CreateCalendar { zone, offsets: None, .. })
-            | AnyCall::SetZone(SetZone { zone, offsets: None, .. }) => Some(zone),
+            AnyControl::CreateCalendar(CreateCalendar { zone, offsets: None, .. })
+            | AnyControl::SetZone(SetZone { zone, offsets: None, .. }) => Some(zone),
             _ => None,
         }
     }
@@ -33,8 +33,8 @@ impl ZoneCall {
         read: Option<UtcOffsets>,
     ) -> RequestState {
         let call = match (*self.0).clone() {
-            AnyCall::CreateCalendar(call) => CreateCalendar { offsets: call.offsets.or(read), ..call }.into(),
-            AnyCall::SetZone(call) => {
+            AnyControl::CreateCalendar(call) => CreateCalendar { offsets: call.offsets.or(read), ..call }.into(),
+            AnyControl::SetZone(call) => {
                 SetZone { offsets: call.offsets.or(read), time: view.unix_time(sender.now), ..call }.into()
             }
             call => call,

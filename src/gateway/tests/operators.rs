@@ -125,7 +125,7 @@ fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
     let request = |subject: &mut Subject, expires, answer: PartAnswer| {
         let call = admit(InvitationPurpose::Join { expires: UnixSeconds(expires) });
         let join = ClusterChange::Join { invitation: 5, replaces: None, description: call.description.clone() };
-        subject.send(|encoder, out| encoder.call(out, 1, &call.into()));
+        subject.send(|encoder, out| encoder.control(out, 1, &call.into()));
         let (mut replies, parts) = subject.output();
         for PartRequest { ticket, shard, body } in parts {
             assert_eq!(body, PartBody::ChangeCluster(join.clone()), "neither the code nor the proof leaves the node");

@@ -12,7 +12,7 @@ use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, Reset
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
-use crate::wire::calls::{AnyCall, PlanCluster};
+use crate::wire::calls::{AnyControl, PlanCluster};
 use crate::wire::client::OperateOptions;
 use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
 
@@ -138,11 +138,11 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
     ] {
         add(needs, &|e, out| e.namespaces(out, 1, &request));
     }
-    calls(id, name).iter().for_each(|(needs, call)| add(*needs, &|e, out| e.call(out, 1, call)));
+    calls(id, name).iter().for_each(|(needs, call)| add(*needs, &|e, out| e.control(out, 1, call)));
     all
 }
 
-fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyCall)> {
+fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
     let user = User { name: "app".into(), rights: Rights::of(Right::Read), ..User::default() };
     vec![
         (Needs::Anywhere(Right::Monitor), PlanCluster::default().into()),
@@ -222,7 +222,7 @@ fn the_table_has_every_kind_of_request() {
         (FrameKind::Hello as u8 + 1..FrameKind::PeerHello as u8).filter(|kind| FrameKind::from_u8(*kind).is_some());
     assert_eq!(kinds, of_clients.collect());
     let tested: BTreeSet<&str> = calls(OWN, "own").iter().map(|(_, call)| call.name()).collect();
-    assert_eq!(tested, AnyCall::KINDS.iter().map(|(_, name)| *name).collect(), "add the new call to `calls`");
+    assert_eq!(tested, AnyControl::KINDS.iter().map(|(_, name)| *name).collect(), "add the new call to `calls`");
 }
 
 #[test]

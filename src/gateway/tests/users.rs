@@ -114,7 +114,7 @@ fn drop_own_user(unreachable: Option<StoreLocation>) -> UsersChanged {
     let state = cluster(Rights::of(Right::Admin));
     let (mut subject, after) = (gateway(&state, true), Arc::new(without(&state, "web")));
     log_in(&mut subject, Some(TOKEN));
-    subject.send(|encoder, out| encoder.call(out, 1, &drop_of(&state, "web").into()));
+    subject.send(|encoder, out| encoder.control(out, 1, &drop_of(&state, "web").into()));
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
     let changed = UsersChanged { revision: after.users().revision(), ..UsersChanged::default() };
     subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Called(Payload::encode(&changed)) });

@@ -22,7 +22,7 @@ use crate::types::update::Update;
 use crate::wal::WalConfig;
 use crate::wire::calls::backups::RangeReply;
 use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadEventIds, ReadKeys, RestoreEventIds};
-use crate::wire::calls::{Call, Payload};
+use crate::wire::calls::{Control, Payload};
 use crate::wire::client::{Encoder, Hello, NamespacesRequest, PROTOCOL_VERSION, Reply, decode_reply};
 use crate::wire::frame::Frame;
 
@@ -109,8 +109,8 @@ impl Site {
         self.namespace = all.pop().unwrap();
     }
 
-    fn call<C: Call>(&mut self, call: C) -> Result<C::Reply, ErrorCode> {
-        match self.ask(|encoder, out| encoder.call(out, 1, &call.into())) {
+    fn call<C: Control>(&mut self, call: C) -> Result<C::Reply, ErrorCode> {
+        match self.ask(|encoder, out| encoder.control(out, 1, &call.into())) {
             Reply::Call(bytes) => Ok(Payload::decode(&bytes).unwrap()),
             Reply::Error { code, .. } => Err(code),
             other => panic!("{other:?}"),

@@ -21,7 +21,7 @@ use crate::types::ids::{Micros, SessionEpoch, SessionId, ShardId, UnixSeconds};
 use crate::types::limits::{CONNECTION_RECEIVE_BYTES, REQUEST_BYTES_MAX};
 use crate::types::operator::OperatorKey;
 use crate::types::session::Credentials;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{Encoder, Request, ScanRequest, decode_request};
 use crate::wire::frame::{Decoder, Frame, FrameKind};
 
@@ -205,7 +205,7 @@ impl Faults {
             Ok(
                 Request::Scan { request: ScanRequest { piece: 1.., .. }, .. }
                 | Request::Finalize { .. }
-                | Request::Call(AnyCall::RestoreEventIds(_)),
+                | Request::Call(AnyControl::RestoreEventIds(_)),
             ) => self.refusals.pop().map_or(Treatment::Serve, Treatment::Refuse),
             _ => Treatment::Serve,
         }

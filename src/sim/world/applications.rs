@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::World;
 use super::damage::backups::BackupCall;
 use crate::client::ClientError;
-use crate::client::core::{Answer, Client, Config, Delivery, Event, Named, Op, OpId, SubmitError};
+use crate::client::core::{Answer, AnyOp, Client, Config, Delivery, Event, Named, Op, OpId, Rejected};
 use crate::client::request_id::RequestId;
 use crate::sim::workload::{ClientRequest, CountersAsked, packed, refusal, reply_of};
 use crate::types::error::ErrorCode;
@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Sends an operation that changes no count, and ignores its result.
-    pub(super) fn submit_call(&mut self, position: usize, op: Op) -> Result<(), String> {
+    pub(super) fn submit_call(&mut self, position: usize, op: impl Into<AnyOp>) -> Result<(), String> {
         self.start_client(position);
         self.submit(position, op, OpPurpose::Awaited)
     }
@@ -228,7 +228,7 @@ impl World {
         self.submit(position, Op::Resolve { id, keys }, OpPurpose::Resolve(id, op))
     }
 
-    fn submit(&mut self, position: usize, op: Op, asked: OpPurpose) -> Result<(), String> {
+    fn submit(&mut self, position: usize, op: impl Into<AnyOp>, asked: OpPurpose) -> Result<(), String> {
         let now = self.now;
         let timeout_micros = match self.is_slow() {
             true => super::slow::timeout_micros(position),
@@ -241,11 +241,11 @@ impl World {
         let application = &mut self.applications[position];
         let Some(client) = &mut application.client else { return Ok(()) };
         client.select(counters.scope);
-        match client.submit(now, op, now.plus(timeout_micros)) {
+        match client.submit_any(now, op.into(), now.plus(timeout_micros)) {
             Ok(id) => {
                 application.waiting.insert(id, asked);
             }
-            Err(SubmitError::Full(_) | SubmitError::Refused(_)) => match asked {
+            Err(Rejected::Full(_) | Rejected::Refused(_)) => match asked {
                 // Nothing was sent.
                 OpPurpose::Op(op) => self.model.answer(op, refusal(ErrorCode::Overloaded))?,
                 OpPurpose::Numbered(_) | OpPurpose::Close | OpPurpose::Backup(_) | OpPurpose::Awaited => {}

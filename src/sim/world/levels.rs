@@ -20,7 +20,7 @@ use crate::types::ids::FormatLevel;
 use crate::types::namespace::NamespaceList;
 use crate::types::prng::Prng;
 use crate::types::update::Update;
-use crate::wire::calls::{self, AnyCall};
+use crate::wire::calls::{self, AnyControl};
 use crate::wire::client::{FinalizeReply, Readiness};
 
 /// The levels of a world.
@@ -191,7 +191,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::RETENTION
                     }
                     CommandPart::Call(call) => {
-                        calls::Payload::decode(call).map_or(FormatLevel::CALLS, |call: AnyCall| call.spec().level)
+                        calls::Payload::decode(call).map_or(FormatLevel::CALLS, |call: AnyControl| call.spec().level)
                     }
                     CommandPart::Namespaces(_) => FormatLevel::TIMES,
                     CommandPart::Increments { scope, .. } if !scope.is_default() => FormatLevel::TIMES,
@@ -212,9 +212,8 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::FIRST
                     }
                     MetaPart::Level(raised) => raised,
-                    MetaPart::Call(call) => {
-                        <AnyCall as calls::Payload>::decode(call).map_or(FormatLevel::CALLS, |call| call.spec().level)
-                    }
+                    MetaPart::Call(call) => <AnyControl as calls::Payload>::decode(call)
+                        .map_or(FormatLevel::CALLS, |call| call.spec().level),
                     MetaPart::Cluster(bytes)
                         if let Ok(ClusterCommand::Change(change)) = ClusterCommand::decode(bytes) =>
                     {

@@ -1,7 +1,7 @@
 //! Clients create, change, clear and drop namespaces, and choose the counters of their requests.
 
 use super::World;
-use crate::client::core::{Answer, Op};
+use crate::client::core::{Answer, AnyOp, Op};
 use crate::client::{CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::ids::{FormatLevel, NamespaceId, ShardId, UnixSeconds};
@@ -56,10 +56,10 @@ impl World {
     }
 
     /// Sometimes creates the calendar namespace, also before an upgrade, or sets its zone again.
-    pub(super) fn choose_calendar_call(&mut self) -> Option<Op> {
+    pub(super) fn choose_calendar_call(&mut self) -> Option<AnyOp> {
         let known = self.namespaces.iter().find(|namespace| namespace.name == DAYS).map(|namespace| namespace.id);
         let set_zone = |id| SetZone { offsets: create_days().offsets, ..SetZone::new(id, "Renamed") }.into();
-        (self.has_calendar() && self.prng.chance(1, 4)).then(|| Op::Call(known.map_or(create_days().into(), set_zone)))
+        (self.has_calendar() && self.prng.chance(1, 4)).then(|| known.map_or(create_days().into(), set_zone))
     }
 
     /// In most worlds there are namespaces before the first fault.
@@ -70,7 +70,7 @@ impl World {
         }
         self.is_healed = true;
         if self.has_calendar() && !self.applications.is_empty() {
-            self.submit_call(0, Op::Call(create_days().into()))?;
+            self.submit_call(0, create_days())?;
         }
         for _ in 0..CREATION_EVENTS_MAX {
             if self.raw_clients[0].waiting.is_empty() {

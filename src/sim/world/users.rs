@@ -16,7 +16,7 @@ use crate::types::ids::{FormatLevel, NodeId, NodeNumber, Revision};
 use crate::types::prng::Prng;
 use crate::types::user::{LoginError, Right, Rights, Token, User};
 use crate::wire::calls::users::{CreateUser, DropUser, UsersChanged};
-use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::calls::{AnyControl, Payload};
 use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, decode_reply};
 use crate::wire::frame::Frame;
 
@@ -44,7 +44,7 @@ pub(super) struct Admins {
 
 #[derive(Clone)]
 struct Change {
-    call: AnyCall,
+    call: AnyControl,
     secret: u128,
     /// The members of the cluster when it was first sent.
     members: Vec<(NodeNumber, NodeId)>,
@@ -123,14 +123,14 @@ impl World {
     }
 
     /// Logs in on a new connection, and may send a call.
-    fn send_as(&mut self, site: usize, token: Token, call: Option<&AnyCall>) -> ConnectionId {
+    fn send_as(&mut self, site: usize, token: Token, call: Option<&AnyControl>) -> ConnectionId {
         self.admins.last_connection += 1;
         let connection = ConnectionId(self.admins.last_connection);
         let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
         let hello = Hello { protocol_min, protocol_max, cluster_id: Some(CLUSTER), client_name: "sim" };
         let (mut encoder, mut frames) = (Encoder::new(), [Vec::new(), Vec::new()]);
         encoder.login(&mut frames[0], 0, &hello, Some(token));
-        call.into_iter().for_each(|call| encoder.call(&mut frames[1], 1, call));
+        call.into_iter().for_each(|call| encoder.control(&mut frames[1], 1, call));
         if let Some(core) = self.core(site) {
             let frames = frames.iter().filter(|frame| !frame.is_empty());
             core.inbox.extend(frames.map(|frame| Event::Frame(connection, OwnedFrame::of_bytes(frame))));
@@ -153,7 +153,7 @@ impl World {
         // A node that was removed meanwhile is not asked.
         let is_member = |id: &NodeId| self.roster.find(*id).is_some_and(|(_, node)| node.state != NodeState::Removed);
         let confirmed = confirmed.filter(is_member);
-        if let AnyCall::DropUser(DropUser { revision, .. }) = call {
+        if let AnyControl::DropUser(DropUser { revision, .. }) = call {
             self.report.users_dropped += 1;
             self.admins.created.entry(*revision).and_modify(|user| user.dropped_at.extend(confirmed));
         } else {

@@ -67,7 +67,7 @@ pub enum MetaPart<'a> {
     },
     /// Changes the cluster state: an encoded [`ClusterCommand`](crate::cluster::state::ClusterCommand).
     Cluster(&'a [u8]),
-    /// An encoded [`AnyCall`](crate::wire::calls::AnyCall).
+    /// An encoded [`AnyControl`](crate::wire::calls::AnyControl).
     Call(&'a [u8]),
 }
 

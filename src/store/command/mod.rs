@@ -549,7 +549,7 @@ pub enum CommandPart<'a> {
     Resolve(RequestSeq),
     /// Which namespaces exist: an encoded [`NamespaceList`].
     Namespaces(&'a [u8]),
-    /// An encoded [`AnyCall`](crate::wire::calls::AnyCall).
+    /// An encoded [`AnyControl`](crate::wire::calls::AnyControl).
     Call(&'a [u8]),
 }
 

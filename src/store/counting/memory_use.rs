@@ -21,7 +21,7 @@ use crate::types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use crate::types::location::StoreLocation;
 use crate::types::session::RequestSeq;
 use crate::types::update::Update;
-use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::calls::{AnyControl, Payload};
 use defragmenter::{Defragmenter, Usage};
 
 /// So long a store counts as full after it has said so. If it dies, the others go on without it.
@@ -195,7 +195,9 @@ impl CountingShard {
             Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
                 is_admitted(session)
             }
-            Ok(Some(CommandPart::Call(call))) if let Ok(AnyCall::RestoreEventIds(call)) = AnyCall::decode(call) => {
+            Ok(Some(CommandPart::Call(call)))
+                if let Ok(AnyControl::RestoreEventIds(call)) = AnyControl::decode(call) =>
+            {
                 adds_no_ids(self, &call)
             }
             // Neither adds keys.

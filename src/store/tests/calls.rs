@@ -25,7 +25,7 @@ use crate::types::location::StoreLocation;
 use crate::types::operator::{ClusterPlan, PlannedNode};
 use crate::types::user::{Right, Rights, TokenHash, User};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, ListUsers, UserList};
-use crate::wire::calls::{AnyCall, Call, Payload, PlanCluster};
+use crate::wire::calls::{AnyControl, Control, Payload, PlanCluster};
 
 fn founder() -> NodeDescription {
     NodeDescription { node: LEADER.node, stores: 1, ..NodeDescription::default() }
@@ -56,7 +56,7 @@ fn answer(host: &mut StoreHost, shard: ShardId, body: PartBody) -> PartAnswer {
     reply.expect("it is answered").body
 }
 
-fn call<C: Call>(host: &mut StoreHost, call: C) -> Result<C::Reply, ErrorCode> {
+fn call<C: Control>(host: &mut StoreHost, call: C) -> Result<C::Reply, ErrorCode> {
     match answer(host, ShardId::META, PartBody::Call(Arc::new(call.into()))) {
         PartAnswer::Called(reply) => Ok(Payload::decode(&reply).expect("a reply")),
         PartAnswer::CallRefused { code, .. } | PartAnswer::Refused { code } => Err(code),
@@ -123,7 +123,7 @@ fn state_of_follower(saved: ClusterState) -> Arc<ClusterState> {
     command::begin_meta(&mut parts, 0);
     parts.extend(command::level_part(FormatLevel::NEWEST));
     parts.extend(command::cluster_part(&Encode::encode(&ClusterCommand::Found(vec![founder()], 1))));
-    parts.extend(command::call_part(&Payload::encode(&AnyCall::from(web()))));
+    parts.extend(command::call_part(&Payload::encode(&AnyControl::from(web()))));
     let payloads = [Configuration::initial(&members).expect("three nodes").encode(), parts];
     let entry = |(index, payload)| Entry { term: Term(1), index: Index(index), payload: Rc::new(payload) };
     let entries = (1..).zip(payloads).map(entry).collect();

@@ -4,7 +4,7 @@ use std::fmt;
 
 use flatbuffers::FlatBufferBuilder;
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{NodeNumber, UnixSeconds};
 use crate::types::limits::CLUSTER_STATE_BYTES_MAX;
@@ -51,7 +51,7 @@ impl fmt::Debug for GrantedSecrets {
     }
 }
 
-impl Call for Admit {
+impl Control for Admit {
     type Reply = Admitted;
 }
 

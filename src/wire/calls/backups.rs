@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::cluster::ClusterSettings;
 use crate::types::ids::{
     ClusterId, EntryId, Index, KeyHash, NamespaceId, Revision, Sequence, SessionId, ShardId, Term, UnixMillis,
@@ -148,23 +148,23 @@ pub struct ResetWindows {
     pub namespaces: Vec<NamespaceId>,
 }
 
-impl Call for ReadRange {
+impl Control for ReadRange {
     type Reply = RangeReply;
 }
 
-impl Call for ReadCatalog {
+impl Control for ReadCatalog {
     type Reply = CatalogReply;
 }
 
-impl Call for ReadFullCatalog {
+impl Control for ReadFullCatalog {
     type Reply = CatalogReply;
 }
 
-impl Call for RestoreNames {
+impl Control for RestoreNames {
     type Reply = ();
 }
 
-impl Call for ResetWindows {
+impl Control for ResetWindows {
     type Reply = ();
 }
 

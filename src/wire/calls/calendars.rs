@@ -2,7 +2,7 @@
 
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::calendar::{Calendar, CalendarUnit, Calendars, NamespaceInfo, UtcOffsets};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NamespaceId, UnixSeconds};
@@ -77,15 +77,15 @@ impl SetZone {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DescribeNamespace(pub NamespaceId);
 
-impl Call for CreateCalendar {
+impl Control for CreateCalendar {
     type Reply = NamespaceInfo;
 }
 
-impl Call for SetZone {
+impl Control for SetZone {
     type Reply = NamespaceInfo;
 }
 
-impl Call for DescribeNamespace {
+impl Control for DescribeNamespace {
     type Reply = NamespaceInfo;
 }
 

@@ -3,7 +3,7 @@
 use flatbuffers::{FlatBufferBuilder, WIPOffset};
 
 use super::backups::{RangeReply, ReadRange, create_table_id, table_id};
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::{Index, KeyHash, NamespaceId, Revision};
 use crate::wire::payload::{PayloadError, create_bytes, expect_length, root};
@@ -84,15 +84,15 @@ pub struct IdsRestored {
     pub last_hash: KeyHash,
 }
 
-impl Call for ReadKeys {
+impl Control for ReadKeys {
     type Reply = KeysReply;
 }
 
-impl Call for ReadEventIds {
+impl Control for ReadEventIds {
     type Reply = EventIdsReply;
 }
 
-impl Call for RestoreEventIds {
+impl Control for RestoreEventIds {
     type Reply = IdsRestored;
 }
 

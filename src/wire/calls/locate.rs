@@ -2,7 +2,7 @@
 
 use flatbuffers::FlatBufferBuilder;
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::ids::{NodeId, ShardId, StoreId};
 use crate::types::limits::{GROUP_MEMBERS_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
@@ -26,7 +26,7 @@ impl ShardLocations {
     pub const SHARD_BYTES_MAX: usize = GROUP_MEMBERS_MAX * size_of::<fb::ReplicaLocation>();
 }
 
-impl Call for LocateShards {
+impl Control for LocateShards {
     type Reply = ShardLocations;
 }
 

@@ -1,11 +1,11 @@
 //! Calls: control requests that share one path from the client to their handler.
 //!
 //! ```text
-//! Client::call ─ frame 22 ─► gateway ─ PartBody::Call ─► store/calls.rs ─► handler
+//! client ─────── frame 22 ─► gateway ─ PartBody::Call ─► store/calls.rs ─► handler
 //!                            checks its row in `spec`    a write goes through the log as it is
 //! ```
 //!
-//! The layers in between know a call only as an [`AnyCall`], and its reply only as bytes. Clients repeat a call that has
+//! The layers in between know a call only as an [`AnyControl`], and its reply only as bytes. Clients repeat a call that has
 //! no reply, so a write must be idempotent. docs/CONTRIBUTING.md lists the steps to add one.
 
 pub mod admission;
@@ -13,12 +13,14 @@ pub mod backups;
 pub mod calendars;
 pub mod event_ids;
 pub mod extension;
+mod frozen;
 mod locate;
 mod plan;
 #[cfg(test)]
 mod tests;
 pub mod users;
 
+pub use frozen::{AnyCall, Call};
 pub use locate::{LocateShards, ShardLocations};
 pub use plan::PlanCluster;
 
@@ -29,6 +31,7 @@ use crate::wire::client::Encoder;
 use crate::wire::frame::{FrameKind, push_frame};
 use crate::wire::generated::dkc::wire as fb;
 use crate::wire::payload::{PayloadError, create_bytes, root};
+use crate::wire::spec::Spec;
 use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
@@ -48,13 +51,13 @@ pub trait Payload: Sized {
 }
 
 /// A control request.
-pub trait Call: Payload + Into<AnyCall> {
+pub trait Control: Payload + Into<AnyControl> {
     /// What it is answered with.
     type Reply: Payload;
 
     /// Combines the replies of two shards, if the call goes to several.
     #[must_use]
-    fn merge(first: Self::Reply, _next: Self::Reply) -> Self::Reply {
+    fn combine(first: Self::Reply, _next: Self::Reply) -> Self::Reply {
         first
     }
 }
@@ -74,17 +77,25 @@ macro_rules! calls {
     ($($number:literal => $call:ident,)*) => {
         /// A call of any kind.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum AnyCall {
+        #[non_exhaustive]
+        pub enum AnyControl {
             $(#[doc = concat!("See [`", stringify!($call), "`].")] $call($call),)*
         }
 
-        $(impl From<$call> for AnyCall {
-            fn from(call: $call) -> AnyCall {
-                AnyCall::$call(call)
+        /// A borrowed call, from an [`AnyControl`] or an [`AnyCall`].
+        #[derive(Clone, Copy)]
+        #[allow(dead_code, reason = "most rows of `spec` do not depend on the content")]
+        pub(super) enum CallRef<'a> {
+            $($call(&'a $call),)*
+        }
+
+        $(impl From<$call> for AnyControl {
+            fn from(call: $call) -> AnyControl {
+                AnyControl::$call(call)
             }
         })*
 
-        impl AnyCall {
+        impl AnyControl {
             /// The number and the name of each kind.
             pub const KINDS: &[(u16, &str)] = &[$(($number, stringify!($call)),)*];
 
@@ -92,29 +103,37 @@ macro_rules! calls {
             #[must_use]
             pub fn name(&self) -> &'static str {
                 match self {
-                    $(AnyCall::$call(_) => stringify!($call),)*
+                    $(AnyControl::$call(_) => stringify!($call),)*
                 }
             }
 
-            /// Combines two encoded replies with [`Call::merge`].
+            /// The row of this call.
+            #[must_use]
+            pub fn spec(&self) -> Spec<'_> {
+                match self {
+                    $(AnyControl::$call(call) => CallRef::$call(call).spec(),)*
+                }
+            }
+
+            /// Combines two encoded replies with [`Control::combine`].
             ///
             /// # Errors
             /// One of them is not a reply to this call.
             pub fn merge(&self, first: &[u8], next: &[u8]) -> Result<Vec<u8>, PayloadError> {
                 match self {
-                    $(AnyCall::$call(_) => Ok($call::merge(Payload::decode(first)?, Payload::decode(next)?).encode()),)*
+                    $(AnyControl::$call(_) => Ok($call::combine(Payload::decode(first)?, Payload::decode(next)?).encode()),)*
                 }
             }
 
             fn kind_and_body(&self) -> (u16, Vec<u8>) {
                 match self {
-                    $(AnyCall::$call(call) => ($number, call.encode()),)*
+                    $(AnyControl::$call(call) => ($number, call.encode()),)*
                 }
             }
 
-            fn of_body(kind: u16, body: &[u8]) -> Result<AnyCall, PayloadError> {
+            fn of_body(kind: u16, body: &[u8]) -> Result<AnyControl, PayloadError> {
                 match kind {
-                    $($number => $call::decode(body).map(AnyCall::$call),)*
+                    $($number => $call::decode(body).map(AnyControl::$call),)*
                     _ => Err(unknown_call(kind)),
                 }
             }
@@ -146,7 +165,7 @@ calls! {
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.
-impl Payload for AnyCall {
+impl Payload for AnyControl {
     fn encode(&self) -> Vec<u8> {
         let (kind, body) = self.kind_and_body();
         let mut builder = FlatBufferBuilder::new();
@@ -155,9 +174,9 @@ impl Payload for AnyCall {
         finish(builder, table)
     }
 
-    fn decode(bytes: &[u8]) -> Result<AnyCall, PayloadError> {
+    fn decode(bytes: &[u8]) -> Result<AnyControl, PayloadError> {
         let table: fb::CallRequest<'_> = root(bytes, 1)?;
-        AnyCall::of_body(table.kind(), table.body().bytes())
+        AnyControl::of_body(table.kind(), table.body().bytes())
     }
 }
 
@@ -173,7 +192,7 @@ fn finish<T>(mut builder: FlatBufferBuilder<'_>, table: WIPOffset<T>) -> Vec<u8>
 
 impl Encoder {
     /// A call.
-    pub fn call(&mut self, out: &mut Vec<u8>, request_id: u64, call: &AnyCall) {
+    pub fn control(&mut self, out: &mut Vec<u8>, request_id: u64, call: &AnyControl) {
         push_frame(out, FrameKind::Call, request_id, &call.encode());
     }
 

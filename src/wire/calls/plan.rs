@@ -2,7 +2,7 @@
 
 use flatbuffers::FlatBufferBuilder;
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::ids::NodeNumber;
 use crate::types::limits::{PLANNED_NODES_MAX, STORES_MAX};
 use crate::types::operator::{ClusterPlan, PlannedNode};
@@ -17,7 +17,7 @@ pub struct PlanCluster {
     pub joining: Vec<PlannedNode>,
 }
 
-impl Call for PlanCluster {
+impl Control for PlanCluster {
     type Reply = ClusterPlan;
 }
 

@@ -39,16 +39,16 @@ fn check<P: Payload + PartialEq + Debug>(payload: &P) {
 #[test]
 fn calls_round_trip_and_survive_damage() {
     let joining = vec![PlannedNode { stores: 2, memory_bytes_max: 1 << 33 }];
-    check(&AnyCall::from(PlanCluster { leaving: vec![NodeNumber(2)], joining }));
-    check(&AnyCall::from(ListUsers { with_hashes: true }));
-    check(&AnyCall::from(CreateUser { user: user(), last_drop: Revision(2) }));
-    check(&AnyCall::from(DropUser { name: "web".into(), revision: Revision(3) }));
-    check(&AnyCall::from(RestoreUsers {
+    check(&AnyControl::from(PlanCluster { leaving: vec![NodeNumber(2)], joining }));
+    check(&AnyControl::from(ListUsers { with_hashes: true }));
+    check(&AnyControl::from(CreateUser { user: user(), last_drop: Revision(2) }));
+    check(&AnyControl::from(DropUser { name: "web".into(), revision: Revision(3) }));
+    check(&AnyControl::from(RestoreUsers {
         users: vec![User { rights: Rights::of(Right::Admin), ..user() }],
         last_drop: Revision(1),
     }));
-    check(&AnyCall::from(ConfirmUsers(Revision(4))));
-    check(&AnyCall::from(LocateShards));
+    check(&AnyControl::from(ConfirmUsers(Revision(4))));
+    check(&AnyControl::from(LocateShards));
     check(&ShardLocations { replicas: vec![Default::default(), (crate::types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
     check(&UserList { users: vec![user()], revision, last_drop, operator_revision });
@@ -58,7 +58,7 @@ fn calls_round_trip_and_survive_damage() {
 #[test]
 fn the_calls_of_backups_round_trip_and_survive_damage() {
     let (table, from) = ((NamespaceId(2), 9), RangePosition { hash: KeyHash(5), key: b"k".to_vec() });
-    check(&AnyCall::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec() }));
+    check(&AnyControl::from(ReadRange { table, from: from.clone(), prefix: b"p".to_vec() }));
     let keys = PackedKeys { bytes: b"ab".to_vec(), ends: vec![1, 2] };
     check(&RangeReply {
         keys,
@@ -70,18 +70,18 @@ fn the_calls_of_backups_round_trip_and_survive_damage() {
     let input = Some(InputProgress { digest: 8, is_complete: true });
     let saved = |closed| SavedName { name: b"job".to_vec(), session: SessionId(3), closed };
     let names = vec![saved(None), saved(Some(ClosedSession { progress: Sequence(4), input }))];
-    check(&AnyCall::from(ReadCatalog { after: b"a".to_vec() }));
+    check(&AnyControl::from(ReadCatalog { after: b"a".to_vec() }));
     check(&CatalogReply { namespaces: vec![Namespace::default()], names: names.clone(), ..CatalogReply::default() });
-    check(&AnyCall::from(RestoreNames { session: SessionId(1), names }));
-    check(&AnyCall::from(ResetWindows { namespaces: vec![NamespaceId(0), NamespaceId(2)] }));
+    check(&AnyControl::from(RestoreNames { session: SessionId(1), names }));
+    check(&AnyControl::from(ResetWindows { namespaces: vec![NamespaceId(0), NamespaceId(2)] }));
 }
 
 #[test]
 fn calendars_round_trip_and_survive_damage() {
     let calendar = Calendar::new(CalendarUnit::Week, 3, "Etc/GMT+1", UtcOffsets::new([(0, -4), (9, 8)]).unwrap());
-    check(&AnyCall::from(CreateCalendar::restoring("a", (..=7).into(), &calendar)));
-    check(&AnyCall::from(SetZone { nonce: 1, ..SetZone::new(NamespaceId(2), "UTC") }));
-    check(&AnyCall::from(DescribeNamespace(NamespaceId(2))));
+    check(&AnyControl::from(CreateCalendar::restoring("a", (..=7).into(), &calendar)));
+    check(&AnyControl::from(SetZone { nonce: 1, ..SetZone::new(NamespaceId(2), "UTC") }));
+    check(&AnyControl::from(DescribeNamespace(NamespaceId(2))));
     check(&NamespaceInfo::new(Namespace::default(), Some(calendar.clone())));
     check(&Calendars::from([(NamespaceId(2), calendar)]));
 }
@@ -98,11 +98,11 @@ fn the_name_of_a_zone_cannot_leave_the_tz_database() {
 fn the_calls_about_event_ids_round_trip_and_survive_damage() {
     let (table, from) = ((NamespaceId(2), 9), (KeyHash(5), EventDigest::of(b"k", b"id")));
     let id = |hash| (KeyHash(hash), EventRecord::new(from.1, -3, EventVerdict::Counted, UnixSeconds(77)));
-    check(&AnyCall::from(ReadKeys(ReadRange { table, ..ReadRange::default() })));
+    check(&AnyControl::from(ReadKeys(ReadRange { table, ..ReadRange::default() })));
     check(&KeysReply { has_ids: true, ..KeysReply::default() });
-    check(&AnyCall::from(ReadEventIds { table, from, last_hash: KeyHash(8), up_to: Index(4) }));
+    check(&AnyControl::from(ReadEventIds { table, from, last_hash: KeyHash(8), up_to: Index(4) }));
     check(&EventIdsReply { ids: vec![id(1), id(2)], next: Some(from) });
-    check(&AnyCall::from(RestoreEventIds { table, cleared: Revision(3), ids: vec![id(1), id(2)] }));
+    check(&AnyControl::from(RestoreEventIds { table, cleared: Revision(3), ids: vec![id(1), id(2)] }));
     check(&IdsRestored { last_hash: KeyHash(6) });
     let encoded = |ids| EventIdsReply { ids, next: Some(from) }.encode();
     assert!(encoded(vec![id(1); CALL_IDS_MAX]).len() <= EventIdsReply::BYTES_MAX);
@@ -118,7 +118,7 @@ fn an_admission_round_trips_and_survives_damage() {
     let invitation = Invitation { number: 5, replaces: Some(NodeNumber(3)), mac: u128::MAX - 1 };
     let description = NodeDescription { stores: 2, clients: "db4:7400".into(), ..NodeDescription::default() };
     for purpose in [InvitationPurpose::Join { expires: UnixSeconds(9) }, InvitationPurpose::Rebuild] {
-        check(&AnyCall::from(Admit { invitation, purpose, proof: JoinProof(7), description: description.clone() }));
+        check(&AnyControl::from(Admit { invitation, purpose, proof: JoinProof(7), description: description.clone() }));
     }
     for secrets in [None, Some(GrantedSecrets { session: [1; 16], signing: [2; 16] })] {
         check(&Admitted { number: NodeNumber(4), state: vec![1, 2], secrets });
@@ -128,7 +128,7 @@ fn an_admission_round_trips_and_survives_damage() {
 
 #[test]
 fn a_call_of_a_newer_version_is_unsupported() {
-    assert_eq!(AnyCall::of_body(u16::MAX, &[]).map_err(|error| error.code), Err(ErrorCode::Unsupported));
+    assert_eq!(AnyControl::of_body(u16::MAX, &[]).map_err(|error| error.code), Err(ErrorCode::Unsupported));
 }
 
 #[test]

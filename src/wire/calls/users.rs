@@ -5,7 +5,7 @@
 
 use flatbuffers::{FlatBufferBuilder, ForwardsUOffset, Vector, WIPOffset};
 
-use super::{Call, Payload, fb, finish};
+use super::{Control, Payload, fb, finish};
 use crate::types::ids::{NodeNumber, Revision};
 use crate::types::limits::{NODES_MAX, USERS_MAX};
 use crate::types::user::{NamespaceFilter, OPERATOR, Right, Rights, TokenHash, User, check_user_name};
@@ -73,23 +73,23 @@ pub struct UsersChanged {
     pub unconfirmed: Vec<NodeNumber>,
 }
 
-impl Call for ListUsers {
+impl Control for ListUsers {
     type Reply = UserList;
 }
 
-impl Call for CreateUser {
+impl Control for CreateUser {
     type Reply = UsersChanged;
 }
 
-impl Call for DropUser {
+impl Control for DropUser {
     type Reply = UsersChanged;
 }
 
-impl Call for RestoreUsers {
+impl Control for RestoreUsers {
     type Reply = UsersChanged;
 }
 
-impl Call for ConfirmUsers {
+impl Control for ConfirmUsers {
     type Reply = ();
 }
 

@@ -53,7 +53,7 @@ pub enum Reply {
     ChangeCluster(NodeNumber),
     /// Answers `PlanCluster`.
     PlanCluster(ClusterPlan),
-    /// Answers a call, with its encoded [`Call::Reply`](crate::wire::calls::Call::Reply).
+    /// Answers a call, with its encoded [`Control::Reply`](crate::wire::calls::Control::Reply).
     Call(Vec<u8>),
     /// Answers `JoinCluster`.
     JoinCluster {

@@ -11,4 +11,5 @@ pub(crate) mod fork;
 pub(crate) mod namespaces;
 pub(crate) mod outsiders;
 pub(crate) mod redis;
+pub(crate) mod released_api;
 pub(crate) mod secure;

@@ -98,7 +98,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
 /// Reads the catalog with all session names. Its time and its last session are from before the first name was read.
 fn read_catalog(client: &mut Client) -> anyhow::Result<(CatalogReply, Calendars)> {
     let mut has_calendars = false;
-    let mut read = |after: &[u8]| match client.call(ReadFullCatalog(ReadCatalog { after: after.to_vec() })) {
+    let mut read = |after: &[u8]| match client.control(ReadFullCatalog(ReadCatalog { after: after.to_vec() })) {
         Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
             client.call(ReadCatalog { after: after.to_vec() })
         }
@@ -122,7 +122,7 @@ fn read_calendars(client: &mut Client, namespaces: &mut Vec<Namespace>) -> Resul
     let mut calendars = Calendars::new();
     let ids: Vec<_> = namespaces.iter().filter(|one| one.may_have_calendar()).map(|one| one.id).collect();
     for id in ids {
-        match client.call(DescribeNamespace(id)) {
+        match client.control(DescribeNamespace(id)) {
             Err(error) if error.code() == Some(ErrorCode::NoNamespace) => namespaces.retain(|one| one.id != id),
             info => calendars.extend(info?.calendar.map(|calendar| (id, calendar))),
         }
@@ -152,7 +152,7 @@ fn write_keys(
         match ids {
             Some(mut ids) => {
                 while let Some(request) = ids.request() {
-                    writer.add_rows(&block, &ids.advance(&client.call(request)?, &mut left_out)?)?;
+                    writer.add_rows(&block, &ids.advance(&client.control(request)?, &mut left_out)?)?;
                 }
             }
             None => block.rows().try_for_each(|(key, state)| writer.add(block.table, key, state))?,

@@ -141,7 +141,7 @@ fn encode_request(out: &mut Vec<u8>, request: &Request<'_>, fault: Fault) {
     match request {
         Request::Hello(hello) => encoder.hello(out, 1, hello),
         Request::Login(hello, token) => encoder.login(out, 1, hello, Some(*token)),
-        Request::Call(call) => encoder.call(out, 1, call),
+        Request::Call(call) => encoder.control(out, 1, call),
         Request::Increment(increment) if let Some(events) = increment.events => {
             let deltas: Vec<i64> = increment.deltas().collect();
             let (increments, ids) =

@@ -205,22 +205,22 @@ fn requests() -> Vec<Message> {
             let namespaces = Some(NamespaceFilter { patterns: vec!["t:*".into()], has_default: true });
             let user =
                 User { name: "web".into(), rights: Rights { may: vec![Right::Count], namespaces }, ..User::default() };
-            e.call(out, 23, &CreateUser { user, last_drop: Default::default() }.into());
+            e.control(out, 23, &CreateUser { user, last_drop: Default::default() }.into());
         }),
         message("create-calendar", |e, out| {
-            e.call(out, 24, &CreateCalendar::restoring("usage", (..=700).into(), &calendar()).into())
+            e.control(out, 24, &CreateCalendar::restoring("usage", (..=700).into(), &calendar()).into())
         }),
         message("set-zone", |e, out| {
             let mut call = SetZone::new(NamespaceId(1), "UTC");
             call.nonce = 1;
-            e.call(out, 25, &call.into());
+            e.control(out, 25, &call.into());
         }),
         message("restore-event-ids", |e, out| {
             let ids =
                 Vec::from_iter(EventRecord::of_bytes(&[1; EventRecord::BYTES]).map(|id| (Default::default(), id)));
-            e.call(out, 40, &RestoreEventIds { ids, ..RestoreEventIds::default() }.into());
+            e.control(out, 40, &RestoreEventIds { ids, ..RestoreEventIds::default() }.into());
         }),
-        message("read-event-ids", |e, out| e.call(out, 41, &ReadEventIds::default().into())),
+        message("read-event-ids", |e, out| e.control(out, 41, &ReadEventIds::default().into())),
         message("join-cluster", |e, out| {
             let mac = SessionSecret(SECRET).invitation_mac(5, None);
             e.join_cluster(out, 18, &Invitation { number: 5, replaces: None, mac }, &description());

@@ -91,6 +91,6 @@ fn an_overloaded_cluster_gets_no_attempt_just_before_the_deadline() {
 fn a_caller_waits_for_a_slow_cluster_but_not_for_a_dead_one() {
     let (mut script, _) = Script::warm();
     script.submit_large(2);
-    assert!(script.client.should_wait(script.now.plus(SECOND), &large(), TIMEOUT));
-    assert!(!script.client.should_wait(script.now.plus(TIMEOUT / 2), &large(), TIMEOUT));
+    assert!(script.client.should_wait(script.now.plus(SECOND), &large().into(), TIMEOUT));
+    assert!(!script.client.should_wait(script.now.plus(TIMEOUT / 2), &large().into(), TIMEOUT));
 }

@@ -31,7 +31,9 @@ impl Rig {
             panic!("no piece")
         };
         let call = ReadRange { prefix: b"due".to_vec(), ..ReadRange::default() }.into();
-        let Reply::Call(bytes) = self.ask(|encoder, out, id| encoder.call(out, id, &call)) else { panic!("no range") };
+        let Reply::Call(bytes) = self.ask(|encoder, out, id| encoder.control(out, id, &call)) else {
+            panic!("no range")
+        };
         let range = RangeReply::decode(&bytes).expect("valid");
         for (keys, deadlines) in [(piece.keys, piece.deadlines), (range.keys, range.deadlines)] {
             assert_eq!(keys, packed("due"));
@@ -106,7 +108,7 @@ fn a_follower_is_read_in_each_way() {
 
     rig.add_due_key();
     let call = ReadRange { table: (NamespaceId::DEFAULT, 0), ..ReadRange::default() }.into();
-    let Reply::Call(bytes) = rig.ask(|encoder, out, id| encoder.call(out, id, &call)) else { panic!("no range") };
+    let Reply::Call(bytes) = rig.ask(|encoder, out, id| encoder.control(out, id, &call)) else { panic!("no range") };
     let range = RangeReply::decode(&bytes).expect("valid");
     assert_eq!((range.keys, range.deadlines), (packed("lasting"), deadlines));
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 
@@ -26,9 +26,9 @@ impl Server {
         server
     }
 
-    fn call(&mut self, call: impl Into<AnyCall>) -> ErrorCode {
+    fn call(&mut self, call: impl Into<AnyControl>) -> ErrorCode {
         self.gateways[OPERATOR].gateway.view.config.level = FormatLevel::CALENDARS;
-        code_of(&self.ask(OPERATOR, |encoder, out| encoder.call(out, 1, &call.into())))
+        code_of(&self.ask(OPERATOR, |encoder, out| encoder.control(out, 1, &call.into())))
     }
 
     fn count_at(&mut self, gateway: usize, time: u64) -> Result<i64, ErrorCode> {
@@ -104,7 +104,7 @@ fn the_calls_need_their_format_level() {
     server.gateways[STALE].gateway.view.config.level = FormatLevel::SPLITS;
     let set_zone = SetZone { nonce: 1, ..SetZone::new(ID, "UTC") };
     for call in [create().into(), set_zone.into(), DescribeNamespace(ID).into(), ReadFullCatalog::default().into()] {
-        assert_eq!(code_of(&server.ask(STALE, |encoder, out| encoder.call(out, 1, &call))), ErrorCode::Unsupported);
+        assert_eq!(code_of(&server.ask(STALE, |encoder, out| encoder.control(out, 1, &call))), ErrorCode::Unsupported);
     }
     assert_eq!(server.list(OPERATOR), []);
 }

@@ -9,7 +9,7 @@ use crate::store::part::PartBody;
 use crate::types::clock::WallClock;
 use crate::types::ids::{Revision, ShardId};
 use crate::types::user::{NamespaceFilter, Rights, User};
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::users::{CreateUser, DropUser};
 
 const WEB: Token = Token { revision: Revision(1), secret: 77 };
@@ -49,7 +49,7 @@ impl Server {
         (self.session, self.is_closed) = (Session::new(self.connection.0), false);
     }
 
-    fn change_users(&mut self, call: AnyCall) {
+    fn change_users(&mut self, call: AnyControl) {
         self.cluster.ask_shard(0, ShardId::META, PartBody::Call(Arc::new(call)));
         (0..5).for_each(|_| self.turn(&mut Vec::new()));
     }

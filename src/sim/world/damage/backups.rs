@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::backup::{IdWalk, IdsLeftOut, Row, Walk};
 use crate::client::ClientError;
-use crate::client::core::{Answer, Named, Op};
+use crate::client::core::{Answer, AnyOp, Named};
 use crate::sim::deadlines::ClockMark;
 use crate::sim::lineage::of_relatives;
 use crate::sim::ranges::RangeAnswer;
@@ -47,7 +47,7 @@ impl World {
         position: usize,
         session: Option<SessionId>,
         is_reading: bool,
-    ) -> Option<(Op, BackupCall)> {
+    ) -> Option<(AnyOp, BackupCall)> {
         // During faults, named sessions are rarely open.
         if self.levels.last < FormatLevel::CALLS || !self.prng.chance(1, if session.is_some() { 2 } else { 4 }) {
             return None;
@@ -57,7 +57,7 @@ impl World {
                 let known = self.namespaces.iter().map(|namespace| namespace.id);
                 let mut namespaces: Vec<_> = known.chain([NamespaceId::DEFAULT]).collect();
                 namespaces.retain(|_| self.prng.chance(1, 2));
-                Some((Op::Call(ResetWindows { namespaces }.into()), BackupCall::Reset))
+                Some((ResetWindows { namespaces }.into(), BackupCall::Reset))
             }
             (1..=9, Some(session)) => {
                 let number = self.backups.names.len();
@@ -68,11 +68,11 @@ impl World {
                 let earlier = self.backups.names.last().map(|(earlier, _)| earlier.clone());
                 let names = [saved.clone()].into_iter().chain(earlier).collect();
                 self.backups.names.push((saved, false));
-                Some((Op::Call(RestoreNames { session, names }.into()), BackupCall::Name(number)))
+                Some((RestoreNames { session, names }.into(), BackupCall::Name(number)))
             }
             _ if is_reading => None,
             _ if let Some((ids, _)) = self.backups.id_walks.get(&position) => {
-                Some((Op::Call(ids.request()?.into()), BackupCall::Range))
+                Some((ids.request()?.into(), BackupCall::Range))
             }
             _ => {
                 let walk = self.backups.walks.remove(&position).map(|(walk, ..)| walk);
@@ -84,7 +84,7 @@ impl World {
                 } else {
                     ReadKeys(request).into()
                 };
-                Some((Op::Call(call), BackupCall::Range))
+                Some((call, BackupCall::Range))
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::types::prng::Prng;
 use crate::types::session::RequestSeq;
 use crate::wal::{CheckpointFile, WalIdentity};
 use crate::wire::calls::event_ids::RestoreEventIds;
-use crate::wire::calls::{AnyCall, Payload};
+use crate::wire::calls::{AnyControl, Payload};
 
 const SEED: u64 = 9;
 const RANGE: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
@@ -167,7 +167,7 @@ fn restore(scope: PartScope, (key, id, delta): Event, deadline: u64) -> Vec<u8> 
     let record = EventRecord::new(digest, delta, EventVerdict::Counted, UnixSeconds(deadline));
     let ids = vec![(KeyHash::of(scope.namespace.routing_seed(SEED), &[key]), record)];
     let call = RestoreEventIds { table: key_of(scope), cleared: Revision(20), ids };
-    command::call_part(&AnyCall::RestoreEventIds(call).encode())
+    command::call_part(&AnyControl::RestoreEventIds(call).encode())
 }
 
 fn random_entry(prng: &mut Prng, seconds: u64) -> Vec<u8> {

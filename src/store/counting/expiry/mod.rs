@@ -42,7 +42,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
-use crate::wire::calls::AnyCall;
+use crate::wire::calls::AnyControl;
 use crate::wire::calls::event_ids::ReadKeys;
 
 /// A linearizable read that its group has confirmed.
@@ -80,7 +80,9 @@ impl ConfirmedRead {
     /// The table that it reads, if it reads one.
     fn table(&self) -> Option<TableKey> {
         match &self.body {
-            PartBody::Call(call) if let AnyCall::ReadRange(range) | AnyCall::ReadKeys(ReadKeys(range)) = &**call => {
+            PartBody::Call(call)
+                if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
+            {
                 Some(range.table)
             }
             PartBody::Call(_) => None,
@@ -121,7 +123,9 @@ impl ConfirmedRead {
         match &self.body {
             PartBody::Get { .. } if mutant!("reads-hide-due-keys") => {}
             PartBody::Get { keys, .. } => find_among(counters, seed, keys, time, &mut due),
-            PartBody::Call(call) if let AnyCall::ReadRange(range) | AnyCall::ReadKeys(ReadKeys(range)) = &**call => {
+            PartBody::Call(call)
+                if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
+            {
                 let found = keys_in_range(counters, range).counters.into_iter();
                 let found = found.filter(|one| one.deadline.is_some_and(|at| at <= time));
                 found.for_each(|one| one.key.with(|key| due.push(key)));

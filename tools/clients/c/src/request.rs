@@ -7,7 +7,7 @@ use crate::abi::{
 use crate::outcome::{Failure, Kind};
 use crate::work::Work;
 use dkc::client::batch::{Batch, BatchError};
-use dkc::client::core::{Delivery, Op};
+use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
 use dkc::client::{
     CalendarUnit, CreateCalendar, EventBatch, EventError, EventOptions, IncrementOptions, Namespace, NamespaceChange,
@@ -219,7 +219,7 @@ impl<'a> Parameters<'a> {
         (call.kept, call.bounds, call.accepts_changes) = (kept, self.bounds()?, self.has(EXIST_OK));
         // The server accepts other settings itself.
         let kind = Kind::Creating { name: name.to_owned(), or_find: None };
-        Ok(Request { namespace: None, at: None, ..self.request(Op::Call(call.into()), kind, 0) })
+        Ok(Request { namespace: None, at: None, ..self.request(call, kind, 0) })
     }
 
     pub(crate) fn report(&self, work: Work) -> Result<Request<'a>, Failure> {
@@ -293,8 +293,8 @@ impl<'a> Parameters<'a> {
         self.request(Op::Increment { batch, want_values, delivery: Delivery::ExactlyOnce }, kind, bytes)
     }
 
-    fn request(&self, op: Op, kind: Kind, bytes: usize) -> Request<'a> {
-        self.with_work(Work::Op(op), kind, bytes)
+    fn request(&self, op: impl Into<AnyOp>, kind: Kind, bytes: usize) -> Request<'a> {
+        self.with_work(Work::Op(op.into()), kind, bytes)
     }
 
     fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {

@@ -1,7 +1,7 @@
 //! What a request does once its namespace is known: one operation, or the operations of a report.
 
 use crate::outcome::{Failure, Outcome};
-use dkc::client::core::{Answer, Op};
+use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
     Cursor, NamespacesReport, PageReport, RankReport, Report, SeriesReport, ShardStarts, TopReport,
 };
@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 #[derive(Clone)]
 pub(crate) enum Work {
-    Op(Op),
+    Op(AnyOp),
     Series { key: Vec<u8>, periods: u32 },
     TopOfPeriods { k: u32, periods: u32 },
     Rank { key: Vec<u8> },
@@ -25,7 +25,7 @@ pub(crate) enum Work {
 
 /// The first operation of a request.
 pub(crate) struct Start {
-    pub(crate) op: Op,
+    pub(crate) op: AnyOp,
     pub(crate) scope: Scope,
     /// It takes the result, and may send more operations.
     pub(crate) report: Option<Box<dyn AnyReport>>,
@@ -60,9 +60,9 @@ impl Work {
             Work::TopOfPeriods { k, periods } => return start_report(TopReport::new(scope, k, periods)),
             Work::Rank { key } => return start_report(RankReport::new(scope, &key)),
             Work::Page { prefix, cursor } => return start_report(PageReport::new(scope, &prefix, cursor)),
-            Work::SetNamespace(change) => Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }),
-            Work::ClearNamespace => Op::Namespaces(NamespacesRequest::Clear { id, after }),
-            Work::DropNamespace => Op::Namespaces(NamespacesRequest::Drop(id)),
+            Work::SetNamespace(change) => Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }).into(),
+            Work::ClearNamespace => Op::Namespaces(NamespacesRequest::Clear { id, after }).into(),
+            Work::DropNamespace => Op::Namespaces(NamespacesRequest::Drop(id)).into(),
         };
         Ok(Start { op, scope, report: None })
     }
@@ -75,7 +75,7 @@ pub(crate) trait AnyReport: Send {
         &mut self,
         result: Result<Answer, ClientError>,
         shards: &ShardStarts,
-    ) -> ControlFlow<Outcome, (Scope, Op)>;
+    ) -> ControlFlow<Outcome, (Scope, AnyOp)>;
 }
 
 struct Converted<R, F> {
@@ -88,7 +88,7 @@ impl<R: Report + Send, F: Fn(R::Output) -> Outcome + Send> AnyReport for Convert
         &mut self,
         result: Result<Answer, ClientError>,
         shards: &ShardStarts,
-    ) -> ControlFlow<Outcome, (Scope, Op)> {
+    ) -> ControlFlow<Outcome, (Scope, AnyOp)> {
         match self.report.step(result, shards) {
             Ok(None) => ControlFlow::Continue(self.report.request()),
             Ok(Some(output)) => ControlFlow::Break((self.convert)(output)),

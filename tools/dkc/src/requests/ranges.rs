@@ -24,10 +24,10 @@ pub(crate) fn next(client: &mut Client, walk: &mut Walk) -> anyhow::Result<Optio
 /// # Errors
 /// Those of the cluster.
 pub(crate) fn read(client: &mut Client, request: &ReadRange) -> Result<KeysReply, ClientError> {
-    match client.call(ReadKeys(request.clone())) {
+    match client.control(ReadKeys(request.clone())) {
         Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
             // Both calls have the same reply, so ids are noticed also through a node that is behind.
-            ReadKeys::output(client.call(request.clone().into_op())?)
+            client.call(request.clone().into_op())?.into_reply::<ReadKeys>()
         }
         result => result,
     }

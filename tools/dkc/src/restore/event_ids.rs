@@ -9,7 +9,7 @@ use crate::warn;
 use anyhow::{Context, bail};
 use dkc::backup::{IdBlock, IdQueue};
 use dkc::client::blocking::Client;
-use dkc::client::core::Operation;
+use dkc::client::core::Answer;
 use dkc::client::{ClientError, Namespace};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
@@ -30,7 +30,7 @@ pub(super) struct IdSender {
 impl IdSender {
     /// Fails if the cluster cannot take event ids. With `is_partial`, returns `None` instead.
     pub(super) fn new(client: &mut Client, is_partial: bool) -> anyhow::Result<Option<IdSender>> {
-        match client.call(ReadEventIds::default()) {
+        match client.control(ReadEventIds::default()) {
             Ok(_) => {}
             Err(error) if error.code() != Some(ErrorCode::Unsupported) => return Err(error.into()),
             Err(_) if is_partial => {
@@ -43,7 +43,7 @@ impl IdSender {
                 bail!(ClientError::Refused { code: ErrorCode::Unsupported, text: text.to_owned() });
             }
         }
-        let catalog = client.call(ReadFullCatalog::default())?;
+        let catalog = client.control(ReadFullCatalog::default())?;
         let (queue, start) = (IdQueue::new(catalog.routing_seed), catalog.time.unwrap_or_default());
         Ok(Some(IdSender { queue, start, restored: 0, expired: 0 }))
     }
@@ -74,14 +74,14 @@ impl IdSender {
             while in_flight.len() < WINDOW
                 && let Some(call) = self.queue.pop()
             {
-                in_flight.insert(client.submit(call.clone().into_op())?, call);
+                in_flight.insert(client.submit_any(call.clone().into())?, call);
             }
             if in_flight.is_empty() {
                 return Ok(());
             }
             let (id, result) = client.next_done().context("the result of a request was lost")?;
             if let Some(call) = in_flight.remove(&id) {
-                self.queue.replied(call, result.and_then(RestoreEventIds::output)?)?;
+                self.queue.replied(call, result.and_then(Answer::into_reply::<RestoreEventIds>)?)?;
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::outcome::{Failure, Kind, Outcome};
 use crate::request::Request;
 use crate::work::{AnyReport, Start};
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Answer, Op, OpId, SubmitError};
+use dkc::client::core::{Answer, AnyOp, OpId, Rejected};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
@@ -275,10 +275,10 @@ impl Client {
         Ok(())
     }
 
-    fn send(&mut self, op: Op, scope: Scope, deadline: Micros) -> Result<OpId, Failure> {
-        self.polled.submit(op, scope, deadline).map_err(|error| match error {
-            SubmitError::Refused(error) => error.into(),
-            SubmitError::Full(_) => unreachable!("the options set no limit"),
+    fn send(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Failure> {
+        self.polled.submit_any(op, scope, deadline).map_err(|error| match error {
+            Rejected::Refused(error) => error.into(),
+            _ => unreachable!("the options set no limit"),
         })
     }
 

@@ -8,7 +8,7 @@ use crate::abi::Status;
 use crate::outcome::{Failure, Outcome};
 use crate::request::At;
 use crate::work::{Start, Work};
-use dkc::client::core::{Answer, Op, OpId};
+use dkc::client::core::{Answer, AnyOp, Op, OpId};
 use dkc::client::report::{NamespacesReport, Report, ShardStarts};
 use dkc::client::{ClientError, Namespace, NamespaceInfo, Scope};
 use dkc::types::error::ErrorCode;
@@ -58,8 +58,10 @@ struct Search {
 impl Report for Search {
     type Output = Vec<NamespaceInfo>;
 
-    fn request(&self) -> (Scope, Op) {
-        self.calendars.as_ref().map_or((Scope::default(), Op::Namespaces(NamespacesRequest::List)), Report::request)
+    fn request(&self) -> (Scope, AnyOp) {
+        self.calendars
+            .as_ref()
+            .map_or((Scope::default(), Op::Namespaces(NamespacesRequest::List).into()), Report::request)
     }
 
     fn step(
