@@ -193,6 +193,8 @@ pub struct CountersRestore {
     /// The lowest count, if below 0.
     lowest: i64,
     slices: Vec<SlicePiece>,
+    /// The sketch of `slices`, if it is built already.
+    recent: Option<Recent>,
 }
 
 impl CountersRestore {
@@ -212,6 +214,7 @@ impl CountersRestore {
             applied: AppliedUpTo::default(),
             lowest: 0,
             slices: Vec::new(),
+            recent: None,
         }
     }
 
@@ -300,7 +303,14 @@ impl CountersRestore {
             return Err("there are too many slices of recent rises");
         }
         self.slices.push(slice);
+        self.recent = None;
         Ok(())
+    }
+
+    /// Builds the sketch now, so that the end of a checkpoint need not build those of all tables. [`CountersRestore::finish`]
+    /// reports invalid slices.
+    pub fn end_slices(&mut self) {
+        self.recent = Recent::of_pieces(self.setup.sketch_members_max, &self.slices).ok();
     }
 
     /// Whether there are slices already. Pages come before them.
@@ -317,7 +327,7 @@ impl CountersRestore {
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
         let (table, candidates) = self.loaded?;
         let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
-        let at_end = Recent::of_pieces(self.setup.sketch_members_max, &self.slices)?;
+        let at_end = self.recent.map_or_else(|| Recent::of_pieces(self.setup.sketch_members_max, &self.slices), Ok)?;
         let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
         let counters = Counters { table, candidates, scans: Vec::new(), recent, recent_at_end, entry_millis: None };
         Ok((counters, self.applied))

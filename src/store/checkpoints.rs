@@ -2,6 +2,7 @@
 //! and from other stores. A checkpoint is what Raft calls a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::CheckpointId;
@@ -28,6 +29,7 @@ pub(super) struct Checkpoints {
     reserve_for_bytes: u64,
     /// Shards with a table scan for the highest counts under way, or with dropped tables to free.
     pub(super) unfinished_tables: BTreeSet<ShardId>,
+    last_maintained: ShardId,
 }
 
 impl Checkpoints {
@@ -38,6 +40,7 @@ impl Checkpoints {
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
             unfinished_tables: BTreeSet::new(),
+            last_maintained: ShardId(0),
         }
     }
 
@@ -168,7 +171,10 @@ impl Checkpoints {
 
     /// Scans one page of a table for its highest counts, or frees a few pages of a dropped table.
     pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse, scanned_keys: &mut u64) {
-        let Some(&shard) = self.unfinished_tables.first() else { return };
+        // Shards take turns, so that a long scan does not delay the freeing of memory.
+        let mut later = self.unfinished_tables.range((Bound::Excluded(self.last_maintained), Bound::Unbounded));
+        let Some(&shard) = later.next().or(self.unfinished_tables.first()) else { return };
+        self.last_maintained = shard;
         let Some(position) = position_of(replicas, shard) else {
             self.unfinished_tables.remove(&shard);
             return;
@@ -254,7 +260,8 @@ impl Store {
         let replica = &mut self.replicas[position];
         // The checkpoint does not say which proposals it includes.
         replica.give_up_parts(&mut self.output.replies);
-        replica.machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
+        let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
+        self.memory.free_later(std::mem::replace(&mut replica.machine, machine));
         if replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
         }

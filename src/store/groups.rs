@@ -155,7 +155,8 @@ impl Store {
         }
         let at = self.wal.append(Record::ReplicaAdded { shard, replica });
         if let Some(position) = self.position_of(shard) {
-            self.drop_replica(position);
+            let dropped = self.drop_replica(position);
+            self.memory.free_later(dropped.machine);
         }
         self.checkpoints.scheduler.forget(shard, at);
         let nothing = RecoveredReplica::default();
@@ -179,7 +180,8 @@ impl Store {
         };
         let at = self.wal.append(Record::ReplicaRemoved { shard, replica });
         self.membership.removed.insert(shard, replica);
-        self.drop_replica(position);
+        let dropped = self.drop_replica(position);
+        self.memory.free_later(dropped.machine);
         self.checkpoints.scheduler.forget(shard, at);
         self.divide_cache();
         self.output.events.push(ReplicaEvent::Ends { shard, replica });

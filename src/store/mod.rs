@@ -388,7 +388,7 @@ impl Store {
                     &mut self.memory,
                     &mut self.reads.top_scanned_keys,
                 );
-                self.memory.defragment(self.config.memory_bytes_max, &mut self.replicas);
+                self.memory.reclaim(self.config.memory_bytes_max, &mut self.replicas);
             }
             Input::Checkpoint(done) => {
                 self.checkpoint_file(done);
@@ -431,7 +431,7 @@ impl Store {
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
         output.has_background_work = self.shutdown.is_none()
-            && (self.checkpoints.has_work() || self.memory.needs_defragmenting(self.config.memory_bytes_max));
+            && (self.checkpoints.has_work() || self.memory.can_reclaim(self.config.memory_bytes_max));
         let own = self.schedule.deadline();
         let (commit_updates, checkpoints) = (
             self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody")),

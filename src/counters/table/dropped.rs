@@ -1,4 +1,4 @@
-//! Frees large tables page by page. Each long key is an allocation of its own, so millions of them take seconds.
+//! Frees large tables page by page. Returning millions of blocks to the pool at once would stall the store.
 
 use crate::counters::Counters;
 

@@ -175,6 +175,8 @@ pub(super) struct Assembly {
     inherited_up_to: Index,
     /// Table 0 first; empty for the meta shard. A table without pages was gone when its turn came.
     tables: Vec<(TablePiece, CountersRestore)>,
+    /// The position of the table that got the last slice.
+    sliced_table: Option<usize>,
     ids: BTreeMap<TableKey, IdMap>,
     verdicts: Verdicts,
     windows: DedupTable,
@@ -201,6 +203,7 @@ impl Assembly {
             checks: CheckState::default(),
             inherited_up_to: Index(0),
             tables: Vec::new(),
+            sliced_table: None,
             ids: BTreeMap::new(),
             verdicts: Verdicts::default(),
             windows: DedupTable::default(),
@@ -313,10 +316,13 @@ impl Assembly {
             }
             (EnvelopeKind::Slice, Some(_)) => {
                 let slice = SlicePiece::restore(archive)?;
-                let of_slice = |(piece, _): &&mut (TablePiece, CountersRestore)| piece.namespace == slice.namespace;
                 // A table that is not there was created after A, so the log has all of it.
-                if let Some((_, restoring)) = self.tables.iter_mut().find(of_slice) {
-                    restoring.slice(slice)?;
+                if let Some(at) = self.tables.iter().position(|(piece, _)| piece.namespace == slice.namespace) {
+                    self.tables[at].1.slice(slice)?;
+                    let previous = self.sliced_table.replace(at).filter(|previous| *previous != at);
+                    if let Some((_, restoring)) = previous.and_then(|previous| self.tables.get_mut(previous)) {
+                        restoring.end_slices();
+                    }
                 }
             }
             (EnvelopeKind::SessionRegistry, None) => self.registry.push(RegistryPiece::restore(archive)?),

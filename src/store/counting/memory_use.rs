@@ -13,7 +13,8 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::events::are_known;
 use crate::store::counting::id_backups::adds_no_ids;
 use crate::store::counting::operations::may_create;
-use crate::store::counting::tables::key_of;
+use crate::store::counting::tables::{DroppedTables, key_of};
+use crate::store::machine::StateMachine;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, UnixSeconds};
@@ -31,6 +32,8 @@ const FULL_MICROS_MAX: u64 = 5_000_000;
 pub(crate) struct MemoryUse {
     pool: Pool,
     defragmenter: Defragmenter,
+    /// The tables of replicas that were removed, or replaced by a snapshot. The limit no longer counts them.
+    dropped: DroppedTables,
     replicas: ReplicaMemory,
     /// Until when other stores count as full that have said so.
     full_stores: BTreeMap<StoreLocation, Micros>,
@@ -52,6 +55,7 @@ impl MemoryUse {
         let mut memory = MemoryUse {
             pool,
             defragmenter: Defragmenter::default(),
+            dropped: DroppedTables::default(),
             replicas: ReplicaMemory::default(),
             full_stores: BTreeMap::new(),
         };
@@ -82,6 +86,13 @@ impl MemoryUse {
         self.replicas.saved_bytes -= replica.accounted.saved_bytes;
     }
 
+    /// Frees a state that is gone, in slices.
+    pub(crate) fn free_later(&mut self, machine: StateMachine) {
+        if let StateMachine::Counters(shard) = machine {
+            shard.tables.drop_into(&mut self.dropped);
+        }
+    }
+
     /// Memory that the replicas use, in bytes.
     pub(crate) fn replica_bytes(&self) -> u64 {
         self.replicas.bytes
@@ -107,13 +118,17 @@ impl MemoryUse {
         self.used_bytes() >= bytes_max
     }
 
-    /// Whether [`MemoryUse::defragment`] has work to do.
-    pub(crate) fn needs_defragmenting(&self, bytes_max: u64) -> bool {
-        self.defragmenter.has_work(Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max })
+    /// Whether [`MemoryUse::reclaim`] has work to do.
+    pub(crate) fn can_reclaim(&self, bytes_max: u64) -> bool {
+        !self.dropped.is_empty()
+            || self.defragmenter.has_work(Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max })
     }
 
-    /// Does a bounded piece of the work that keeps free memory within the limit.
-    pub(crate) fn defragment(&mut self, bytes_max: u64, replicas: &mut [Replica]) {
+    /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit.
+    pub(crate) fn reclaim(&mut self, bytes_max: u64, replicas: &mut [Replica]) {
+        if !self.dropped.is_empty() {
+            return self.dropped.free_slice();
+        }
         let usage = Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max };
         self.defragmenter.run_slice(usage, replicas);
     }

@@ -8,6 +8,7 @@
 //! its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a moment
 //! ago. `retention` has the rules for deleting periods.
 
+mod dropped;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -18,15 +19,16 @@ use std::ops::{Bound, RangeInclusive};
 
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
-use crate::counters::{Counters, CountersConfig, DroppedCounters, HashSecret};
+use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
 use crate::store::counting::events::IdMap;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
-use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX, PAGE_KEYS_MAX};
+use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
+pub(crate) use dropped::DroppedTables;
 use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 
 /// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
@@ -49,9 +51,7 @@ pub(crate) struct Tables {
     default: Table,
     others: BTreeMap<TableKey, Table>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
-    dropped: Vec<DroppedCounters>,
-    /// The same for their event ids.
-    dropped_ids: Vec<IdMap>,
+    dropped: DroppedTables,
     /// Memory of `others`. There may be thousands, so the sum is kept up to date.
     others_bytes: u64,
     /// What compression saves in `others`.
@@ -151,8 +151,7 @@ impl Tables {
             expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
             entry_millis: None,
             others: tables,
-            dropped: Vec::new(),
-            dropped_ids: Vec::new(),
+            dropped: DroppedTables::default(),
             none_expired_at: None,
         }
     }
@@ -175,11 +174,7 @@ impl Tables {
         }
         let [lower_config, upper_config] = configs;
         [
-            Tables {
-                dropped: self.dropped,
-                dropped_ids: self.dropped_ids,
-                ..Tables::restored(lower_config, lower_list, lower)
-            },
+            Tables { dropped: self.dropped, ..Tables::restored(lower_config, lower_list, lower) },
             Tables::restored(upper_config, upper_list, upper),
         ]
     }
@@ -300,24 +295,26 @@ impl Tables {
             self.others_bytes -= table.bytes;
             self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
-            if table.ids.page_count() > 1 {
-                self.dropped_ids.push(table.ids);
-            }
-            if table.counters.len() > PAGE_KEYS_MAX as u64 {
-                self.dropped.push(DroppedCounters::new(table.counters));
-            }
+            self.dropped.push(table.counters, table.ids);
         }
+    }
+
+    /// Gives up all tables, so that they can be freed in slices.
+    pub(crate) fn drop_into(self, dropped: &mut DroppedTables) {
+        dropped.append(self.dropped);
+        iter::once(self.default)
+            .chain(self.others.into_values())
+            .for_each(|table| dropped.push(table.counters, table.ids));
     }
 
     /// Whether tables wait to be freed.
     pub(crate) fn has_dropped(&self) -> bool {
-        !self.dropped.is_empty() || !self.dropped_ids.is_empty()
+        !self.dropped.is_empty()
     }
 
     /// Frees them at once.
     pub(crate) fn free_dropped(&mut self) {
-        self.dropped.clear();
-        self.dropped_ids.clear();
+        self.dropped = DroppedTables::default();
     }
 
     /// An entry of this time tells the shard which namespaces exist. An older list changes nothing.
@@ -400,9 +397,7 @@ impl Tables {
 
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let dropped: u64 = self.dropped.iter().map(DroppedCounters::memory_bytes).sum();
-        let dropped_ids: u64 = self.dropped_ids.iter().map(IdMap::memory_bytes).sum();
-        self.default.memory_bytes() + self.others_bytes + dropped + dropped_ids
+        self.default.memory_bytes() + self.others_bytes + self.dropped.memory_bytes()
     }
 
     /// How many more bytes the tables would use without compression.
@@ -423,15 +418,16 @@ impl Tables {
     /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
     pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
         if self.has_dropped() {
-            self.dropped.pop_if(|dropped| !dropped.free_slice());
-            self.dropped_ids.pop_if(|ids| !ids.free_slice());
+            self.dropped.free_slice();
             return true;
         }
-        self.values_mut().any(|table| {
-            let has_more = table.counters.run_maintenance_slice();
+        let Some((key, _)) = self.iter().find(|(_, table)| table.counters.needs_maintenance()) else { return false };
+        if let Some(table) = self.get_mut(key) {
+            table.counters.run_maintenance_slice();
             *scanned_keys += table.counters.take_scanned_keys();
-            has_more
-        })
+        }
+        self.account(key);
+        true
     }
 
     /// A hash of all tables, for comparing replicas.

@@ -1,7 +1,7 @@
 //! Keeps the free memory of a store's pool within the store's limit.
 //!
 //! The limit counts only memory in use. Free memory may not suit what comes next: it may be too scattered for indexes, and
-//! sessions or event ids live on the heap. So used and free memory together can pass the limit. Only then does the defragmenter
+//! sessions live on the heap. So used and free memory together can pass the limit. Only then does the defragmenter
 //! work. A *pass* lets each page of the store move towards the front of the pool, and empty frames at the end go back to the
 //! system. No key, offset or answer changes.
 

@@ -130,7 +130,7 @@ fn the_pool_shrinks_only_when_the_heap_needs_its_free_memory() {
         let mut subject = Subject::new();
         let keys = subject.fragment(bytes);
         (0..100).for_each(|_| subject.turn(|_| {}));
-        assert!(!subject.memory().needs_defragmenting(LIMIT));
+        assert!(!subject.memory().can_reclaim(LIMIT));
         assert!(subject.memory().pool.reusable_bytes() as u64 > LIMIT / 5 * 2);
         while !subject.memory().is_full(LIMIT) {
             // As if by sessions, and faster than slices of the usual size could follow.
@@ -152,10 +152,10 @@ fn passes_stop_if_nothing_can_move() {
     let mut subject = Subject::new();
     subject.fragment(120);
     let memory = subject.memory();
-    assert!(memory.needs_defragmenting(LIMIT / 2));
+    assert!(memory.can_reclaim(LIMIT / 2));
     // Without the replicas, as for the pages of a snapshot that is still arriving.
-    memory.defragment(LIMIT / 2, &mut []);
-    assert!(!memory.needs_defragmenting(LIMIT / 2));
+    memory.reclaim(LIMIT / 2, &mut []);
+    assert!(!memory.can_reclaim(LIMIT / 2));
     memory.replicas.bytes += LIMIT / 32;
-    assert!(memory.needs_defragmenting(LIMIT / 2), "the store has grown");
+    assert!(memory.can_reclaim(LIMIT / 2), "the store has grown");
 }

@@ -249,3 +249,22 @@ fn wrong_deletions_of_periods_are_noticed() {
     mutant::assert_caught("deleted-periods-are-empty", a_deleted_period_stays_refused_when_the_retention_is_raised);
     mutant::assert_caught("expiry-by-an-older-retention", an_older_retention_deletes_nothing);
 }
+
+#[test]
+fn the_tables_of_a_dropped_replica_are_freed_in_slices() {
+    let pool = crate::counters::Pool::borrowed();
+    let mut tables = Tables::new(CountersConfig { pool: pool.clone(), ..tables().setup });
+    for key in (0..40_000).map(|number| mix(number).to_le_bytes()) {
+        let increment = Increment { hash: KeyHash::of(7, &key), key: &key, delta: 1 };
+        tables.default.counters.update(Update::Add, &[increment], &mut Vec::new());
+    }
+    let (free_bytes, mut dropped) = (pool.free_bytes(), DroppedTables::default());
+    tables.drop_into(&mut dropped);
+    assert_eq!(pool.free_bytes(), free_bytes);
+    dropped.free_slice();
+    assert!(pool.free_bytes() > free_bytes && !dropped.is_empty());
+    while !dropped.is_empty() {
+        dropped.free_slice();
+    }
+    assert_eq!(pool.free_bytes(), pool.bytes());
+}
