@@ -119,7 +119,7 @@ impl<R: Read> Reader<R> {
         loop {
             match self.envelopes.read()? {
                 envelope::CALENDARS if catalog.calendars.is_empty() => {
-                    catalog.calendars = self.calendars(&catalog.namespaces)?
+                    catalog.calendars = self.calendars(&catalog.namespaces)?;
                 }
                 envelope::NAMES => self.add_names(&mut catalog.names)?,
                 envelope::USERS if catalog.users.is_none() => {

@@ -175,6 +175,7 @@ impl Pool {
     }
 
     /// Takes back a piece of this pool.
+    #[expect(clippy::needless_pass_by_value, reason = "its holder must not use it again")]
     pub(super) fn give_back_piece(&self, piece: Piece) {
         self.state.borrow_mut().give_back(piece.0);
     }

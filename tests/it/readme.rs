@@ -184,7 +184,7 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
             _ if command.ends_with(" --watch") => reader.watch(command, &shown),
             // Bars need a terminal.
             _ if shown.concat().contains('█') => {
-                reader.run(&format!("script -qec '{command}' /dev/null </dev/null"), &shown)
+                reader.run(&format!("script -qec '{command}' /dev/null </dev/null"), &shown);
             }
             _ => reader.run(&reader.translate(command), &shown),
         }

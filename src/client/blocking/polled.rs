@@ -64,6 +64,7 @@ impl Polled {
     ///
     /// # Errors
     /// As for [`Polled::submit`].
+    #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
     pub fn submit_any(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
         self.start(scope, deadline, |core, now, deadline| core.submit_any(now, op, deadline))
     }

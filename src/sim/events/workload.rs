@@ -9,10 +9,13 @@ use crate::types::update::Update;
 /// Some end within a run even if no clock leaps.
 const TTLS_SECONDS: [u32; 5] = [1, 1, 60, 86_400, EVENT_TTL_SECONDS_MAX];
 
-/// Remembers key, delta and id of each event that it has delivered.
+/// Key and delta, and the id.
+type Event = ((Vec<u8>, i64), Vec<u8>);
+
+/// Remembers each event that it has delivered.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct Broker {
-    delivered: Vec<((Vec<u8>, i64), Vec<u8>)>,
+    delivered: Vec<Event>,
 }
 
 impl Broker {
@@ -25,7 +28,7 @@ impl Broker {
         ClientRequest::Events { items, ids, update: Update::adding(minimum, maximum), ttl_seconds }
     }
 
-    fn next(&mut self, prng: &mut Prng, new: (Vec<u8>, i64)) -> ((Vec<u8>, i64), Vec<u8>) {
+    fn next(&mut self, prng: &mut Prng, new: (Vec<u8>, i64)) -> Event {
         // Recent events are more likely: many of the others were never applied.
         let among = if prng.chance(1, 2) { 8 } else { self.delivered.len() as u64 + 1 };
         let earlier = self.delivered.iter().nth_back(prng.below(among) as usize).cloned();

@@ -208,7 +208,7 @@ fn requests() -> Vec<Message> {
             e.control(out, 23, &CreateUser { user, last_drop: Default::default() }.into());
         }),
         message("create-calendar", |e, out| {
-            e.control(out, 24, &CreateCalendar::restoring("usage", (..=700).into(), &calendar()).into())
+            e.control(out, 24, &CreateCalendar::restoring("usage", (..=700).into(), &calendar()).into());
         }),
         message("set-zone", |e, out| {
             let mut call = SetZone::new(NamespaceId(1), "UTC");
