@@ -81,6 +81,9 @@ pub(super) enum Failure {
     /// No server has replied, or none can decide. The text names the servers.
     #[error("no majority of the cluster has replied ({0})")]
     NoReply(String),
+    /// A server has taken the request, but has no result yet.
+    #[error("{0}")]
+    Undecided(String),
 }
 
 impl Applicant<'_> {
@@ -111,9 +114,10 @@ impl Applicant<'_> {
         }
     }
 
-    /// Sends the request to one contact after another, until one admits or refuses the node.
+    /// Sends the request to one contact after another, until one admits or refuses the node. A refusal does not count
+    /// while an earlier contact is undecided: during a rotation, only some nodes accept an invitation.
     fn request_from_all(&self, clock: Clock, deadline: Micros) -> Result<Admission, Failure> {
-        let mut problems = Vec::new();
+        let (mut problems, mut is_undecided) = (Vec::new(), false);
         // The node may have the address of the one that it replaces. Nobody replies there yet.
         for contact in self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients)) {
             let mut refusal = None;
@@ -125,10 +129,16 @@ impl Applicant<'_> {
                     Err(Failure::Refused(why)) => refusal = Some(why),
                     Err(Failure::NoReply(why)) if problems.contains(&why) => {}
                     Err(Failure::NoReply(why)) => problems.push(why),
+                    Err(Failure::Undecided(why)) => {
+                        is_undecided = true;
+                        problems.push(why);
+                    }
                 }
             }
-            if let Some(why) = refusal {
-                return Err(Failure::Refused(why));
+            match refusal {
+                Some(why) if is_undecided => problems.push(format!("{contact}: {why}")),
+                Some(why) => return Err(Failure::Refused(why)),
+                None => {}
             }
         }
         Err(Failure::NoReply(problems.join("; ")))
@@ -158,7 +168,10 @@ impl Applicant<'_> {
             ClientError::Refused { code, text } if !code.is_transient() && code != ErrorCode::Unsupported => {
                 Failure::Refused(text)
             }
-            ClientError::InDoubt { reason, .. } => Failure::NoReply(reason),
+            ClientError::Refused { code, .. } if code.is_transient() => {
+                Failure::Undecided(format!("{contact}: {error}"))
+            }
+            ClientError::InDoubt { reason, .. } => Failure::Undecided(reason),
             error => no_reply(&error),
         })?;
         let state = ClusterState::decode(&state).ok().filter(|state| state.find(self.description.node).is_some());

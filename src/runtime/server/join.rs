@@ -355,6 +355,15 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_is_not_final_while_another_node_waits_for_a_leader() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let answers = [(ErrorCode::Unavailable, "no leader"), (ErrorCode::Refused, "the secret is being rotated")];
+        invite(&folder.path().join("db4.toml"), answers.map(|answer| serve(Err(answer))).into());
+        let (mut node, _) = open(folder.path(), "db4:7400").expect("formatted");
+        assert_eq!(admit(&mut node, folder.path()).expect("it would try again"), None);
+    }
+
+    #[test]
     fn a_refusal_is_final_until_there_is_another_invitation_and_silence_is_not() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
