@@ -65,6 +65,8 @@ fn the_commands_in_the_documents_exist() {
                 continue;
             }
             ["apt-get" | "echo" | "export" | "sed" | "systemctl" | "umask" | "{", ..] => continue,
+            // The tests of the Python client run the recipes.
+            ["python", "meter.py" | "invoices.py" | "top_ten.py", ..] => continue,
             _ => panic!("nobody checks `{command}`"),
         }
         checked += 1;
