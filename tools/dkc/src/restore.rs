@@ -124,13 +124,16 @@ impl Restore<'_> {
         }
         let ids = if self.sources.has_ids(&self.part) { IdSender::new(client, self.args.partial)? } else { None };
         let earlier = Earlier::list(client)?;
-        if self.mode == Mode::Missing {
+        if self.mode == Mode::Missing && ids.is_none() {
             earlier.check_none_is_adding()?;
         }
         let mut target = self.target(client)?;
         let name_with =
             |preference| names::of_restore(self.sources.summaries, preference, &self.part, &target, self.mode);
         let name = name_with(self.sources.preference);
+        if self.mode == Mode::Missing && ids.is_some() {
+            earlier.check_none_lacks_ids(&name)?;
+        }
         let forget = earlier::forget_command(&name);
         let mut state = earlier.state(&name);
         if state.is_none() && self.mode != Mode::Missing {

@@ -37,6 +37,18 @@ impl Earlier {
         Ok(())
     }
 
+    /// Fails if another restore is unfinished. Its last keys may lack their event ids, and --missing would skip these keys.
+    pub(super) fn check_none_lacks_ids(&self, own_name: &str) -> anyhow::Result<()> {
+        let is_other =
+            |session: &&NamedSession| session.state != NamedState::Complete && session.name != own_name.as_bytes();
+        let Some(other) = self.sessions.iter().find(is_other) else { return Ok(()) };
+        bail!(refused(format!(
+            "another restore is unfinished, so its last keys may lack their event ids; first resume it with its own \
+             command; if you give it up with {}, the events of these keys can count twice",
+            forget_command(&String::from_utf8_lossy(&other.name))
+        )))
+    }
+
     /// Fails if the restore has a session with any value of --prefer.
     pub(super) fn check_no_preference_has_run(
         &self,

@@ -79,6 +79,8 @@ fn a_restore_that_stops_between_counts_and_ids_resumes() {
             assert!(!to.command(&restore).output().unwrap().status.success());
             assert_eq!(to.printed("get b:1"), "5\n");
         }
+        let other = format!("{} --missing --prefix b:", restore.trim_end_matches(option));
+        to.assert_says(4, &other, "may lack their event ids");
         to.printed(&restore);
         assert_eq!(to.deliver(), [before + 5, 5, 5, 5, 5], "{option}");
     }
