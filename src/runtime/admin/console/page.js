@@ -595,7 +595,9 @@ function highestKeys(list) {
             ? ""
             : `${counted(list.keys, "key")}, sum ${WHOLE.format(BigInt(list.sum))}`;
     const since = list.since === null ? "" : `since ${showTime(list.since * 1000)}`;
-    const period = chosen?.every ? `${chosen.every === "day" ? "today" : `this ${chosen.every}`} in ${chosen.zone}` : since;
+    const period = chosen?.every
+        ? `${chosen.every === "day" ? "today" : `this ${chosen.every}`} in ${chosen.zone}`
+        : since;
     const name = chosen?.name ?? "";
     const scope = name && ` -n ${/^\w[\w.:-]*$/.test(name) ? name : "NAMESPACE"}`;
     const rows = list.rows.length > 0 ? bars(list, "") : empty(`No keys yet. Count one: \`dkc${scope} incr hello\``);
