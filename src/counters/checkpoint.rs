@@ -2,7 +2,7 @@
 //!
 //! A saved page consists of its position in the page order, the index a of the last log entry that had been applied to
 //! it, and its counters in storage order. The flags of the candidate set are not restored. The highest keys are selected
-//! again while the pages are restored, because another page may have been saved before a key rose, and this one after
+//! again while the pages are restored, because a fuzzy checkpoint saves its pages at different log indexes
 //! (rule C2).
 //!
 //! The pages are saved one by one while increments go on, so each has its own a. When the rest of the log is replayed,
@@ -187,7 +187,7 @@ pub struct CountersRestore {
     setup: CountersConfig,
     /// The pages so far and their highest keys. `None` after the last page.
     loading: Option<(TableRestore, Selection)>,
-    /// The complete table, or why there is none.
+    /// The restored table. An error until its last page is loaded.
     loaded: Result<(Table, CandidateSet), &'static str>,
     applied: AppliedUpTo,
     /// The lowest count, if below 0.

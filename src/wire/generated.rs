@@ -16767,7 +16767,7 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(ClusterExtension::VT_MIN_SHARDS, Some(0)).unwrap()}
   }
-  /// Absent if there are none.
+  /// Absent if no namespace has a calendar.
   #[inline]
   pub fn calendars(&self) -> Option<CalendarList<'a>> {
     // Safety:
@@ -17792,7 +17792,7 @@ impl<'a> ReadCatalog<'a> {
   }
 
 
-  /// Only names after this one.
+  /// The pagination cursor: the last name of the previous page.
   #[inline]
   pub fn after(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
     // Safety:

@@ -82,7 +82,7 @@ impl NamespaceSymbols {
         self.release(former);
     }
 
-    /// Returns the symbol table that equals `symbols`, and adds it if there is none.
+    /// Interns a symbol table: equal tables share one copy.
     pub(super) fn intern(&self, symbols: &Symbols) -> Rc<Symbols> {
         let mut tables = self.tables.borrow_mut();
         tables.get(symbols).cloned().unwrap_or_else(|| {

@@ -238,7 +238,7 @@ impl IdMap {
         Some(page.heap_bytes())
     }
 
-    /// The page for a key; 0 if there is none.
+    /// The index of the page for a key; 0 in an empty map.
     fn page_of(&self, key: SortKey) -> usize {
         self.pages.partition_point(|page| page.first <= key).saturating_sub(1)
     }
