@@ -85,6 +85,12 @@ fn has_own_flag(command: &Command, name: &str) -> bool {
 /// Whether a piece of code in a document may have a flag. If it begins with the name of a program, and perhaps of a
 /// command, the flag has to be one of these. Otherwise it may be of any program.
 fn may_have_flag(code: &str, flag: &str) -> bool {
+    // `dkc-bench` passes the flags after `--` on to the servers that it starts.
+    if let Some((_, passed_on)) = code.split_once(" -- ").filter(|_| code.starts_with("dkc-bench "))
+        && passed_on.split([' ', '=']).any(|word| word.strip_prefix("--") == Some(flag))
+    {
+        return may_have_flag("dkc-server", flag);
+    }
     let mut words = code.split_whitespace();
     let (first, programs) = (words.next().unwrap_or_default(), programs());
     let Some(mut command) = programs.iter().find(|program| program.get_name() == first) else {
@@ -122,4 +128,7 @@ fn a_flag_of_another_program_or_command_is_noticed() {
     assert!(!may_have_flag("dkc-server --validate", "validate"), "only dkc-bench has it");
     assert!(may_have_flag("dkc get --local", "local") && !may_have_flag("dkc incr --local", "local"));
     assert!(may_have_flag("dkc get --endpoints a:1", "endpoints"), "every command has it");
+    assert!(may_have_flag("dkc-bench large -- --stores 1", "stores"), "the server has it");
+    assert!(!may_have_flag("dkc-bench large -- --keys 1", "keys"), "the server lacks it");
+    assert!(!may_have_flag("dkc-bench large --stores 1", "stores"), "it is not passed on");
 }
