@@ -25,6 +25,7 @@ mod training;
 use std::rc::Rc;
 
 use super::page::Page;
+use super::pool::Pool;
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use shared::NamespaceSymbols;
@@ -53,10 +54,17 @@ const SAMPLE_PAGES_MIN: usize = 4;
 const SAMPLE_PAGES_MAX: usize = 256;
 /// How many of its keys a page encodes to find out whether the newest symbol table suits it.
 const TRIAL_KEYS: usize = 32;
+/// A server's store keeps plain keys while its tables take less than this. Decoding would add a quarter to the instructions of a
+/// batch, and save little memory.
+const PLAIN_STORE_BYTES_MAX: u64 = 1 << 20;
+/// The same limit as a fraction of the store's memory limit. The lower limit applies.
+const PLAIN_STORE_DIVISOR: u64 = 32;
 
 /// The thresholds of key compression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compression {
+    /// A store whose tables take less memory does not train.
+    store_bytes_min: usize,
     /// A namespace that takes less of the store's memory with plain keys does not train. The new keys between two reviews have
     /// at least this size, too.
     namespace_bytes_min: usize,
@@ -71,8 +79,9 @@ pub struct Compression {
 }
 
 impl Compression {
-    /// What servers use.
+    /// The thresholds for namespaces and tables, in a store of any size.
     pub const DEFAULT: Compression = Compression {
+        store_bytes_min: 0,
         namespace_bytes_min: 64 << 10,
         table_bytes_min: 4 << 10,
         review_keys_min: 256,
@@ -80,11 +89,19 @@ impl Compression {
         is_restless: false,
     };
 
+    /// What a server uses for a store with this memory limit.
+    #[must_use]
+    pub fn for_store(memory_bytes_max: u64) -> Compression {
+        let store_bytes_min = (memory_bytes_max / PLAIN_STORE_DIVISOR).min(PLAIN_STORE_BYTES_MAX) as usize;
+        Compression { store_bytes_min, ..Compression::DEFAULT }
+    }
+
     /// For tests: a table of any size changes its symbols after every `keys` new keys.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]
     pub const fn restless(keys: u64) -> Compression {
         Compression {
+            store_bytes_min: 0,
             namespace_bytes_min: 0,
             table_bytes_min: 0,
             review_keys_min: keys,
@@ -175,11 +192,14 @@ impl Compressor {
     /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without compression.
     /// Returns whether there is a new symbol table.
     #[cold]
-    pub(super) fn review(&self, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
+    pub(super) fn review(&self, pool: &Pool, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
         let Some(thresholds) = self.thresholds else { return false };
         // Hashing gives the tables of a namespace about the same size.
         let namespace_bytes = plain_bytes * Rc::strong_count(&self.namespace);
         if plain_bytes < thresholds.table_bytes_min || namespace_bytes < thresholds.namespace_bytes_min {
+            return false;
+        }
+        if self.newest().is_none() && pool.bytes() - pool.free_bytes() < thresholds.store_bytes_min {
             return false;
         }
         let reviews = &mut *self.namespace.reviews.borrow_mut();

@@ -495,7 +495,7 @@ impl Table {
     fn count_new_keys(&self, keys: u64, bytes: usize) -> bool {
         let compressor = &self.shared.compressor;
         compressor.count_new_keys(keys, bytes, self.totals.keys)
-            && compressor.review(&self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
+            && compressor.review(&self.shared.pool, &self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
     }
 
     /// Encodes the keys of a page again if its symbol table is outdated. Returns whether it did; then all offsets have changed.

@@ -271,7 +271,7 @@ impl Symbols {
     pub fn decode<'a>(&self, codes: &[u8], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
         let (mut codes, mut length) = (codes.iter(), 0);
         while let Some(&code) = codes.next() {
-            let room = buffer.get_mut(length..)?.first_chunk_mut::<WORD_BYTES>()?;
+            let room = buffer.get_mut(length..length + WORD_BYTES)?.first_chunk_mut::<WORD_BYTES>()?;
             if usize::from(code) < self.count {
                 *room = self.words[usize::from(code)].to_le_bytes();
                 length += self.length(code);

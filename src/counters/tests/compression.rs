@@ -148,6 +148,17 @@ fn keys_that_do_not_shrink_and_small_tables_cost_nothing_extra() {
     }
 }
 
+#[test]
+fn a_small_store_stays_plain_unless_its_memory_limit_is_small_too() {
+    for (memory_bytes_max, count, is_compressed) in
+        [(1 << 30, 30_000, false), (1 << 30, 80_000, true), (4 << 20, 30_000, true)]
+    {
+        let config = config(Some(Compression::for_store(memory_bytes_max)));
+        let counters = filled(&config, (0..count).map(|number| NUMBERS(number, count)));
+        assert_eq!(counters.saved_bytes() > 0, is_compressed, "{count} keys in {memory_bytes_max} bytes");
+    }
+}
+
 /// Each of the 16 shards has less than a namespace needs for its first training.
 #[test]
 fn the_same_keys_take_the_same_memory_after_splits_restarts_and_a_restore() {

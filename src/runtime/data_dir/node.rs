@@ -191,7 +191,7 @@ impl Node {
             election_micros: config.election_micros,
             page_keys_max: PAGE_KEYS_MAX,
             sketch_members_max: None,
-            compression: config.compress_keys.then_some(Compression::DEFAULT),
+            compression: config.compress_keys.then(|| Compression::for_store(memory_bytes_max)),
             cache_bytes_max: STORE_CACHE_BYTES_MAX,
             memory_bytes_max,
             secret,
