@@ -13,12 +13,14 @@ pub(crate) struct CongestionWindow {
     target_micros: u64,
     limit_bytes: usize,
     used_bytes: usize,
+    /// The bytes in flight when the newest request had started.
+    flight_bytes: usize,
 }
 
 impl CongestionWindow {
     /// A window that begins at its smallest size.
     pub(crate) fn new(bytes_min: usize, target_micros: u64) -> CongestionWindow {
-        CongestionWindow { bytes_min, target_micros, limit_bytes: bytes_min, used_bytes: 0 }
+        CongestionWindow { bytes_min, target_micros, limit_bytes: bytes_min, used_bytes: 0, flight_bytes: 0 }
     }
 
     /// Whether another request may start, whatever its size.
@@ -36,6 +38,7 @@ impl CongestionWindow {
     #[inline]
     pub(crate) fn acquire(&mut self, bytes: usize) {
         self.used_bytes += bytes;
+        self.flight_bytes = self.used_bytes;
     }
 
     #[inline]
@@ -52,10 +55,36 @@ impl CongestionWindow {
         if delay > target {
             let excess = bytes - share(target + transit_micros, latency_micros);
             self.limit_bytes = self.limit_bytes.saturating_sub(excess).max(self.bytes_min);
-        } else if self.is_busy() {
+        } else if self.is_busy() && self.delay_when_full(delay) <= target {
             // Once a queue builds up, long round trips need smaller steps, or the window would oscillate.
             let gain = share(target - delay, if delay < target / 4 { target } else { target + transit_micros });
             self.limit_bytes = (self.limit_bytes + gain).min(WINDOW_BYTES_MAX);
+        }
+    }
+
+    /// The delay that a burst would cause by filling the window. A window that is partly used must not grow beyond the target.
+    fn delay_when_full(&self, delay_micros: u64) -> u64 {
+        delay_micros * self.limit_bytes as u64 / self.flight_bytes.max(1) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CongestionWindow;
+
+    /// The cluster handles a byte in each microsecond, so a full window of 100,000 bytes meets the target.
+    #[test]
+    fn a_partly_used_window_grows_only_as_far_as_the_target_allows() {
+        for offered in [40, 80, 1_000] {
+            let mut window = CongestionWindow::new(10_000, 100_000);
+            for _ in 0..10_000 {
+                while window.has_room() && window.used_bytes < offered * 1_000 {
+                    window.acquire(1_000);
+                }
+                window.adapt(1_000, window.used_bytes as u64, 0);
+                window.release(1_000);
+            }
+            assert!((98_000..=102_000).contains(&window.limit_bytes), "{offered} requests: {window:?}");
         }
     }
 }
