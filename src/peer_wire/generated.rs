@@ -103,7 +103,7 @@ impl ErrorCode {
   /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong. The text says why.
   /// Nothing was changed.
   pub const Refused: Self = Self(19);
-  /// Answers to UpdateRequest only. The new count would be outside the bounds of the request. No copy of the request
+  /// The new count would be outside the bounds of the request or of the namespace. No copy of the request
   /// changes it further.
   pub const OutOfBounds: Self = Self(21);
   /// Answers to UpdateRequest only. There was no such key to delete.

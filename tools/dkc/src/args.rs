@@ -359,7 +359,7 @@ pub enum Command {
     /// source of each key is taken.
     #[command(after_long_help = backups::RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
-    /// Manage namespaces: separate sets of counters, which can reset every hour or day and have a retention
+    /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and have a retention
     #[command(subcommand)]
     Namespace(NamespaceCommand),
     /// Create, list and drop users, who log in with a token

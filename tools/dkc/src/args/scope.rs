@@ -17,7 +17,7 @@ pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
     #[arg(short = 'n', long, global = true, value_name = "NAME", value_parser = parse_name)]
     pub namespace: Option<String>,
-    /// A past period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
+    /// A period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
     /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m,
     /// 1d or yesterday
     #[arg(long, global = true, value_name = "TIME", value_parser = parse_at)]
