@@ -196,6 +196,22 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     if totals.ids > 0 {
         text += &format!("salvaged {}\n", counted(totals.ids, "event id", "event ids"));
     }
+    text += &describe_losses(replicas, totals.ids > 0);
+    text += "Requests that were never answered may be included.\n";
+    let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
+    if node.member().is_some() {
+        text += &format!(
+            "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the old \
+             nodes off, and run `dkc restore {file} OTHER_FILES`.\n"
+        );
+    } else {
+        text += &format!("Start a server with an empty data directory, and run `dkc restore {file}`.\n");
+    }
+    text
+}
+
+fn describe_losses(replicas: &[SalvagedReplica], has_ids: bool) -> String {
+    let mut text = String::new();
     let has_lost = replicas.iter().any(|one| one.freshness.entries_lost > 0);
     let may_lack_more = replicas.iter().any(|one| one.freshness.may_lack_more);
     if may_lack_more {
@@ -209,18 +225,10 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     } else {
         "These replicas have lost no entry to damage.\n"
     };
-    if totals.ids > 0 && (is_damaged || has_lost || may_lack_more) {
+    if has_ids && (is_damaged || has_lost || may_lack_more) {
         text += "The damage may have taken event ids without their counts. Copies of these events would count again.\n";
-    }
-    text += "Requests that were never answered may be included.\n";
-    let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
-    if node.member().is_some() {
-        text += &format!(
-            "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the old \
-             nodes off, and run `dkc restore {file} OTHER_FILES`.\n"
-        );
-    } else {
-        text += &format!("Start a server with an empty data directory, and run `dkc restore {file}`.\n");
+        // The log has no verdicts. Without its id, an event that was counted would count twice.
+        text += "The damage may have taken refusals, too. An event that was refused may now be stored as counted.\n";
     }
     text
 }
@@ -244,5 +252,28 @@ fn output_error(path: &Path, error: io::Error) -> SalvageError {
         ErrorKind::AlreadyExists => SalvageError::Exists(path.into()),
         _ if is_standard_output(path) => SalvageError::Output("to standard output".to_owned(), error),
         _ => SalvageError::Output(path.display().to_string(), error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_loss_puts_the_verdicts_of_events_in_doubt() {
+        for (entries_lost, may_lack_more, has_ids, warns) in
+            [(0, false, true, false), (1, true, false, false), (1, false, true, true), (0, true, true, true)]
+        {
+            let freshness = Freshness { entries_lost, may_lack_more, ..Freshness::default() };
+            let replica = SalvagedReplica {
+                shard: ShardId(1),
+                freshness,
+                checkpoint: None,
+                has_diverged: false,
+                keys: 1,
+                pieces: Vec::new(),
+            };
+            assert_eq!(describe_losses(&[replica], has_ids).contains("stored as counted"), warns, "{freshness:?}");
+        }
     }
 }
