@@ -9,6 +9,7 @@
 //! | `part` | says what the options select |
 //! | `sources` | chooses among the files, and reads them |
 //! | `target` | checks and prepares the cluster |
+//! | `known_ids` | finds event ids in the cluster that would hide later events |
 //! | `names` | makes the name of the session, and translates the names in the backup |
 //! | `earlier` | finds earlier restores, and refuses to add their counts again |
 //! | `sender` | sends blocks as numbered increments |
@@ -19,6 +20,7 @@
 mod cluster;
 mod earlier;
 mod event_ids;
+mod known_ids;
 mod names;
 mod part;
 mod sender;
@@ -161,7 +163,8 @@ impl Restore<'_> {
         }
         if state == Some(NamedState::Expired) {
             let text = format!(
-                "this restore was interrupted too long ago to resume; delete what it has added, run {forget}, and begin again"
+                "this restore was interrupted too long ago to resume; {}, run {forget}, and begin again",
+                earlier::UNDO_ADVICE
             );
             return Err(ClientError::Refused { code: ErrorCode::SessionExpired, text }.into());
         }
@@ -171,9 +174,10 @@ impl Restore<'_> {
         target.check_settings(&self.part)?;
         if state.is_none() {
             self.check_sources(target.period)?;
-        }
-        if state.is_none() && self.mode == Mode::Empty {
-            target.check_empty(client, &self.part)?;
+            if self.mode == Mode::Empty {
+                target.check_empty(client, &self.part)?;
+            }
+            known_ids::check(client, &self.part, &target, self.mode)?;
         }
         target.create_namespaces(client, &self.part)?;
         let tables = self.sources.summaries.iter().enumerate().flat_map(|(file, summary)| {

@@ -9,6 +9,10 @@ use dkc::backup::Prefer;
 use dkc::client::blocking::Client;
 use dkc::types::session::{NamedSession, NamedState, RESTORE_NAME_PREFIX};
 
+/// How to undo a restore. A deleted key keeps its event ids.
+pub(super) const UNDO_ADVICE: &str =
+    "delete what it has added (with event ids, clear the namespace or use a new cluster)";
+
 pub(super) struct Earlier {
     sessions: Vec<NamedSession>,
 }
@@ -63,7 +67,7 @@ impl Earlier {
             if self.state(&name).is_some() {
                 bail!(refused(format!(
                     "this restore has run with another choice of sources, and would add its counts again; to finish it, \
-                     run it {option}; to change the choice, delete what it has added, and run {}",
+                     run it {option}; to change the choice, {UNDO_ADVICE}, and run {}",
                     forget_command(&name)
                 )));
             }

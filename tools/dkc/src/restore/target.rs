@@ -19,6 +19,7 @@ use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::namespace::PartScope;
 use dkc::types::prng::mix;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// Namespace and period, as the backup numbers them.
 type TableKey = (NamespaceId, u64);
@@ -113,12 +114,16 @@ impl Target {
         Ok(())
     }
 
+    /// The cluster's tables in the part that is restored.
+    pub(super) fn tables(&self, part: &Part) -> RangeInclusive<(NamespaceId, u64)> {
+        let first = self.only_namespace().map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
+        let last = if part.is_everything() { NamespaceId(u32::MAX) } else { first };
+        (first, self.period.unwrap_or(0))..=(last, self.period.unwrap_or(u64::MAX))
+    }
+
     /// Whether the cluster has keys in the part that is restored.
     pub(super) fn has_keys(&self, client: &mut Client, part: &Part) -> anyhow::Result<bool> {
-        let id = self.only_namespace().map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
-        let tables = (id, self.period.unwrap_or(0))..=(id, self.period.unwrap_or(u64::MAX));
-        let prefix = part.prefix.clone().unwrap_or_default();
-        let mut walk = if part.is_everything() { Walk::everything() } else { Walk::new(tables, prefix) };
+        let mut walk = Walk::new(self.tables(part), part.prefix.clone().unwrap_or_default());
         while let Some(step) = ranges::next(client, &mut walk)? {
             if !step.block.keys.is_empty() {
                 return Ok(true);

@@ -122,3 +122,28 @@ fn a_refusal_is_restored_and_an_expired_key_gets_no_ids() {
     to.run(refusal, refused);
     assert_eq!(to.printed("list --sorted"), "a\t-99\nb\t1\n");
 }
+
+#[test]
+fn a_table_with_the_ids_of_deleted_keys_is_not_empty() {
+    let (site, event) = (Site::for_events(), "-n shop incr c 2 --id later");
+    site.run_all(&["-n shop incr c 5", "backup night.dkc", event, "-n shop delete c"]);
+    for restore in ["restore night.dkc", "restore night.dkc -n shop"] {
+        site.assert_says(4, restore, "the event ids of deleted keys");
+    }
+    assert_eq!(site.printed("-n shop list"), "");
+    site.run_all(&["restore night.dkc -n daily", "namespace clear shop", "restore night.dkc -n shop", event]);
+    assert_eq!(site.printed("-n shop get c"), "7\n");
+}
+
+#[test]
+fn a_restore_of_deleted_keys_warns_only_if_their_table_has_ids() {
+    let site = Site::for_events();
+    site.run_all(&["incr c 5", "-n shop incr c 5", "backup night.dkc", "-n shop incr c 2 --id later"]);
+    for options in ["--prefix c", "--key c --missing", "--key c --add"] {
+        for (scope, has_ids) in [("", false), ("-n shop ", true)] {
+            site.printed(&format!("{scope}delete c"));
+            let (_, said) = site.run(0, &format!("{scope}restore night.dkc {options}"));
+            assert_eq!(said.contains("a deleted key keeps its ids"), has_ids, "{scope}{options}: {said}");
+        }
+    }
+}
