@@ -99,6 +99,21 @@ fn older_clients_cannot_save_slots() {
 }
 
 #[test]
+fn an_older_export_is_refused_in_the_first_slot_of_an_empty_month() {
+    let mut server = Server::with_months();
+    server.reboot(u64::MAX, DECEMBER);
+    for (at, k, code) in [
+        (NOVEMBER - 900, 1, ErrorCode::Unsupported),
+        (NOVEMBER - 900, 2, ErrorCode::NoPeriod),
+        (NOVEMBER - 1, 1, ErrorCode::NoPeriod),
+    ] {
+        server.at = Some(at);
+        let reply = server.ask(OPERATOR, |encoder, out| encoder.top_k(out, 1, k, ReadConsistency::Local));
+        assert_eq!(code_of(&reply), code, "top {k} at {at}");
+    }
+}
+
+#[test]
 fn the_calls_need_their_format_level() {
     let mut server = Server::start();
     server.gateways[STALE].gateway.view.config.level = FormatLevel::SPLITS;
