@@ -18,7 +18,7 @@ use crate::gateway::ConnectionId;
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, SessionEpoch, SessionId, ShardId, UnixSeconds};
-use crate::types::limits::{CONNECTION_RECEIVE_BYTES, REQUEST_BYTES_MAX};
+use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, CONNECTION_RECEIVE_BYTES, REQUEST_BYTES_MAX};
 use crate::types::operator::OperatorKey;
 use crate::types::session::Credentials;
 use crate::wire::calls::AnyControl;
@@ -141,11 +141,15 @@ impl Server {
         self.run(move |server| server.faults.are_timers_stopped = stop);
     }
 
-    /// Sets the clock. Until then it has the time of the system.
+    /// Sets the clock, and waits until all nodes use it. Until then it has the time of the system.
     pub fn set_time(&self, time: UnixSeconds) {
         self.run(move |EventLoop { cluster, .. }| {
-            cluster.wall_clock = Some(WallClock::showing(cluster.now, time.0 * 1_000_000));
+            let clock = WallClock::showing(cluster.now, time.0 * 1_000_000);
+            cluster.wall_clock = Some(clock);
             cluster.advance(STEP_MICROS_MAX);
+            // A node can get the old time from a peer that has not read its clock yet. A later poll corrects that.
+            let is_set = |used: WallClock| used.micros_ahead_of(clock).unsigned_abs() <= CLOCK_SKEW_MICROS_MAX;
+            cluster.run_until(|cluster| cluster.stores().all(|(_, store)| store.clock().is_some_and(is_set)));
         });
     }
 
