@@ -1,17 +1,18 @@
 //! The audit log: failed logins, refused requests, and changes of users, nodes and namespaces.
 //!
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a second
-//! is reported, with the number of those that were left out. No event has a key, a token or a hash.
+//! is reported, with the number of those that were left out. The same limit applies to restored event ids, which take
+//! thousands of requests. No event has a key, a token or a hash.
 
 use crate::cluster::namespaces::Namespaces;
 use crate::types::ids::{Micros, NamespaceId};
 use crate::types::user::Right;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::{NamespacesRequest, Request};
-use crate::wire::spec::{Access, Route, Spec};
+use crate::wire::spec::{Access, Spec};
 
-/// Shortest time between two reports of one kind of failure.
-const FAILURE_INTERVAL_MICROS: u64 = 1_000_000;
+/// Shortest time between two reports of one kind, except changes.
+const REPORT_INTERVAL_MICROS: u64 = 1_000_000;
 
 /// What kind of event it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,18 @@ pub enum AuditKind {
     LeakedToken,
     /// Users, nodes, settings or namespaces were changed, or may have been.
     Change,
+    /// Event ids were restored, or may have been.
+    RestoredIds,
+}
+
+impl AuditKind {
+    /// The kind of a request, unless it is refused.
+    pub(super) fn of(request: &Request<'_>) -> AuditKind {
+        match request {
+            Request::Call(AnyControl::RestoreEventIds(_)) => AuditKind::RestoredIds,
+            _ => AuditKind::Change,
+        }
+    }
 }
 
 /// A line of the audit log.
@@ -55,6 +68,7 @@ pub struct AuditTrail {
     failed_logins: RateLimit,
     refusals: RateLimit,
     leaked_tokens: RateLimit,
+    restored_ids: RateLimit,
 }
 
 #[derive(Debug, Default)]
@@ -70,18 +84,19 @@ impl AuditTrail {
             AuditKind::FailedLogin => &mut self.failed_logins,
             AuditKind::Refusal => &mut self.refusals,
             AuditKind::LeakedToken => &mut self.leaked_tokens,
+            AuditKind::RestoredIds => &mut self.restored_ids,
             AuditKind::Change => return Some(event),
         };
         if now < limit.next_at {
             limit.suppressed += 1;
             return None;
         }
-        limit.next_at = now.plus(FAILURE_INTERVAL_MICROS);
+        limit.next_at = now.plus(REPORT_INTERVAL_MICROS);
         Some(AuditEvent { suppressed: std::mem::take(&mut limit.suppressed), ..event })
     }
 }
 
-/// Whether a request with this row changes users, nodes, settings or namespaces.
+/// Whether a request with this row changes users, nodes, settings or namespaces, or restores event ids.
 #[inline]
 pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
     let is_privileged = match spec.access {
@@ -94,8 +109,7 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
             true
         }
     };
-    // The data of a restore would flood the log.
-    is_privileged && !spec.is_read && !matches!(spec.route, Route::Owner(_))
+    is_privileged && !spec.is_read
 }
 
 /// Names a request and its subject. Texts of clients are escaped.
@@ -140,6 +154,7 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         }
         Request::Call(AnyControl::Admit(call)) => format!("join as {:?}", call.description.clients),
         Request::Call(AnyControl::DropUser(call)) => format!("drop user {}", call.name),
+        Request::Call(AnyControl::RestoreEventIds(call)) => format!("restore event ids in {}", namespace(call.table.0)),
         Request::Call(call) => call.name().into(),
     }
 }

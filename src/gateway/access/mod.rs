@@ -127,16 +127,14 @@ impl AccessControl {
             Login::Revoked(name) => Some(name.as_str()),
         };
         let detail = describe(view.namespaces.all(), request);
-        Box::new(AuditEvent::new(AuditKind::Change, user, self.address_of(connection), detail))
+        Box::new(AuditEvent::new(AuditKind::of(request), user, self.address_of(connection), detail))
     }
 
     /// Reports an event, with the error code of its reply.
     pub(crate) fn audit_outcome(&mut self, now: Micros, event: AuditEvent, code: Option<ErrorCode>) {
         let (kind, outcome) = match code {
-            None => (AuditKind::Change, "ok".to_owned()),
-            Some(code) => {
-                (if code.is_definite() { AuditKind::Refusal } else { AuditKind::Change }, format!("{code:?}"))
-            }
+            None => (event.kind, "ok".to_owned()),
+            Some(code) => (if code.is_definite() { AuditKind::Refusal } else { event.kind }, format!("{code:?}")),
         };
         self.audit(now, AuditEvent { kind, detail: format!("{}: {outcome}", event.detail), ..event });
     }

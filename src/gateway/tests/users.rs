@@ -9,6 +9,7 @@ use crate::types::ids::{NodeNumber, Revision};
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
 use crate::types::user::{OPERATOR, Right, Rights, Token};
 use crate::wire::calls::Payload;
+use crate::wire::calls::event_ids::{IdsRestored, RestoreEventIds};
 use crate::wire::calls::users::{DropUser, UsersChanged};
 
 fn code_of(reply: &Reply) -> Option<ErrorCode> {
@@ -178,4 +179,20 @@ fn the_audit_log_has_user_and_address_and_limits_failures() {
         (AuditKind::Change, Some("web"), r#"create namespace "a\"b": ok"#, 0),
     ];
     assert_eq!(lines.collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn the_audit_log_has_restored_ids_once_a_second() {
+    let (mut subject, mut events) = (gateway(&cluster(Rights::of(Right::Admin)), true), Vec::new());
+    log_in(&mut subject, Some(TOKEN));
+    for now in [0, 1, 1_000_000] {
+        subject.now = Micros(now);
+        subject.send(|encoder, out| encoder.control(out, 1, &RestoreEventIds::default().into()));
+        let (_, PartRequest { ticket, shard, .. }) = subject.gateway.take_output().parts.remove(0);
+        let body = PartAnswer::Called(Payload::encode(&IdsRestored::default()));
+        subject.gateway.answer(PartReply { ticket, shard, body });
+        events.extend(subject.gateway.take_output().audit);
+    }
+    let lines: Vec<_> = events.iter().map(|event| (event.user.as_deref(), &*event.detail, event.suppressed)).collect();
+    assert_eq!(lines, [0, 1].map(|left_out| (Some("web"), "restore event ids in the default namespace: ok", left_out)));
 }

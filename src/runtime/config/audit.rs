@@ -13,5 +13,6 @@ pub fn log(event: &AuditEvent) {
             tracing::warn!(target: "audit", user, address, detail, suppressed, "a client has sent its token in plain text");
         }
         AuditKind::Change => tracing::info!(target: "audit", user, address, detail, "change"),
+        AuditKind::RestoredIds => tracing::info!(target: "audit", user, address, detail, suppressed, "change"),
     }
 }
