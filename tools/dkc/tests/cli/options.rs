@@ -336,6 +336,15 @@ fn an_export_of_all_namespaces_says_that_its_format_is_fixed() {
 }
 
 #[test]
+fn an_export_of_all_namespaces_says_that_it_ignores_the_selection() {
+    let site = Site::start(1);
+    for (options, folder) in [("", "first"), ("-n plain", "second"), ("-n daily --at 1d", "third")] {
+        let run = site.run(Mode::Arguments, options, &format!("export --all {folder}"));
+        assert_eq!((run.code, run.said.contains("--at have no effect")), (Some(0), !options.is_empty()));
+    }
+}
+
+#[test]
 fn an_imported_file_does_not_count_again_when_its_quotes_are_read() {
     let site = Site::start(1);
     site.write("notes", "\"my note\" page views\n\"very hot\" k 5\n");
