@@ -96,8 +96,12 @@ impl Applicant<'_> {
     ) -> Result<Option<Admission>, Failure> {
         let (clock, deadline) = (Clock::start(), Micros(timeout_micros.unwrap_or(u64::MAX)));
         let (mut pause_micros, mut logged) = (RETRY_MICROS_MIN, String::new());
+        let send = |contact: &str, request| {
+            let left = deadline.0.saturating_sub(clock.now().0);
+            self.send(contact, request, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX))
+        };
         loop {
-            let failure = match self.request_from_all(clock, deadline) {
+            let failure = match self.request_from_all(send) {
                 Ok(admission) => return Ok(Some(admission)),
                 Err(failure @ Failure::Refused(_)) if timeout_micros.is_none() => return Err(failure),
                 Err(failure) if deadline <= clock.now().plus(pause_micros) => return Err(failure),
@@ -114,16 +118,20 @@ impl Applicant<'_> {
         }
     }
 
-    /// Sends the request to one contact after another, until one admits or refuses the node. A refusal does not count
-    /// while an earlier contact is undecided: during a rotation, only some nodes accept an invitation.
-    fn request_from_all(&self, clock: Clock, deadline: Micros) -> Result<Admission, Failure> {
-        let (mut problems, mut is_undecided) = (Vec::new(), false);
+    /// Sends the request to one contact after another, until one admits the node. During a rotation, only some nodes accept
+    /// an invitation. So only a refusal of the first contact, usually the inviting node, counts at once. Any other counts
+    /// if no contact admits the node or is undecided.
+    fn request_from_all(
+        &self,
+        send: impl Fn(&str, Request) -> Result<Admission, Failure>,
+    ) -> Result<Admission, Failure> {
+        let (mut problems, mut is_undecided, mut is_refused) = (Vec::new(), false, false);
         // The node may have the address of the one that it replaces. Nobody replies there yet.
-        for contact in self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients)) {
+        let contacts = self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients));
+        for (position, contact) in contacts.enumerate() {
             let mut refusal = None;
             for request in &self.requests {
-                let left = deadline.0.saturating_sub(clock.now().0);
-                match self.send(contact, *request, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX)) {
+                match send(contact, *request) {
                     Ok(admission) => return Ok(admission),
                     // The last form is the newest one, so its reason is the most telling.
                     Err(Failure::Refused(why)) => refusal = Some(why),
@@ -135,13 +143,15 @@ impl Applicant<'_> {
                     }
                 }
             }
-            match refusal {
-                Some(why) if is_undecided => problems.push(format!("{contact}: {why}")),
-                Some(why) => return Err(Failure::Refused(why)),
-                None => {}
+            let Some(why) = refusal else { continue };
+            if position == 0 && !is_undecided {
+                return Err(Failure::Refused(why));
             }
+            problems.push(format!("{contact}: {why}"));
+            is_refused = true;
         }
-        Err(Failure::NoReply(problems.join("; ")))
+        let problems = problems.join("; ");
+        Err(if is_refused && !is_undecided { Failure::Refused(problems) } else { Failure::NoReply(problems) })
     }
 
     fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<Admission, Failure> {
@@ -191,4 +201,39 @@ fn is_same_address(one: &str, other: &str) -> bool {
         resolve(one).iter().any(|address| others.contains(address))
     };
     one == other || (port(one) == port(other) && has_same_host())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The result of one round. The name of each contact says how it replies.
+    fn round(contacts: &str) -> Result<(), Failure> {
+        let contacts: Vec<_> = contacts.split(' ').map(str::to_owned).collect();
+        let description = NodeDescription { clients: "new:7400".to_owned(), ..NodeDescription::default() };
+        let requests = Request::legacy(Invitation { number: 1, replaces: None, mac: 0 });
+        let applicant = Applicant {
+            cluster: ClusterId(1),
+            contacts: &contacts,
+            ca: String::new(),
+            description: &description,
+            requests,
+        };
+        let send = |contact: &str, _| match contact {
+            "admits" => Ok(Admission { number: NodeNumber(4), state: ClusterState::default(), secrets: None }),
+            "refuses" => Err(Failure::Refused("no".to_owned())),
+            "waits" => Err(Failure::Undecided(contact.to_owned())),
+            _ => Err(Failure::NoReply(contact.to_owned())),
+        };
+        applicant.request_from_all(send).map(drop)
+    }
+
+    #[test]
+    fn all_contacts_are_tried_if_the_inviting_node_is_down() {
+        assert!(round("down refuses admits").is_ok());
+        assert!(matches!(round("down refuses waits"), Err(Failure::NoReply(_))));
+        assert!(matches!(round("waits refuses"), Err(Failure::NoReply(_))));
+        assert!(matches!(round("down refuses"), Err(Failure::Refused(why)) if why == "down; refuses: no"));
+        assert!(matches!(round("refuses admits"), Err(Failure::Refused(why)) if why == "no"));
+    }
 }
