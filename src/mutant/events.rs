@@ -11,9 +11,13 @@ pub const EVENTS: &[Mutant] = &[
     Mutant { name: "deletes-forget-ids", what: "an event counts again after its key was deleted" },
     Mutant { name: "entry-times-expire-ids", what: "an id is forgotten by the time of any entry, without a sweep" },
     Mutant { name: "ids-swept-by-a-new-time", what: "ids are swept by a time that has not held yet" },
+    Mutant { name: "ids-swept-a-second-early", what: "a sweep has a time that its leader's clock has not reached" },
+    Mutant { name: "id-sweeps-ignore-ttls", what: "after a clock step, a sweep waits as if all TTLs were 0" },
     Mutant { name: "event-ids-never-swept", what: "expired ids stay for ever" },
     Mutant { name: "replay-decides-events-again", what: "replay asks a fuzzy id map instead of the saved verdicts" },
     Mutant { name: "events-replayed-over-newer-pages", what: "replay counts an event that its page already has" },
     Mutant { name: "ids-go-to-one-child", what: "the lower child of a split keeps all event ids" },
     Mutant { name: "backups-have-later-ids", what: "a backup has the ids of events that its counts lack" },
+    Mutant { name: "backups-forget-refusals", what: "a backup has a refused event as counted" },
+    Mutant { name: "backups-forget-deltas", what: "a backup has each event with a delta of 0" },
 ];

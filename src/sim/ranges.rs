@@ -51,10 +51,9 @@ impl RangeAnswer {
             let saved = groups.next().and_then(|rows| rows.strip_prefix(&[Row::Key(position)]));
             let (mut expected, hash) =
                 (ids.of_key(key), KeyHash::of(request.table.0.routing_seed(map.routing_seed), key));
-            let is_expected =
-                |row: &Row| matches!(row, Row::Id(id) if expected.remove(&id.digest) == Some(id.deadline.into()));
+            let is_expected = |row: &Row| matches!(row, Row::Id(id) if expected.remove(&id.digest) == Some(*id));
             if !saved.is_some_and(|saved| saved.iter().all(is_expected))
-                || !expected.into_iter().all(|(digest, deadline)| is_removed(IdKey { hash, digest }, deadline))
+                || !expected.into_iter().all(|(digest, id)| is_removed(IdKey { hash, digest }, id.deadline.into()))
             {
                 return Err(format!("in a backup, key {key:?} should have the ids {:?}: {self:?}", ids.of_key(key)));
             }

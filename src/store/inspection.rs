@@ -84,6 +84,11 @@ impl Store {
         std::mem::take(&mut self.sweeps.was_skipped)
     }
 
+    /// The latest time in the sweeps of event ids that were proposed since the last call.
+    pub fn take_ids_swept_by(&mut self) -> Option<UnixSeconds> {
+        self.sweeps.ids_swept_by.take()
+    }
+
     /// Whether a replica here has the deduplication window of one of these sessions.
     #[must_use]
     pub fn keeps_windows(&self, sessions: &[SessionRange]) -> bool {

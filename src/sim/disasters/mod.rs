@@ -25,15 +25,15 @@ use crate::cluster::PresentMap;
 use crate::counters::Pool;
 use crate::store::StoreConfig;
 use crate::store::salvage::{Salvage, SalvageConfig};
-use crate::types::event::EventDigest;
+use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::{KeyHash, NodeId, ShardId, StoreId};
 use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
 use crate::wal::WalIdentity;
 use truth::{TrueLog, TrueStore};
 
-/// The count and deadline of a key, and the deadline of each of its event ids.
-type SavedKey = (KeyState, BTreeMap<EventDigest, u64>);
+/// The count and deadline of a key, and its event ids.
+type SavedKey = (KeyState, BTreeMap<EventDigest, EventRecord>);
 type Counts = BTreeMap<(Table, Vec<u8>), SavedKey>;
 
 /// A node that has survived.
@@ -166,7 +166,7 @@ fn read_ranges(file: &[u8], filter: impl Fn(usize, &mut Block)) -> Result<Vec<Co
                 for (key, ids) in block.rows() {
                     if let Some((_, saved)) = ranges.last_mut().and_then(|range| range.get_mut(&(table, key.to_vec())))
                     {
-                        saved.extend(ids.iter().map(|id| (id.digest, u64::from(id.deadline))));
+                        saved.extend(ids.iter().map(|id| (id.digest, *id)));
                     }
                 }
             }

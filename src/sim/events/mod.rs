@@ -3,7 +3,8 @@
 //!
 //! 1. an event is in the log with the digest of its own key and id, and with its TTL;
 //! 2. in a namespace with periods, no event without a time of its own is applied;
-//! 3. the time of a sweep is one that a store had for the cluster's time.
+//! 3. the time of a sweep is one that a store had for the cluster's time. `world::clocks` checks it when it is proposed;
+//! 4. backups and salvage have each id with its deadline, verdict and delta.
 
 mod workload;
 
@@ -18,8 +19,8 @@ use crate::counters::IncrementOutcome;
 use crate::counters::event_ids::IdKey;
 use crate::store::command::IdSweep;
 use crate::types::error::ErrorCode;
-use crate::types::event::EventDigest;
-use crate::types::ids::KeyHash;
+use crate::types::event::{EventDigest, EventRecord, EventVerdict};
+use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::operation::KeyState;
 pub(super) use workload::Broker;
 
@@ -33,6 +34,7 @@ pub(super) struct LoggedEvent {
 /// The first copy of an event.
 struct FirstCopy {
     delta: i64,
+    verdict: EventVerdict,
     /// The outcome of later copies with that delta.
     repeated: ErrorCode,
     kept_until_seconds: u64,
@@ -55,20 +57,27 @@ impl<'a> ModelIds<'a> {
         if let Some(first) = self.0.get(&(&item.key[..], digest)) {
             return reply(before, if first.delta == item.delta { first.repeated } else { ErrorCode::OtherDelta });
         }
-        let (code, repeated) = match outcome {
-            KeyOutcome::Increment(IncrementOutcome::Applied(_)) => (ErrorCode::Ok, ErrorCode::Duplicate),
-            KeyOutcome::Increment(IncrementOutcome::Overflow) => (ErrorCode::Overflow, ErrorCode::Overflow),
-            _ => (ErrorCode::OutOfBounds, ErrorCode::RefusedBefore),
+        let (verdict, code, repeated) = match outcome {
+            KeyOutcome::Increment(IncrementOutcome::Applied(_)) => {
+                (EventVerdict::Counted, ErrorCode::Ok, ErrorCode::Duplicate)
+            }
+            KeyOutcome::Increment(IncrementOutcome::Overflow) => {
+                (EventVerdict::Overflow, ErrorCode::Overflow, ErrorCode::Overflow)
+            }
+            _ => (EventVerdict::OutOfBounds, ErrorCode::OutOfBounds, ErrorCode::RefusedBefore),
         };
         let kept_until_seconds = item.millis.unwrap_or_default().0 / 1_000 + u64::from(ttl_seconds);
-        self.0.insert((&item.key, digest), FirstCopy { delta: item.delta, repeated, kept_until_seconds });
+        self.0.insert((&item.key, digest), FirstCopy { delta: item.delta, verdict, repeated, kept_until_seconds });
         reply(after, code)
     }
 
-    /// The ids of a key, each with the last second in which it must be known.
-    pub(super) fn of_key<'k>(&'k self, key: &'k [u8]) -> BTreeMap<EventDigest, u64> {
+    /// The ids of a key, as a backup must have them.
+    pub(super) fn of_key<'k>(&'k self, key: &'k [u8]) -> BTreeMap<EventDigest, EventRecord> {
         let ids = self.0.range((key, EventDigest::default())..).take_while(|((other, _), _)| *other == key);
-        ids.map(|((_, digest), first)| (*digest, first.kept_until_seconds.min(u32::MAX.into()))).collect()
+        let record = |digest, first: &FirstCopy| {
+            EventRecord::new(digest, first.delta, first.verdict, UnixSeconds(first.kept_until_seconds))
+        };
+        ids.map(|(&(_, digest), first)| (digest, record(digest, first))).collect()
     }
 
     pub(super) fn sweep(&mut self, map: &ClusterMap, sweep: &IdSweep) {

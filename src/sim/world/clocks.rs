@@ -5,6 +5,7 @@
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - A single server deletes nothing by a time that has not held yet.
+//! - No leader sweeps event ids by a time that it has not reached.
 //! - In a healed world every store gets the true time, and due keys and event ids go without any request.
 
 use super::World;
@@ -28,6 +29,8 @@ const LEAP_MICROS_MIN: u64 = 2_000_000;
 const QUIET_MICROS: u64 = 300_000;
 /// The longest stall of network and disks during which stores lack the time. Leaders outlast it.
 const STALL_MICROS_MAX: u64 = 160_000;
+/// The shortest TTL of an event id. A new time need not hold for longer than the TTL.
+const ID_TTL_MICROS_MIN: u64 = 1_000_000;
 /// Periods that are kept for longer than any hold.
 const DAILY: Periods = Periods { seconds: 86_400, kept: 1 };
 
@@ -245,6 +248,23 @@ impl World {
             Some(micros) if micros > ERROR_MICROS_MAX => Err(format!("the time of store {site} is {micros} us off")),
             _ => Ok(()),
         }
+    }
+
+    /// Checks the sweeps of event ids that a store has proposed in a turn. `clock` is the latest that its timers can have seen.
+    pub(super) fn check_id_sweeps(&mut self, site: usize, clock: Option<WallClock>) -> Result<(), String> {
+        let (is_cluster, store) = (self.is_cluster(), site % self.stores);
+        let Some(process) = &mut self.nodes[site / self.stores].process else { return Ok(()) };
+        let Some(swept_by) = process.stores[store].store.take_ids_swept_by() else { return Ok(()) };
+        let time = clock.map(|clock| clock.seconds(process.clocks.monotonic(self.now)));
+        if time < Some(swept_by) {
+            return Err(format!("store {site} sweeps event ids by {swept_by}, but its time is {time:?}"));
+        }
+        let stepped_at = process.clocks.seen[store].stepped_at;
+        let held_at = stepped_at.plus(self.clocks.hold_micros.min(ID_TTL_MICROS_MIN));
+        if !is_cluster && stepped_at > Micros(0) && self.now < held_at {
+            return Err(format!("store {site} sweeps event ids by a time that has not held"));
+        }
+        Ok(())
     }
 
     /// Whether clients give their keys deadlines.

@@ -233,9 +233,11 @@ impl World {
         };
         let (core, now) = (&mut process.stores[site % self.stores], process.clocks.monotonic(self.now));
         let mut outbox = Outbox::new(node.levels.adopted);
+        let clock = core.store.clock();
         core.store.step(now, Input::Tick);
         core.gateway.tick(now);
         core.run(now, true, &mut outbox);
+        self.check_id_sweeps(site, clock)?;
         if outbox.is_empty() { Ok(()) } else { Err(format!("store {site} sleeps although it has work: {outbox:?}")) }
     }
 
@@ -269,6 +271,7 @@ impl World {
         core.store.set_scrub_every(pass_micros);
         core.begin_turn(now, Some(wall_clock));
         self.model.clocks.note(core.store.clock(), now);
+        let mut latest_clock = core.store.clock();
         for event in inbox.drain(..take.min(inbox.len())) {
             match event {
                 Event::Frame(connection, frame) => {
@@ -292,6 +295,7 @@ impl World {
                 Event::Reply(reply) => core.gateway.answer(reply),
             }
             self.model.clocks.note(core.store.clock(), now);
+            latest_clock = latest_clock.max(core.store.clock());
         }
         core.tick(now);
         self.model.clocks.note(core.store.clock(), now);
@@ -299,13 +303,14 @@ impl World {
         (0..idle_steps).for_each(|_| core.run_background_work(now, &mut outbox));
         let has_rotated = core.store.segment() > segment;
         pongs.into_iter().for_each(|(to, pong)| self.send_packet(self.location(site), to, pong));
+        self.note_store_clock(site);
+        self.check_time(site)?;
+        self.check_id_sweeps(site, latest_clock)?;
         self.end_turn(site, outbox, has_rotated)
     }
 
     /// Checks a turn, and carries out its effects. `has_rotated` says whether the log has begun a new segment.
     fn end_turn(&mut self, site: usize, mut outbox: Outbox, has_rotated: bool) -> Result<(), String> {
-        self.note_store_clock(site);
-        self.check_time(site)?;
         self.check_applied(site)?;
         if let Some(core) = self.core(site).filter(|_| has_rotated) {
             // The segments that this segment's header frees still exist, so this is the time to read the log. Not

@@ -8,7 +8,7 @@ use crate::store::counting::events::{IdKey, StoredId};
 use crate::store::output::ReplicaEvent;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
-use crate::types::event::EventDigest;
+use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
 use crate::wire::calls::backups::ReadRange;
 use crate::wire::calls::event_ids::{
@@ -33,10 +33,21 @@ pub(in crate::store) fn read_ids(replica: &Replica, call: &ReadEventIds) -> Hand
     let all = table.into_iter().flat_map(|table| table.ids.iter_from(IdKey { hash, digest }));
     let mut rest = all.take_while(|id| id.hash <= call.last_hash).fuse();
     let is_in_count = |id: &StoredId| !id.is_after(call.up_to) || mutant!("backups-have-later-ids");
-    let ids = rest.by_ref().take(CALL_IDS_MAX).filter(is_in_count).map(|id| (id.hash, id.record)).collect();
+    let ids = rest.by_ref().take(CALL_IDS_MAX).filter(is_in_count).map(|id| (id.hash, mutated(id.record))).collect();
     let next_shard = (shard_end < call.last_hash && !mutant!("id-reads-end-with-the-shard"))
         .then(|| (KeyHash(shard_end.0 + 1), EventDigest::default()));
     Ok(EventIdsReply { ids, next: rest.next().map(|id| (id.hash, id.record.digest)).or(next_shard) })
+}
+
+/// The same record, unless a bug is injected.
+fn mutated(mut record: EventRecord) -> EventRecord {
+    if mutant!("backups-forget-refusals") {
+        record.verdict = EventVerdict::Counted;
+    }
+    if mutant!("backups-forget-deltas") {
+        record = EventRecord::new(record.digest, 0, record.verdict, UnixSeconds(record.deadline.into()));
+    }
+    record
 }
 
 /// The ids get the index of this entry, so that the next backup has them.

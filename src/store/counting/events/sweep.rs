@@ -10,7 +10,7 @@ use crate::raft::{Effects, Group};
 use crate::store::command::IdSweep;
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
 use crate::store::counting::tables::{DEFAULT_TABLE, TableKey, Tables};
-use crate::types::ids::{Index, Micros};
+use crate::types::ids::{Index, Micros, UnixSeconds};
 use crate::wal::record::RECORD_HEADER_BYTES;
 
 /// Sweeps under way. With only one, a slow disk could take ids faster than it forgets them.
@@ -69,7 +69,9 @@ impl IdSweeper {
         let (mut run_at, mut next) = (conditions.time.now, None);
         // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
         if let Some(ids) = tables.get(table).map(|table| &table.ids)
-            && let Some(time) = conditions.time.id_sweep_time(ids.ttl_seconds_max())
+            && let ttl_seconds = if mutant!("id-sweeps-ignore-ttls") { 0 } else { ids.ttl_seconds_max() }
+            && let Some(time) = conditions.time.id_sweep_time(ttl_seconds)
+            && let time = UnixSeconds(time.0 + u64::from(mutant!("ids-swept-a-second-early")))
             && let (Some(DueIds { range, len, due, earliest }), after) = ids.find_due(from, time)
         {
             let is_dense = due * DUE_DIVISOR >= len;
@@ -79,6 +81,10 @@ impl IdSweeper {
                 let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
                 let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };
                 self.entries.push(index);
+                #[cfg(any(test, feature = "sim"))]
+                {
+                    totals.ids_swept_by = totals.ids_swept_by.max(Some(time));
+                }
             }
             if !is_dense {
                 run_at = totals.book(run_at, len);

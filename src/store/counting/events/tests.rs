@@ -285,5 +285,7 @@ fn broken_rules_are_noticed() {
     assert_caught("refused-events-forgotten", a_copy_gets_the_first_verdict_and_the_present_count);
     assert_caught("deletes-forget-ids", only_a_sweep_after_the_deadline_forgets_an_id);
     assert_caught("entry-times-expire-ids", only_a_sweep_after_the_deadline_forgets_an_id);
-    assert_caught("ids-swept-by-a-new-time", one_pass_sweeps_all_tables_once_the_clock_has_held_also_at_full_memory);
+    for name in ["ids-swept-by-a-new-time", "ids-swept-a-second-early", "id-sweeps-ignore-ttls"] {
+        assert_caught(name, one_pass_sweeps_all_tables_once_the_clock_has_held_also_at_full_memory);
+    }
 }

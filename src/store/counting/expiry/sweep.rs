@@ -89,6 +89,9 @@ pub(crate) struct SweepTotals {
     /// Whether a read has skipped a blocked sweep since the simulator last asked.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) was_skipped: bool,
+    /// The latest time in a sweep of event ids since the simulator last asked.
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) ids_swept_by: Option<crate::types::ids::UnixSeconds>,
 }
 
 impl SweepTotals {
