@@ -68,7 +68,10 @@ impl EventWriter<'_> {
             let code = same.map_or(ErrorCode::OtherContent, |first| first.verdict.code());
             return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
         }
-        if !is_in_page {
+        if !is_in_page && saved.is_some_and(|effect| effect != Effect::New(EventVerdict::Counted)) {
+            // The refusal holds even if salvage has lost the count that caused it. Only a due key is deleted.
+            counters.operate(hash, key, |state| state);
+        } else if !is_in_page {
             let update = match self.bounds {
                 Bounds::NONE => self.update,
                 bounds => Update::AddWithin(self.update.bounds_in(bounds.ahead_of(delta))),

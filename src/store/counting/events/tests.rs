@@ -216,6 +216,18 @@ fn a_fuzzy_checkpoint_and_its_log_restore_counts_and_ids() {
 }
 
 #[test]
+fn a_saved_refusal_holds_after_salvage_has_lost_the_count() {
+    let ([mut live, mut salvaged], event) = ([Shard::new(), Shard::new()], plain(QUOTA, &[(0, 2, 3)]));
+    live.send(100, &plain(QUOTA, &[(0, 1, 5)]));
+    salvaged.last = live.last;
+    let recording = live.state().verdicts.begin_recording();
+    assert_eq!(live.send(100, &event), (5, true, ErrorCode::OutOfBounds));
+    salvaged.state().verdicts.load(recording.take().remove(0), Index(1), Index(2)).unwrap();
+    salvaged.send(100, &event);
+    assert_eq!(salvaged.send(100, &event), (0, false, ErrorCode::OutOfBounds));
+}
+
+#[test]
 fn replica_checks_find_any_wrong_id_of_a_hot_key_in_bounded_ranges() {
     for wrong in 0..=20 {
         let mut replicas = [Shard::new(), Shard::new()];
