@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use super::lineage::is_split_entry;
 use crate::cluster::ClusterMap;
+use crate::raft::configuration::Configuration;
 use crate::types::ids::{EntryId, Index, ShardId};
 use crate::wal::{GroupState, Record};
 
@@ -72,6 +73,14 @@ impl Ledger {
     /// The entry that has ended a shard.
     pub(super) fn split_entry(&self, shard: ShardId) -> Option<EntryId> {
         self.splits.get(&shard).copied()
+    }
+
+    /// The last configuration in the entries of a shard and its ancestors, if they have one.
+    pub(super) fn last_configuration(&self, shard: ShardId) -> Option<Configuration> {
+        self.entries(shard).iter().rev().find_map(|record| {
+            let Record::Entry { payload, .. } = record else { return None };
+            Configuration::decode(payload)?.ok()
+        })
     }
 
     /// The shards that were split.

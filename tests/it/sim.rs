@@ -23,6 +23,11 @@ fn transfers_on_slow_disks_depose_no_leader_and_fail_no_request() {
     run_seeds([1_598, 1_798, 1_870, 3_166, 16_702, 19_006]);
 }
 
+#[test]
+fn a_shard_may_split_after_a_move_has_removed_its_quarantined_replica() {
+    run_seeds([18_117]);
+}
+
 fn run_seeds(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));

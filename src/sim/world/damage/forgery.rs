@@ -15,7 +15,7 @@ use crate::sim::world::World;
 use crate::store::Store;
 use crate::store::output::ReplicaEvent;
 use crate::types::cluster::{ClusterChange, ClusterSettings};
-use crate::types::ids::{FormatLevel, ShardId};
+use crate::types::ids::{FormatLevel, ReplicaId, ShardId};
 use crate::types::location::StoreLocation;
 use crate::types::prng::{Prng, mix};
 use crate::types::warning::WarningKind;
@@ -144,10 +144,11 @@ impl World {
         }
         self.report.forgeries_found += 1;
         self.report.forged_leaders += u64::from(forged == leader);
-        self.serve_with_quarantine(site, shard)
+        let member = members.iter().find(|member| member.location == forged).ok_or("the leader is no member")?;
+        self.serve_with_quarantine(site, shard, member.replica)
     }
 
-    fn serve_with_quarantine(&mut self, site: usize, shard: ShardId) -> Result<(), String> {
+    fn serve_with_quarantine(&mut self, site: usize, shard: ShardId, replica: ReplicaId) -> Result<(), String> {
         let forged = self.location(site);
         for node in [None, Some(site / self.stores), Some(self.prng.below(self.nodes.len() as u64) as usize)] {
             let power = self.prng.chance(1, 2);
@@ -159,10 +160,13 @@ impl World {
             if self.store_at(site).is_some_and(|store| store.group(shard).is_some()) && !self.is_quarantined(site) {
                 return Err(format!("the quarantine in store {site} has ended"));
             }
-            // The leader has to refuse that.
+            // The leader has to refuse that, unless a move has removed the forged replica.
             self.order_split(shard);
             self.check_serves(site)?;
             if self.ledger.split_entry(shard).is_some() {
+                if self.ledger.last_configuration(shard).is_some_and(|at_split| at_split.member(replica).is_none()) {
+                    return self.read_all_tables();
+                }
                 return Err(format!("shard {shard} is split, although a replica of it is quarantined"));
             }
             self.read_all_tables()?;
