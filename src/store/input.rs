@@ -52,6 +52,6 @@ pub enum Input {
     },
     /// The scrubber has read files of this store.
     Scrub(ScrubReport),
-    /// Graceful shutdown: accept no further increments, finish what was accepted, and transfer leadership to others.
+    /// Graceful shutdown: finish what this node has accepted, refuse other increments, and transfer leadership.
     Drain,
 }

@@ -25,13 +25,15 @@ impl Store {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartAnswer::Refused { code });
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
+        let is_remote = ticket.origin.node != self.cluster.here.node;
         if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
-            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| ticket.origin.node != self.cluster.here.node) {
+            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| is_remote) {
                 shutdown.linger(self.now, self.latencies.timing());
             }
             return Err(replica.redirect(body));
         }
-        if self.shutdown.is_some() {
+        // The gateways of this node accept no new requests. Their parts belong to requests that must be finished.
+        if self.shutdown.is_some() && is_remote {
             return refused(ErrorCode::ShuttingDown);
         }
         // An entry without a time admits every period.

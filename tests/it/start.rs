@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 
 use dkc::client::batch::Batch;
 use dkc::runtime::data_dir::lock::DirectoryLock;
+use dkc::types::error::ErrorCode;
 use dkc::wire::client::Reply;
 use rustix::process::Signal;
 
@@ -152,23 +153,31 @@ fn sigterm_finishes_what_is_in_flight() {
     let mut server = Server::start(folder.path(), &["--stores", "2"]);
     let mut connection = server.connect();
     let mut batch = Batch::new();
-    (0..1_000).for_each(|key| batch.push(format!("key-{key}").as_bytes(), 1).unwrap());
-    let mut acknowledged = 0;
+    let keys: Vec<String> = (0..1_000).map(|key| format!("key-{key}")).collect();
+    keys.iter().for_each(|key| batch.push(key.as_bytes(), 1).unwrap());
     for _ in 0..8 {
         connection.send_increment(&batch, false).unwrap();
     }
     connection.flush().unwrap();
     // One answer shows that the server has received the requests, or is about to.
-    assert!(matches!(connection.receive(), Ok((_, Reply::Increment(_)))));
-    acknowledged += 1;
+    let mut replies = vec![connection.receive().unwrap().1];
     server.signal();
     while let Ok((_, reply)) = connection.receive() {
-        acknowledged += i64::from(matches!(reply, Reply::Increment(_)));
+        replies.push(reply);
     }
     assert!(server.wait().success(), "a graceful end");
     let server = Server::start(folder.path(), &[]);
-    let count = server.connect().get(&["key-0"]).unwrap()[0].unwrap();
-    assert!(count >= acknowledged && count <= 8, "{acknowledged} acknowledged, {count} found");
+    let counts = server.connect().get(&keys).unwrap();
+    for (position, count) in counts.into_iter().enumerate() {
+        let outcome = |reply: &Reply| match reply {
+            Reply::Increment(reply) => reply.outcome(position),
+            other => panic!("{other:?}"),
+        };
+        let outcomes: Vec<ErrorCode> = replies.iter().map(outcome).collect();
+        let acknowledged = outcomes.iter().filter(|&&outcome| outcome == ErrorCode::Ok).count();
+        assert!((acknowledged as i64..=8).contains(&count.unwrap()), "wrong count {count:?} after {outcomes:?}");
+        assert_eq!(acknowledged, outcomes.len(), "an accepted request was refused: {outcomes:?}, count {count:?}");
+    }
     assert!(server.terminate().success());
 }
 

@@ -10,7 +10,7 @@ use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::command::{self, Original};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody, PartReply};
+use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
 use crate::store::{OpenError, Store, StoreConfig};
 use crate::types::cluster::NodeDescription;
 use crate::types::consistency::ReadConsistency;
@@ -307,11 +307,16 @@ fn draining_finishes_what_was_accepted() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     subject.increment(&[("a", 1)]);
     subject.store.step(NOW, Input::Drain);
-    subject.increment(&[("a", 1)]);
+    // Another store of the node has accepted the first request just before the signal.
+    for (node, delta) in [(subject.store.cluster.here.node, 10), (NodeId(9), 100)] {
+        let ticket = Ticket { origin: StoreLocation { node, store: StoreId(1) }, slot: 0, generation: 0, part: 0 };
+        let body = increments(&[("a", delta)], None);
+        subject.store.step(NOW, Input::Part(PartRequest { ticket, shard: SHARD, body }));
+    }
     assert!(!subject.store.is_quiet());
     let replies = subject.settle();
     assert_eq!(refusals(&replies), [ErrorCode::ShuttingDown]);
-    assert_eq!((subject.count("a"), subject.store.is_quiet()), (Some(1), true));
+    assert_eq!((subject.count("a"), subject.store.is_quiet()), (Some(11), true));
 }
 
 /// Without the cluster state a node accepts no login.
