@@ -109,9 +109,8 @@ use members::Members;
 pub(super) use boundary::{Boundary, first_bytes};
 pub(super) use selection::Selection;
 
-/// A table with this many keys is large: it certifies its share of the largest read. A smaller table is scanned quickly.
-const LARGE_TABLE_KEYS: u64 = 65_536;
-/// With many shards the share is small. Then a table is large once it has this many keys for each candidate.
+/// A large table certifies its share of the largest read. A table is large once it has this many keys for each of these
+/// candidates. In a smaller table too many increments would replace a candidate, and a scan is quick.
 const LARGE_TABLE_KEYS_PER_CANDIDATE: u64 = 64;
 
 /// How many of the highest candidates a TopK looks at, at least. Usually it is one and a half times as many as were
@@ -263,8 +262,7 @@ impl CandidateSet {
     /// An empty set for an empty table. It grows when the table becomes large.
     pub(super) fn for_shard(config: &CountersConfig) -> CandidateSet {
         let candidates_if_large = config.candidates_if_large.max(config.candidates);
-        let grows_at_keys =
-            LARGE_TABLE_KEYS_PER_CANDIDATE.saturating_mul(candidates_if_large as u64).min(LARGE_TABLE_KEYS);
+        let grows_at_keys = LARGE_TABLE_KEYS_PER_CANDIDATE.saturating_mul(candidates_if_large as u64);
         CandidateSet {
             candidates_if_large,
             grows_at_keys,

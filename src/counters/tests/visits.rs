@@ -73,12 +73,19 @@ fn only_a_large_table_certifies_a_large_read() {
 #[test]
 fn the_largest_read_of_an_only_shard_needs_no_scan_even_after_a_restore_and_a_split() {
     let config = CountersConfig { compression: None, ..CountersConfig::of_shard(ALL_HASHES, 0, 1) };
-    let mut counters = tied(config.clone(), 67_000);
+    let mut counters = tied(config.clone(), 730_000);
     assert_top_without_scan(&mut counters, 0..TOP_KEYS_MAX as u64);
     assert_top_without_scan(&mut restored(config.clone(), &counters), 0..TOP_KEYS_MAX as u64);
     for mut child in counters.divide(&config.of_children(KeyHash(1 << 63))) {
         assert!(child.try_top(5_284).is_some(), "the share of one of two shards, and the margin");
     }
+}
+
+/// A large set in a small table makes increments slow, because many of them replace a candidate.
+#[test]
+fn a_table_of_100000_keys_keeps_the_small_set() {
+    let config = CountersConfig::of_shard(ALL_HASHES, 0, 1);
+    assert_eq!(tied(config.clone(), 100_000).candidates.target, config.candidates);
 }
 
 #[test]
