@@ -59,7 +59,7 @@ pub enum ErrorCode {
     Refused = 19,
     /// The node was removed from the cluster for ever. Only nodes are told this.
     NodeRemoved = 20,
-    /// The count would leave the bounds of the request.
+    /// The count would leave the bounds of the request or of the namespace.
     OutOfBounds = 21,
     /// There was no such key to delete.
     NoKey = 22,

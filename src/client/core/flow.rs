@@ -469,6 +469,9 @@ impl Client {
     }
 
     fn unreachable(&self) -> ClientError {
+        if self.links.is_any_up() {
+            return ClientError::Unreachable { reason: self.no_answer() };
+        }
         ClientError::Unreachable { reason: format!("cannot reach a server: {}", self.links.unreachable_reason()) }
     }
 

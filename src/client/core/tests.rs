@@ -698,6 +698,16 @@ fn a_number_that_was_sent_is_never_called_refused() {
     assert!(matches!(script.done.pop(), Some((_, Ok(Answer::Settled)))));
 }
 
+#[test]
+fn a_server_that_opens_no_session_is_not_called_unreachable() {
+    let mut script = Script::new(&["db"]);
+    script.submit("a", 100_000).expect("room");
+    script.connect(&welcome(1));
+    script.wait(100_000);
+    let error = script.done.pop().expect("ended").1.unwrap_err();
+    assert!(matches!(&error, ClientError::Unreachable { reason } if reason.contains("no leader")), "{error}");
+}
+
 /// If the first name server is down, a resolver asks the second one only after 5 s.
 #[test]
 fn a_slow_name_server_does_not_keep_a_client_from_connecting() {
