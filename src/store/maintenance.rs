@@ -70,7 +70,7 @@ impl Store {
         }
     }
 
-    /// Accepts no further increments, and transfers leadership to other stores.
+    /// Accepts no increments from other nodes, and transfers leadership to other stores.
     pub(super) fn drain(&mut self) {
         self.shutdown.get_or_insert(Shutdown::new(self.now, self.latencies.timing()));
         for position in 0..self.replicas.len() {

@@ -627,23 +627,28 @@ impl Cluster {
         Connection::connect(&[self.file.nodes[number].clients.clone()], TEST_TIMEOUT).expect("it answers")
     }
 
-    /// Waits until all replicas have the same logs and have applied them.
+    /// Waits until all replicas have the same logs on disk, and have applied them.
     pub(crate) fn await_agreement(&self) {
         let since = Instant::now();
         let mut connections: Vec<Connection> = self.present().into_iter().map(|number| self.connect(number)).collect();
         loop {
             let mut ends: BTreeMap<ShardId, BTreeSet<(Term, Index, Index)>> = BTreeMap::new();
+            // A follower may apply a committed entry before its own log write has ended.
+            let mut is_durable = true;
             for connection in &mut connections {
                 let status = connection.status().expect("it answers");
+                is_durable &= status.stores.iter().all(|store| store.log_durable_bytes == store.log_bytes);
                 for shard in status.stores.into_iter().flat_map(|store| store.shards) {
                     let end = (shard.term, shard.last_index, shard.applied_index);
                     ends.entry(shard.shard).or_default().insert(end);
                 }
             }
-            if ends.values().all(|ends| ends.len() == 1 && ends.iter().all(|(_, last, applied)| last == applied)) {
+            if is_durable
+                && ends.values().all(|ends| ends.len() == 1 && ends.iter().all(|(_, last, applied)| last == applied))
+            {
                 return;
             }
-            assert!(since.elapsed() < TEST_TIMEOUT, "the nodes do not agree: {ends:?}");
+            assert!(since.elapsed() < TEST_TIMEOUT, "the nodes do not agree: {ends:?}, durable: {is_durable}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }

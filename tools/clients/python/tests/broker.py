@@ -1,6 +1,7 @@
 """A Redis server with streams, for the recipe `consume.py`."""
 
 import shutil
+import socket
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -35,17 +36,23 @@ class Broker:
         return sum(int(group["last-delivered-id"].split(b"-")[0]) - group["pending"] for group in groups)
 
 
+def listens(path: Path) -> bool:
+    """Whether the server accepts connections. Its socket file exists before that."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(str(path)) == 0
+
+
 @contextmanager
 def started(pages: Sequence[str]) -> Iterator[Broker]:
     """Runs a broker that has an entry for each page view."""
     # Debian's redis-tools has the server under the second name. Its package redis-server would start a service.
     program = shutil.which("redis-server") or "redis-check-rdb"
     with tempfile.TemporaryDirectory() as folder:
-        socket = Path(folder, "socket")
-        command = ["redis-server", "--port", "0", "--unixsocket", str(socket), "--save", ""]
+        path = Path(folder, "socket")
+        command = ["redis-server", "--port", "0", "--unixsocket", str(path), "--save", ""]
         with subprocess.Popen(command, executable=program, cwd=folder, stdout=subprocess.DEVNULL) as server:
             try:
-                wait_until(socket.exists)
-                yield Broker(f"unix://{socket}", pages)
+                wait_until(lambda: listens(path))
+                yield Broker(f"unix://{path}", pages)
             finally:
                 server.kill()
