@@ -647,11 +647,16 @@ impl CandidateSet {
         debug_assert_eq!(gathered.len(), self.members.len(), "every member is flagged, and nothing else");
         let (_, &mut last, _) = gathered.select_nth_unstable_by(self.target - 1, |a, b| highest_first(table, a, b));
         self.raise(last.count, table.entry(last.entry_ref).key);
-        gathered.retain(|candidate| {
-            let stays = !self.admission.is_above(candidate.count, table.key(candidate.entry_ref));
-            table.set_member(candidate.entry_ref, stays);
-            stays
-        });
+        // The members after `last` are below it, and so below `admission`.
+        gathered.drain(self.target..).for_each(|candidate| table.set_member(candidate.entry_ref, false));
+        // The others can be below `admission` only if `last` is, because counts have fallen.
+        if self.admission.is_above(last.count, table.key(last.entry_ref)) {
+            gathered.retain(|candidate| {
+                let stays = !self.admission.is_above(candidate.count, table.key(candidate.entry_ref));
+                table.set_member(candidate.entry_ref, stays);
+                stays
+            });
+        }
         self.members = gathered.iter().map(|candidate| candidate.member).collect();
     }
 
