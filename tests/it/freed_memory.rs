@@ -209,9 +209,9 @@ fn a_large_namespace_is_dropped_under_load_and_its_memory_is_freed() {
         let asked = Instant::now();
         loaded.client.drop_namespace(&namespace).expect("dropped");
         answered = asked.elapsed();
-        await_that("at least the bytes of the keys are free", || {
+        await_that("four fifths of the memory of the shards are free", || {
             let now = usage(&loaded.cluster);
-            now.keys == 0 && now.shard_bytes + 16 * keys <= full.shard_bytes && now.bytes < full.bytes
+            now.keys == 0 && now.shard_bytes <= full.shard_bytes / 5 && now.bytes < full.bytes
         });
         freed = asked.elapsed();
         std::thread::sleep(window().saturating_sub(freed));
