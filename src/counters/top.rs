@@ -54,7 +54,7 @@
 //! - *Refill.* A read that finds fewer than half of the usual members certified starts a rebuild, but does not wait for
 //!   it. A table that nobody reads is never refilled.
 //! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
-//!   that were dropped before. Increments drive it at a fixed pace, so it ends before the table is much larger.
+//!   that were dropped before. Each batch of increments does a slice of it, so it ends before the table is much larger.
 //! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
 //!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
 //!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
@@ -112,8 +112,6 @@ pub(super) use selection::Selection;
 /// A large table certifies its share of the largest read. A table is large once it has this many keys for each of these
 /// candidates. In a smaller table too many increments would replace a candidate, and a scan is quick.
 const LARGE_TABLE_KEYS_PER_CANDIDATE: u64 = 64;
-/// While the set grows, its rebuild visits at most this many keys for each increment, so that requests do not queue up.
-const GROWTH_VISITS_PER_INCREMENT: usize = 8;
 
 /// How many of the highest candidates a TopK looks at, at least. Usually it is one and a half times as many as were
 /// last asked for.
@@ -195,8 +193,6 @@ pub(super) struct CandidateSet {
     candidates_if_large: usize,
     /// From this size of the table on, increments do a slice of the growth. 0 during the growth, the maximum after it.
     grows_at_keys: u64,
-    /// The value of `increments` at which the next slice of the growth is due.
-    growth_due_at: u64,
     /// Keys that rebuilds for reads have visited since the store last asked.
     pub(super) scanned_keys: u64,
     /// How many members the next compaction keeps. Temporarily above `candidates`, for larger reads or counts that keep
@@ -243,7 +239,6 @@ impl CandidateSet {
             target: candidates,
             candidates_if_large: candidates,
             grows_at_keys: u64::MAX,
-            growth_due_at: 0,
             scanned_keys: 0,
             members: Members::default(),
             admission: Boundary::MINUS_INFINITY,
@@ -316,7 +311,7 @@ impl CandidateSet {
     #[inline]
     pub(super) fn note_increments(&mut self, table: &mut Table, increments: usize) {
         self.increments += increments as u64;
-        if table.len() >= self.grows_at_keys && self.increments >= self.growth_due_at {
+        if table.len() >= self.grows_at_keys {
             self.grow(table);
         }
     }
@@ -331,9 +326,7 @@ impl CandidateSet {
                 self.rewind();
             }
         }
-        let compacted = if self.compaction.is_some() { self.slice_members } else { 0 };
-        let visited = compacted + self.run_slice(table);
-        self.growth_due_at = self.increments + (visited / GROWTH_VISITS_PER_INCREMENT) as u64;
+        self.run_slice(table);
         self.grows_at_keys = if self.needs_maintenance() { 0 } else { u64::MAX };
     }
 

@@ -73,18 +73,12 @@ fn only_a_large_table_certifies_a_large_read() {
 #[test]
 fn the_largest_read_of_an_only_shard_needs_no_scan_even_after_a_restore_and_a_split() {
     let config = CountersConfig { compression: None, ..CountersConfig::of_shard(ALL_HASHES, 0, 1) };
-    let mut counters = tied(config.clone(), 900_000);
+    let mut counters = tied(config.clone(), 730_000);
     assert_top_without_scan(&mut counters, 0..TOP_KEYS_MAX as u64);
     assert_top_without_scan(&mut restored(config.clone(), &counters), 0..TOP_KEYS_MAX as u64);
     for mut child in counters.divide(&config.of_children(KeyHash(1 << 63))) {
         assert!(child.try_top(5_284).is_some(), "the share of one of two shards, and the margin");
     }
-}
-
-#[test]
-fn the_growth_of_the_set_is_spread_over_many_increments() {
-    let grows = |keys| tied(small_config(), keys).needs_maintenance();
-    assert_eq!([1_280, 1_380, 1_600].map(grows), [false, true, false]);
 }
 
 /// A large set in a small table makes increments slow, because many of them replace a candidate.
