@@ -20,6 +20,7 @@ use rustix::io::{Errno, pread, pwrite, pwritev2, retry_on_intr};
 
 use super::segment_dir::FILE_MODE;
 use super::syscall::{Completion, Submission, Syscall};
+use crate::runtime::os::helper_thread;
 
 /// One each for the next log segment, for checkpoints, and for freeing disk space.
 const BACKGROUND_THREADS: usize = 3;
@@ -46,7 +47,7 @@ impl Threads {
             let jobs = Arc::new(Mutex::new(jobs));
             for _ in 0..threads {
                 let worker = Worker { jobs: jobs.clone(), completed: completed.clone(), eventfd: eventfd.clone() };
-                std::thread::Builder::new().name(name.into()).spawn(move || worker.run())?;
+                helper_thread::spawn(name, move || worker.run())?;
             }
             io::Result::Ok(queue)
         };

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::Builder;
 use std::{fmt, io};
 
 use crate::cluster::state::ClusterState;
+use crate::runtime::os::helper_thread;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{Micros, Revision};
 use crate::types::limits::LINK_BACK_OFF_MICROS_MAX;
@@ -161,7 +161,7 @@ impl PeerAddresses {
             let mut hosts = names.hosts.lock().unwrap_or_else(PoisonError::into_inner);
             hosts.entry(name).or_default().take(found);
         };
-        Builder::new().name("resolver".into()).spawn(look).map(drop)
+        helper_thread::spawn("resolver", look).map(drop)
     }
 }
 

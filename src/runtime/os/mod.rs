@@ -5,6 +5,7 @@ pub mod disk_space;
 pub(crate) mod durable_directory;
 pub mod executors;
 pub mod file_system;
+pub(crate) mod helper_thread;
 pub mod memory;
 pub(crate) mod owner;
 pub(crate) mod prefault;

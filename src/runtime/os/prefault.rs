@@ -7,6 +7,7 @@
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use crate::counters::FRAME_BYTES;
+use crate::runtime::os::helper_thread;
 
 /// This many chunks are touched ahead of their use.
 const CHUNKS_AHEAD_MAX: usize = 2;
@@ -35,7 +36,7 @@ impl Prefaulter {
                 done.send(chunk)
             })
         };
-        let started = std::thread::Builder::new().name("prefault".into()).spawn(touch);
+        let started = helper_thread::spawn("prefault", touch);
         started.inspect_err(|error| tracing::debug!(%error, "cannot start a thread to prefault memory")).ok()?;
         Some(Prefaulter { untouched, touched, ahead: 0 })
     }

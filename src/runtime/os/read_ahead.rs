@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
+use crate::runtime::os::helper_thread;
 use crate::wal::AlignedBuffer;
 
 /// A file. While the caller works on one piece, a thread reads the next one of the same size.
@@ -35,7 +36,7 @@ impl ReadAhead {
             let (file, mut piece) =
                 (Arc::clone(&self.file), spare.unwrap_or_else(|| AlignedBuffer::zeroed(into.len())));
             let read = move || file.read_exact_at(&mut piece, next).map(|()| piece);
-            self.next = thread::Builder::new().name("read-ahead".into()).spawn(read).ok().map(|thread| (next, thread));
+            self.next = helper_thread::spawn("read-ahead", read).ok().map(|thread| (next, thread));
         }
         Ok(())
     }

@@ -3,11 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::thread::Builder;
 
 use jiff::Timestamp;
 use jiff::tz::{Offset, TimeZone};
 
+use crate::runtime::os::helper_thread;
 use crate::types::calendar::{SLOT_SECONDS, UtcOffsets};
 
 /// The tz database, unless the variable `TZDIR` names another folder.
@@ -50,7 +50,7 @@ fn start() -> Option<SyncSender<Read>> {
             reply(offsets.ok());
         }
     };
-    let started = Builder::new().name("time-zones".into()).spawn(run);
+    let started = helper_thread::spawn("time-zones", run);
     started
         .inspect_err(|error| tracing::warn!(%error, "cannot start the thread that reads time zones"))
         .ok()
