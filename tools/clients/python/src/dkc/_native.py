@@ -78,11 +78,20 @@ class Options:
 
 @dataclass(slots=True)
 class Request:
-    """A call of a function that submits. `buffers` keeps alive what the arguments point to."""
+    """A call of a function that submits.
+
+    A pointer in a cffi struct does not keep its memory alive, and neither does a pointer that is read from one. So the
+    request holds the owner of all memory that its structs point to.
+
+    Attributes:
+        namespace: Owns `options.namespace_name`.
+        buffers: Owns what the structs in `arguments` point to.
+    """
 
     function: Callable[..., int]
     arguments: tuple[CData, ...]
     options: CData
+    namespace: CData
     timeout: float
     buffers: object = None
 

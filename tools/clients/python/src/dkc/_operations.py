@@ -78,7 +78,8 @@ class Scope:
             options.maximum = maximum
         if ttl is not None:
             options.ttl_ms = math.ceil(seconds("ttl", ttl) * 1000)
-        return Request(function, (), options, self.timeout if timeout is None else seconds("timeout", timeout))
+        timeout = self.timeout if timeout is None else seconds("timeout", timeout)
+        return Request(function, (), options, self.namespace, timeout)
 
 
 def error_of(reply: Reply) -> Error:
@@ -184,9 +185,9 @@ def check_lengths(name: str, lengths: list[int], limit: int) -> None:
 def pin_period(request: Request) -> Operation[bool]:
     """Keeps all uses of a request in the present period, even if that ends meanwhile. Returns whether it set `at`."""
     options = request.options
-    if options.namespace_name and not options.at:
+    if request.namespace and not options.at:
         # The server that gets a request chooses the period, so a local read is enough.
-        probe = Scope(request.timeout, options.namespace_name).request(lib.dkc_get, None, flags=lib.DKC_LOCAL)
+        probe = Scope(request.timeout, request.namespace).request(lib.dkc_get, None, flags=lib.DKC_LOCAL)
         options.at = checked((yield with_key(probe, "?"))).since
         return bool(options.at)
     return False
