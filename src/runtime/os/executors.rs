@@ -1,7 +1,7 @@
 //! The executors: one thread per store, each pinned to a core if there are at least as many stores as cores.
 //!
 //! The store's driver is the one task of its executor, and sleeps in epoll itself (`epoll.rs`). Waking up through
-//! glommio 0.9 takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
+//! glommio takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
 //! although a task is ready. The work that does wait in glommio has an executor of its own (`tasks.rs`).
 //!
 //! glommio needs io_uring. Without it, the driver runs on the plain thread.
@@ -90,7 +90,7 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, core: Option<usize>
 /// nothing here uses registered buffers.
 pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Option<LocalExecutor>> {
     let make = || {
-        // glommio panics if it cannot probe io_uring.
+        // glommio probes io_uring only once, and would remember a failure for all threads.
         io_uring::IoUring::new(2)?;
         let builder = LocalExecutorBuilder::new(Placement::Unbound);
         let made = builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make();

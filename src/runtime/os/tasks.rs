@@ -2,7 +2,7 @@
 //! scrubbing. Its tasks share one thread, so none of them may block. It is glommio's, or tokio's without io_uring.
 //! Only this file and `task_io.rs` know which.
 //!
-//! This file works around three faults of glommio 0.9:
+//! This file works around four faults of glommio:
 //!
 //! - **Late wake-ups.** Its loop can go to sleep although a task is ready: when a completion that no task waits for
 //!   arrives just before the tasks are run. The task then waits for the next event, which may never come. A timer is no
@@ -10,18 +10,21 @@
 //! - **Wakers on other threads.** Dropping one races with the end of its task. So other threads get only the waker of the
 //!   root task, which never ends, and which passes the wake-up on ([`Replies`]).
 //! - **`DmaFile::open` panics** if the file is removed meanwhile, or if /sys is incomplete. So it gets open files.
+//! - **Each poll of a timer adds another timer** in glommio-ng. At 257 timers the executor changes to a timing wheel, and
+//!   steps through every millisecond since its start. So a timer is polled only to set it, and when it is due.
 //!
 //! The executor looks for I/O only when no task is ready. So a task with much to do must [`sleep`], not just yield.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Sender, TryRecvError};
 use std::task::{Poll, Waker};
 use std::thread::Builder;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future;
 
@@ -29,6 +32,8 @@ use crate::runtime::os::executors::{self, IoMode};
 
 /// The interval of the heartbeat, which is the longest delay of a wake-up.
 const HEARTBEAT: Duration = Duration::from_millis(250);
+/// A timer of glommio may fire this much too early. Then it has to be set again.
+const TIMER_SLACK: Duration = Duration::from_millis(1);
 
 /// Starts the executor, which runs until the process ends. `start` is called on its thread, and [`spawn`]s the tasks.
 ///
@@ -166,8 +171,20 @@ pub async fn sleep(micros: u64) {
     let time = Duration::from_micros(micros);
     match is_on_tokio() {
         true => tokio::time::sleep(time).await,
-        false => glommio::timer::sleep(time).await,
+        false => sleep_on_glommio(time).await,
     }
+}
+
+/// Keeps one timer, however often it is polled. No future here moves to another task, so the first waker stays valid.
+async fn sleep_on_glommio(time: Duration) {
+    let began = Instant::now();
+    let mut timer = glommio::timer::Timer::new(time);
+    let mut is_set = false;
+    poll_fn(|context| match std::mem::replace(&mut is_set, true) && began.elapsed() + TIMER_SLACK < time {
+        true => Poll::Pending,
+        false => Pin::new(&mut timer).poll(context).map(drop),
+    })
+    .await;
 }
 
 /// The result of `work`, or `None` if it takes longer than this. Work that is complete counts even if no time is left.
@@ -243,6 +260,28 @@ mod tests {
             replied
         });
         assert!(replied.into_iter().eq((0..ROUNDS).map(Some)));
+    }
+
+    #[test]
+    fn a_sleep_that_is_polled_often_keeps_one_timer() {
+        struct Unused;
+        impl std::task::Wake for Unused {
+            fn wake(self: Arc<Self>) {
+                unreachable!("the sleep is dropped before it ends");
+            }
+        }
+
+        // Each timer holds a clone of the waker.
+        let timers = run(async |_| {
+            let task = Arc::new(Unused);
+            let mut sleeping = Box::pin(sleep(3_600_000_000));
+            for _ in 0..100 {
+                let waker = Waker::from(Arc::clone(&task));
+                assert!(sleeping.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending());
+            }
+            Arc::strong_count(&task) - 1
+        });
+        assert_eq!(timers, 1);
     }
 
     #[test]
