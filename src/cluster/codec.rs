@@ -10,7 +10,7 @@ use crate::types::cluster::{
     Placement, ShardLoad,
 };
 use crate::types::ids::{
-    EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, ShardId, StoreId, Term,
+    EntryId, FormatLevel, Index, NamespaceId, NodeId, NodeNumber, Revision, SessionId, ShardId, StoreId, Term,
 };
 use crate::types::limits::{NODES_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
@@ -141,7 +141,7 @@ macro_rules! encode_structs {
 pub(super) use encode_structs;
 
 encode_small! { u8 u16 u32 }
-encode_ids! { FormatLevel Index NamespaceId NodeId NodeNumber Revision ShardId StoreId Term }
+encode_ids! { FormatLevel Index NamespaceId NodeId NodeNumber Revision SessionId ShardId StoreId Term }
 encode_structs! {
     EntryId { index term }
     StoreLocation { node store }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
-use crate::types::ids::{EntryId, FormatLevel, NodeId, Revision, ShardId, Term};
+use crate::types::ids::{EntryId, FormatLevel, NodeId, Revision, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// A message from or to the controller.
@@ -48,6 +48,8 @@ pub enum ControlMessage {
     Announce(Announcement),
     /// The controller tells a node the new leaders of shards that have no replica there, each with its term.
     Leaders(Vec<(ShardId, (StoreLocation, Term))>),
+    /// A store asks the controller to evict these sessions. Needs [`FormatLevel::IDLE_SESSIONS`].
+    IdleSessions(Vec<SessionId>),
 }
 
 /// The new leader of a shard.
@@ -105,6 +107,7 @@ impl ControlMessage {
             ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
             ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
             ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
+            ControlMessage::IdleSessions(_) => FormatLevel::IDLE_SESSIONS,
             ControlMessage::Poll(_)
             | ControlMessage::Cluster(_)
             | ControlMessage::Report(_)
@@ -129,6 +132,7 @@ const SPLIT: u8 = 40;
 const SPLITS: u8 = 41;
 const ANNOUNCE: u8 = 50;
 const LEADERS: u8 = 51;
+const IDLE_SESSIONS: u8 = 60;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -191,6 +195,10 @@ impl Encode for ControlMessage {
                 out.push(SPLITS);
                 splits.put(out);
             }
+            ControlMessage::IdleSessions(sessions) => {
+                out.push(IDLE_SESSIONS);
+                sessions.put(out);
+            }
         }
     }
 
@@ -211,6 +219,7 @@ impl Encode for ControlMessage {
             LEADERS => ControlMessage::Leaders(Encode::take(rest)?),
             SPLIT => ControlMessage::Split(Encode::take(rest)?),
             SPLITS => ControlMessage::Splits(Encode::take(rest)?),
+            IDLE_SESSIONS => ControlMessage::IdleSessions(Encode::take(rest)?),
             _ => return Err(DecodeError("unknown message of the controller")),
         })
     }

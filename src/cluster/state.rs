@@ -429,8 +429,13 @@ impl ClusterState {
             return Err(ChangeError::InvitationUsed(number));
         }
         check_description(description).map_err(ChangeError::BadDescription)?;
-        if self.find(description.node).is_some() || self.nodes.len() >= NODES_MAX {
-            return Err(ChangeError::BadDescription("the cluster has such a node, or has had too many nodes".into()));
+        if self.find(description.node).is_some() {
+            return Err(ChangeError::BadDescription("the cluster has such a node".into()));
+        }
+        if self.nodes.len() >= NODES_MAX {
+            return Err(ChangeError::BadDescription(format!(
+                "a cluster admits {NODES_MAX} nodes, removed ones included; restore a backup into a new cluster"
+            )));
         }
         if let Some((number, shared)) = self.shared_address(description, replaces) {
             let twin = self.shared_address(description, Some(number)).filter(|(_, address)| *address == shared);

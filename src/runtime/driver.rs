@@ -11,6 +11,7 @@ mod host;
 mod shard_events;
 mod slow_log;
 mod warning_log;
+mod zone_check;
 
 use std::net::TcpListener;
 use std::rc::Rc;
@@ -46,9 +47,11 @@ use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::DRIVER_SLEEP_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
+use crate::types::warning::Warning;
 use crate::wal::DiskDone;
 use slow_log::SlowLog;
 use warning_log::WarningLog;
+use zone_check::ZoneCheck;
 
 /// The I/O of a [`Core`], on the thread that owns it.
 pub struct Driver {
@@ -117,6 +120,7 @@ pub struct LoopState {
     warnings: WarningLog,
     slow_log: SlowLog,
     zones: ZoneReader,
+    zone_check: ZoneCheck,
     reported_log: bool,
     reported_ready: bool,
     reported_full: bool,
@@ -267,7 +271,9 @@ impl Driver {
             self.state.listeners().filter_map(Listener::deadline).min(),
         ];
         self.state.wake_at = deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min);
-        self.state.warnings.check(now, self.id, &core.store, &self.security);
+        if self.state.warnings.is_due(now) {
+            self.check_warnings(now, core);
+        }
         self.report_to_main_thread(core);
     }
 
@@ -447,13 +453,29 @@ impl Driver {
         }
     }
 
+    /// Updates the warnings, and logs their changes.
+    fn check_warnings(&mut self, now: Micros, core: &Core) {
+        if self.id == StoreId(0)
+            && let Some(clock) = core.store.clock()
+        {
+            self.state.zone_check.run(now, clock.seconds(now), core.store.namespaces(), &mut self.state.zones);
+        }
+        let mut warnings = core.store.warnings();
+        warnings.extend(self.runtime_warnings());
+        self.state.warnings.check(now, self.id, &warnings);
+    }
+
+    fn runtime_warnings(&self) -> impl Iterator<Item = Warning> {
+        self.security.warning().into_iter().chain(self.state.zone_check.warning())
+    }
+
     /// Adds what only the runtime knows.
     fn add_runtime_status(&self, status: &mut StoreStatus) {
         self.state.metrics.add_load(status);
         status.log_write_latency = self.disk.append_times().coarse();
         status.connections = self.clients.count() as u32;
         status.ports = self.security.status();
-        status.warnings.extend(self.security.warning());
+        status.warnings.extend(self.runtime_warnings());
         status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
@@ -470,6 +492,7 @@ impl Driver {
         metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
         (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();
+        metrics.session_bytes = core.store.session_bytes();
         metrics.compression_saved_bytes = core.store.compression_saved_bytes();
         metrics.timeout_elections = core.store.timeout_elections();
         metrics.election_micros = core.store.latencies().timing().election_micros;

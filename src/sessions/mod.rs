@@ -26,6 +26,8 @@
 //!   there is no slot for another session. In that case the oldest sessions without a name are ended. The meta shard's
 //!   leader repeatedly tells all nodes the ranges of ended ids, because a shard may change its leader right after it
 //!   was told. Each shard writes them into its own log, drops the windows, and refuses these ids from then on.
+//!   From level 8 on, idle sessions without a name also end if a store needs their memory
+//!   (`store/counting/idle_sessions.rs`).
 //!
 //! **Content.** Each part of a request carries a digest of the whole request. The same sequence number with another
 //! digest is another request, and is refused (`OtherContent`). Outcomes are stored by the position of an increment in

@@ -8,7 +8,7 @@
 //! Only open sessions are stored. Every other id up to the last one has ended and is refused for ever: because it
 //! expired, because its client closed it, because its slot was needed, or because its name was forgotten. The last
 //! three need format level 1. Below that level a closed session keeps its slot until it expires, as in the first
-//! release. From level 7 on, the clear of a namespace ends its named sessions, too.
+//! release. From level 7 on, the clear of a namespace ends its named sessions, too. From level 8 on, so does a drop.
 //!
 //! A named session remembers a digest of its input if its client tracks it ([`InputProgress`]). So other input under
 //! the same name is detected.
@@ -412,6 +412,14 @@ impl SessionRegistry {
             last = session;
         }
         (found, last)
+    }
+
+    /// Whether a session is open, has no name, and is older than `age_micros` once `elapsed_micros` more have passed.
+    #[must_use]
+    pub fn is_evictable(&self, session: SessionId, elapsed_micros: u64, age_micros: u64) -> bool {
+        let now = self.log_time.plus(elapsed_micros.min(LOG_TIME_STEP_MICROS_MAX));
+        self.opened.get(&session).is_some_and(|opened| opened.plus(age_micros) <= now)
+            && !self.named.contains_key(&session)
     }
 
     /// Up to which session all can be expired: each of them has ended, or is older than `age_micros` once

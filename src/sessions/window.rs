@@ -103,6 +103,17 @@ pub enum RequestOutcome {
     Forgotten,
 }
 
+/// The size and the last use of a window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WindowUsage {
+    /// Its session.
+    pub session: SessionId,
+    /// Its memory.
+    pub bytes: u64,
+    /// The log entry that decided its newest request; 0 if it has no request.
+    pub last_index: Index,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum StoredOutcome {
     Applied(Applied),
@@ -396,7 +407,17 @@ impl DedupTable {
 
     /// The sessions in these ranges that have a window.
     pub fn sessions_in(&self, ranges: &[SessionRange]) -> impl Iterator<Item = SessionId> {
-        ranges.iter().flat_map(|range| self.windows.sessions_in(*range))
+        ranges.iter().flat_map(|range| self.windows.range(*range)).map(|(session, _)| session)
+    }
+
+    /// The size and the last use of each window in a range, in ascending order.
+    pub fn usage(&self, range: SessionRange) -> impl Iterator<Item = WindowUsage> {
+        self.windows.range(range).map(|(session, window)| {
+            let last_index = window.records.back().map_or(Index(0), |record| match record.outcome {
+                StoredOutcome::Applied(Applied { index, .. }) | StoredOutcome::Fenced(index) => index,
+            });
+            WindowUsage { session, bytes: window.bytes() as u64, last_index }
+        })
     }
 
     /// The sessions above the expired ones that have ended.

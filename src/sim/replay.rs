@@ -454,7 +454,7 @@ impl ReplayMeta {
         Ok(())
     }
 
-    /// A clear forgets the names of its namespace. A name that is in use expires.
+    /// A clear forgets the names of its namespace. A name that is in use expires. A drop forgets all of them.
     fn change_cluster(&mut self, command: &ClusterCommand) {
         if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, after }) = *command
             && self.engine.cluster.namespaces().find(id).is_some_and(|namespace| namespace.cleared == after)
@@ -467,7 +467,17 @@ impl ReplayMeta {
                 }
             }
         }
+        let before = self.engine.cluster.namespaces().all().len();
         _ = self.engine.cluster.apply(command);
+
+        let namespaces = self.engine.cluster.namespaces();
+        if namespaces.all().len() < before && self.engine.registry.level() >= FormatLevel::DROP_ENDS_NAMES {
+            let dropped = self.names.keys().filter(|text| namespaces.was_dropped(namespace_of_session(text)));
+            for text in dropped.cloned().collect::<Vec<_>>() {
+                self.open.remove(&self.names[&text].session);
+                self.remove_name(&text);
+            }
+        }
     }
 
     /// A client closes its session, which ends. `complete` says that this was the whole input.

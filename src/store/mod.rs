@@ -103,6 +103,7 @@ use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, Wal
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::id_backups::OlderBackups;
+use counting::idle_sessions::IdleSessions;
 use counting::memory_use::MemoryUse;
 use health::disks::DiskHealth;
 use health::elections::Elections;
@@ -258,6 +259,7 @@ pub struct Store {
     splits: Splits,
     memory: MemoryUse,
     sessions: SessionExpiry,
+    idle_sessions: IdleSessions,
     clock: ClusterClock,
     sweeps: SweepTotals,
     /// The cluster state and the map, and who is the controller.
@@ -334,6 +336,7 @@ impl Store {
             older_backups: OlderBackups::default(),
             findings: Findings::default(),
             sessions: SessionExpiry::default(),
+            idle_sessions: IdleSessions::default(),
             clock: ClusterClock::default(),
             sweeps: SweepTotals::default(),
             cluster,

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::namespaces::Namespaces;
 use crate::store::Store;
-use crate::store::meta::MetaShard;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
+use crate::types::limits::{NODES_MAX, SESSION_NAMES_MAX};
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::types::warning::{Warning, WarningKind};
 use crate::wal::Wal;
@@ -18,8 +19,8 @@ impl Store {
     pub fn warnings(&self) -> Vec<Warning> {
         let mut warnings = Vec::new();
         if self.memory.is_full(self.config.memory_bytes_max) {
-            let text = "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys";
-            warnings.push(Warning { kind: WarningKind::MemoryFull, text: text.into() });
+            let (_, id_bytes) = self.event_ids();
+            warnings.push(memory_warning(self.memory.used_bytes(), self.session_bytes(), id_bytes));
         }
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
@@ -31,9 +32,13 @@ impl Store {
         warnings.extend(read_only_warning(&self.cluster, &self.wal));
         warnings.extend(self.findings.warning(&self.cluster));
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
-        if self.is_controller() {
+        if self.is_controller()
+            && let Some(meta) = self.replicas[0].machine.meta()
+        {
             warnings.extend(self.controller.warnings(self.now).cloned());
-            warnings.extend(self.replicas[0].machine.meta().and_then(MetaShard::restore_warning));
+            warnings.extend(meta.restore_warning());
+            warnings.extend(names_warning(meta.registry.names()));
+            warnings.extend(nodes_warning(meta.cluster.nodes().len()));
         }
         warnings
     }
@@ -107,6 +112,18 @@ impl Store {
         self.memory.saved_bytes()
     }
 
+    /// The memory of the deduplication tables, in bytes.
+    #[must_use]
+    pub fn session_bytes(&self) -> u64 {
+        self.memory.session_bytes()
+    }
+
+    /// The namespaces, as far as this store knows them.
+    #[must_use]
+    pub fn namespaces(&self) -> &Namespaces {
+        self.cluster.state.namespaces()
+    }
+
     /// How many elections replicas here have started because a quorum had no leader.
     #[must_use]
     pub fn timeout_elections(&self) -> u64 {
@@ -169,4 +186,62 @@ fn read_only_warning(cluster: &ClusterView, wal: &Wal) -> Option<Warning> {
         false => "check the disk; if files are lost, stop the node and run `dkc-server rebuild`",
     };
     Some(Warning { kind: WarningKind::ReadOnly, text: format!("store {store} is read-only ({why}): {remedy}") })
+}
+
+/// The warning of full memory. Deleting keys frees neither sessions nor event ids, so it names their large shares.
+fn memory_warning(used_bytes: u64, session_bytes: u64, id_bytes: u64) -> Warning {
+    let mut text =
+        "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys".to_owned();
+    let shares = [
+        ("Sessions", session_bytes, "clients should close theirs; large ones without a name end after 2 idle minutes"),
+        ("Event ids", id_bytes, "only their TTL, or a clear or drop of their namespace, frees them"),
+    ];
+    for (what, bytes, remedy) in shares.into_iter().filter(|(_, bytes, _)| *bytes > used_bytes / 8) {
+        text += &format!(". {what} use {} of {} MiB: {remedy}", bytes.div_ceil(1 << 20), used_bytes.div_ceil(1 << 20));
+    }
+    Warning { kind: WarningKind::MemoryFull, text }
+}
+
+fn is_almost_full(count: usize, count_max: usize) -> bool {
+    count >= count_max / 8 * 7
+}
+
+fn names_warning(names: usize) -> Option<Warning> {
+    is_almost_full(names, SESSION_NAMES_MAX).then(|| Warning {
+        kind: WarningKind::SessionNames,
+        text: format!(
+            "{names} of {SESSION_NAMES_MAX} session names are used, and at the limit new imports and named jobs are \
+             refused: find old names with `dkc session list`, and remove them with `dkc session forget`"
+        ),
+    })
+}
+
+fn nodes_warning(nodes: usize) -> Option<Warning> {
+    is_almost_full(nodes, NODES_MAX).then(|| Warning {
+        kind: WarningKind::NodeNumbers,
+        text: format!(
+            "the cluster has had {nodes} of at most {NODES_MAX} nodes, removed ones included, and at the limit no node can \
+             join or be replaced: move to a new cluster with `dkc backup` and `dkc restore`"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_memory_names_only_large_shares() {
+        let text = |sessions: u64, ids: u64| memory_warning(32 << 20, sessions << 20, ids << 20).text;
+        assert!(text(1, 1).ends_with("or delete keys"));
+        assert!(text(30, 1).contains("Sessions use 30 of 32 MiB") && !text(30, 1).contains("Event ids"));
+        assert!(text(1, 30).contains("Event ids use 30 of 32 MiB") && !text(1, 30).contains("Sessions"));
+    }
+
+    #[test]
+    fn tables_that_only_grow_warn_before_they_are_full() {
+        assert_eq!((names_warning(917_503), nodes_warning(3_583)), (None, None));
+        assert!(names_warning(917_504).unwrap().text.starts_with("917504 of 1048576"));
+        assert!(nodes_warning(3_584).unwrap().text.contains("3584 of at most 4096"));
+    }
 }

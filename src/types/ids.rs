@@ -188,8 +188,12 @@ impl FormatLevel {
     pub const PAGE_IMAGES: FormatLevel = FormatLevel(7);
     /// The node file says which secret of a rotation is the new secret.
     pub const NEW_SECRET: FormatLevel = FormatLevel(7);
+    /// Stores report idle sessions that hold much memory, and the meta shard evicts them.
+    pub const IDLE_SESSIONS: FormatLevel = FormatLevel(8);
+    /// Dropping a namespace forgets the names of its sessions.
+    pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel(7);
+    pub const NEWEST: FormatLevel = FormatLevel(8);
 }
 
 impl NamespaceId {

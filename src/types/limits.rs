@@ -288,11 +288,12 @@ pub const SESSION_RESERVE_BYTES_MIN: u64 = 16 << 20;
 pub const SESSIONS_MAX: usize = 1 << 20;
 /// Maximum number of session names that a cluster remembers. Further ones are refused with `Overloaded`.
 pub const SESSION_NAMES_MAX: usize = 1 << 20;
-/// Default age at which sessions expire. Clients open the next one at half of it.
+/// Default age at which sessions expire. Native clients open a new one each minute.
 pub const SESSION_AGE_MICROS_DEFAULT: u64 = 24 * 3_600 * 1_000_000;
 /// Maximum number of open sessions with a name. Only those without one can be ended to make room.
 pub const SESSIONS_NAMED_MAX: usize = SESSIONS_MAX / 2;
-/// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner.
+/// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner. To be
+/// ended for its memory, it must also have been idle for this time.
 pub const SESSION_EVICTABLE_MICROS: u64 = 120_000_000;
 /// How many sessions a connection may open within [`SESSION_EVICTABLE_MICROS`] without closing them.
 pub const CONNECTION_SESSIONS_MAX: u32 = 4_096;

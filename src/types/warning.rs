@@ -35,6 +35,12 @@ pub enum WarningKind {
     CertificateInvalid,
     /// A store refuses all writes, because its files are lost or cannot be written.
     ReadOnly,
+    /// A calendar has other rules for its time zone than the node's tz database.
+    TimeZoneRules,
+    /// Most session names are used.
+    SessionNames,
+    /// Most node numbers are used.
+    NodeNumbers,
 }
 
 impl WarningKind {
@@ -59,6 +65,9 @@ impl WarningKind {
             WarningKind::FrequentElections,
             WarningKind::ReadOnly,
             WarningKind::CertificateInvalid,
+            WarningKind::TimeZoneRules,
+            WarningKind::SessionNames,
+            WarningKind::NodeNumbers,
         ])
     }
 
@@ -80,6 +89,9 @@ impl WarningKind {
             WarningKind::FrequentElections => "frequent_elections",
             WarningKind::ReadOnly => "read_only",
             WarningKind::CertificateInvalid => "certificate_invalid",
+            WarningKind::TimeZoneRules => "time_zone_rules",
+            WarningKind::SessionNames => "session_names",
+            WarningKind::NodeNumbers => "node_numbers",
             WarningKind::Other => "other",
         }
     }

@@ -279,6 +279,30 @@ groups:
             Run `dkc status`, and check NTP there. dkc_clock_offset_seconds has the difference. See
             docs/operating/clocks.md.
 
+      - alert: DkcSessionNamesHigh
+        expr: dkc_warning{kind="session_names"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Seven eighths of all session names are used'
+          description: 'Find old names with `dkc session list`, and remove them with `dkc session forget`.'
+
+      - alert: DkcNodeNumbersHigh
+        expr: dkc_warning{kind="node_numbers"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The cluster has had seven eighths of the 4096 nodes that it admits'
+          description: 'Move to a new cluster with `dkc backup` and `dkc restore`, before no node can join.'
+
+      - alert: DkcTimeZoneRulesDiffer
+        expr: dkc_warning{kind="time_zone_rules"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A namespace has other rules for its time zone than {{ $labels.instance }}'
+          description: 'Update tzdata on all nodes. `dkc status` names the namespace and the command.'
+
       - alert: DkcCertificateExpiring
         expr: (dkc_certificate_chain_expires_seconds < 7 * 86400) or (dkc_certificate_expires_seconds < 7 * 86400)
         labels: {severity: warning}

@@ -272,6 +272,24 @@ tests:
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="frequent_elections"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcLeadersTimeOut"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="session_names"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcSessionNamesHigh"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="node_numbers"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNodeNumbersHigh"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="time_zone_rules"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcTimeZoneRulesDiffer"}', value: 1}]}
   - name: an invalid certificate is in use
     interval: 1m
     input_series:

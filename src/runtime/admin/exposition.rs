@@ -165,6 +165,9 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     }),
     ("dkc_event_ids", "Event ids in all replicas of the store.", |report| report.metrics.event_ids as f64),
     ("dkc_event_ids_bytes", "Memory of event ids, in bytes.", |report| report.metrics.event_id_bytes as f64),
+    ("dkc_sessions_bytes", "Memory of the replies that sessions keep for retries, in bytes.", |report| {
+        report.metrics.session_bytes as f64
+    }),
     ("dkc_expiring_keys", "Keys with a deadline in the shards that the store leads.", |report| {
         report.metrics.expiring_keys as f64
     }),

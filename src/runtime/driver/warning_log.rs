@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::runtime::net::Security;
-use crate::store::Store;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::warning::{Warning, WarningKind};
 
@@ -28,15 +26,14 @@ struct Logged {
 }
 
 impl WarningLog {
-    /// Logs what has changed, if a check is due.
-    pub(crate) fn check(&mut self, now: Micros, id: StoreId, store: &Store, security: &Security) {
-        if now < self.check_at {
-            return;
-        }
+    pub(crate) fn is_due(&self, now: Micros) -> bool {
+        self.check_at <= now
+    }
+
+    /// Logs what has changed.
+    pub(crate) fn check(&mut self, now: Micros, id: StoreId, warnings: &[Warning]) {
         self.check_at = now.plus(CHECK_MICROS);
-        let mut warnings = store.warnings();
-        warnings.extend(security.warning());
-        for (kind, text) in self.changes(now, &warnings) {
+        for (kind, text) in self.changes(now, warnings) {
             match text {
                 Some(text) => tracing::warn!(store = id.0, warning = kind.name(), "{text}"),
                 None => tracing::info!(store = id.0, warning = kind.name(), "the warning has ended"),

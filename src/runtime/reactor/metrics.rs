@@ -169,6 +169,8 @@ pub struct Metrics {
     pub event_ids: u64,
     /// Their memory.
     pub event_id_bytes: u64,
+    /// The memory of the deduplication tables.
+    pub session_bytes: u64,
     /// How many more bytes of memory the counters would use without compression.
     pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.

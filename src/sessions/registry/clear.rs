@@ -1,4 +1,4 @@
-//! What the clear of a namespace does to the names of its sessions.
+//! What the clear or the drop of a namespace does to the names of its sessions.
 
 use super::SessionRegistry;
 use crate::types::ids::NamespaceId;
@@ -17,6 +17,17 @@ impl SessionRegistry {
             if is_closed || !was_open {
                 self.remove_name(&name);
             }
+        }
+    }
+
+    /// Ends the sessions of dropped namespaces, and forgets their names. No namespace gets such a number again, so no job
+    /// can count twice.
+    pub fn forget_dropped_names(&mut self, was_dropped: impl Fn(NamespaceId) -> bool) {
+        let names = self.names.iter().filter(|(name, _)| was_dropped(namespace_of_session(name)));
+        let names: Vec<_> = names.map(|(name, record)| (name.clone(), record.session)).collect();
+        for (name, session) in names {
+            self.end(session);
+            self.remove_name(&name);
         }
     }
 }

@@ -111,10 +111,10 @@ impl<T: Clone> CowMap<T> {
     }
 
     /// The sessions in this range, in ascending order.
-    pub(super) fn sessions_in(&self, (first, last): SessionRange) -> impl Iterator<Item = SessionId> {
+    pub(super) fn range(&self, (first, last): SessionRange) -> impl Iterator<Item = (SessionId, &T)> {
         let blocks = self.blocks.range(first.0 / BLOCK_IDS..=last.0 / BLOCK_IDS);
-        let sessions = blocks.flat_map(|(_, block)| block.iter().map(|(session, _)| *session));
-        sessions.filter(move |session| (first..=last).contains(session))
+        let sessions = blocks.flat_map(|(_, block)| block.iter().map(|(session, value)| (*session, value)));
+        sessions.filter(move |(session, _)| (first..=last).contains(session))
     }
 
     /// The blocks in order.
@@ -151,7 +151,10 @@ mod tests {
                 51 | 52 => {
                     let (mut removed, last) = (Vec::new(), SessionId(session.0 + prng.below(40)));
                     assert!(
-                        blocks.sessions_in((session, last)).eq(map.range(session..=last).map(|(session, _)| *session))
+                        blocks
+                            .range((session, last))
+                            .map(|(session, _)| session)
+                            .eq(map.range(session..=last).map(|(session, _)| *session))
                     );
                     blocks.remove_range((session, last), |value| removed.push(*value));
                     assert!(map.extract_if(session..=last, |_, _| true).map(|(_, value)| value).eq(removed));

@@ -136,10 +136,15 @@ pub(super) fn memory_limits(prng: &mut Prng, nodes: usize) -> Vec<Option<u64>> {
     (0..nodes).map(limit).collect()
 }
 
-/// Mostly room for few sessions.
+/// Mostly room for few sessions, or for few of their replies.
 fn session_limits(prng: &mut Prng) -> SessionLimits {
     match prng.below(4) {
         0 => SessionLimits::default(),
+        1 => SessionLimits {
+            evictable_micros: 1_000_000 << prng.below(4),
+            idle_bytes_max: 0,
+            ..SessionLimits::default()
+        },
         _ => {
             let evictable_micros = 1_000_000 << prng.below(4);
             SessionLimits { open_max: 8, spare: 2, evictable_micros, ..SessionLimits::default() }

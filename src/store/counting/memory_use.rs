@@ -98,6 +98,11 @@ impl MemoryUse {
         self.replicas.bytes
     }
 
+    /// The part of it that the deduplication tables use.
+    pub(crate) fn session_bytes(&self) -> u64 {
+        self.replicas.session_bytes
+    }
+
     /// How many more bytes the replicas would use without compression.
     pub(crate) fn saved_bytes(&self) -> u64 {
         self.replicas.saved_bytes

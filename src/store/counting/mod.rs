@@ -16,6 +16,7 @@
 //! | `checks` | whether the replicas have the same counters |
 //! | `divide` | what the children of a split get |
 //! | `memory_use` | whether there is memory for new keys |
+//! | `idle_sessions` | which sessions are evicted for their memory |
 
 pub(super) mod backups;
 pub(super) mod batch;
@@ -24,6 +25,7 @@ mod divide;
 pub(super) mod events;
 pub(super) mod expiry;
 pub(super) mod id_backups;
+pub(super) mod idle_sessions;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod operations;

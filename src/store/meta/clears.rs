@@ -6,6 +6,8 @@
 //! ```
 //!
 //! A job that began in between could count in a shard that has yet to delete. It would keep its name, and lose its counts.
+//!
+//! From [`FormatLevel::DROP_ENDS_NAMES`] on, a settled drop forgets the names of all dropped namespaces.
 
 use super::MetaShard;
 use crate::cluster::state::{ChangeError, ClusterCommand};
@@ -17,7 +19,14 @@ use crate::types::session::namespace_of_session;
 /// Changes the cluster state. A clear also ends session names, but a repeated attempt of it does not.
 pub(super) fn change_cluster(meta: &mut MetaShard, command: &ClusterCommand) -> Result<NodeNumber, ChangeError> {
     let before = meta.cluster.namespaces().revision();
+    let namespaces_before = meta.cluster.namespaces().all().len();
     let result = meta.cluster.apply(command);
+
+    let namespaces = meta.cluster.namespaces();
+    if namespaces.all().len() < namespaces_before && meta.registry.level() >= FormatLevel::DROP_ENDS_NAMES {
+        meta.registry.forget_dropped_names(|id| namespaces.was_dropped(id));
+    }
+
     if let ClusterCommand::Change(ClusterChange::ClearNamespace { id, .. }) = *command
         && meta.cluster.namespaces().revision() != before
         && meta.registry.level() >= FormatLevel::CLEAR_ENDS_NAMES
@@ -97,6 +106,19 @@ mod tests {
         };
         test();
         assert_caught("names-opened-during-a-clear", test);
+    }
+
+    #[test]
+    fn a_drop_forgets_only_the_names_of_its_namespace_and_only_from_its_level_on() {
+        let names_after_a_drop = |level| {
+            let mut meta = after_a_job(level);
+            let drop = change(ClusterChange::DropNamespace(NamespaceId(1)));
+            apply(&mut meta, &[open("a", 2), open("b in namespace 1", 3), open("c in namespace 11", 4), drop]);
+            let settle = change(ClusterChange::SettleNamespaces(meta.cluster.namespaces().revision()));
+            apply(&mut meta, &[settle, open("b in namespace 1", 3)])
+        };
+        assert_eq!(names_after_a_drop(FormatLevel::DROP_ENDS_NAMES), ["a: Open", "c in namespace 11: Open"]);
+        assert_eq!(names_after_a_drop(FormatLevel::CLEAR_ENDS_NAMES).len(), 4);
     }
 
     #[test]

@@ -32,6 +32,11 @@ impl Store {
                 }
             }
             ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
+            ControlMessage::IdleSessions(sessions) => {
+                if self.is_controller() {
+                    self.replicas[0].note_idle_sessions(self.now, sessions);
+                }
+            }
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
             ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
@@ -65,6 +70,7 @@ impl Store {
         }
         self.cluster.polled_at = self.now;
         self.report_load();
+        self.report_idle_sessions(from);
         if self.cluster.state.namespaces().unsettled().is_some() && !mutant!("only-gateways-settle") {
             // A clear or a drop is settled once all shards have reported a list that has it.
             let mut known = Vec::new();

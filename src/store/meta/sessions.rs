@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use crate::cluster::META_STORE;
+use crate::cluster::control::ControlMessage;
 use crate::mutant::mutant;
 use crate::sessions::ended::SessionRange;
 use crate::store::Store;
@@ -16,7 +17,7 @@ use crate::store::meta::cluster_view::ClusterView;
 use crate::store::output::{Broadcast, Output};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
-use crate::types::ids::{Micros, SessionId, ShardId};
+use crate::types::ids::{FormatLevel, Micros, SessionId, ShardId};
 use crate::types::limits::{SESSION_EXPIRY_MICROS, SESSIONS_MAX};
 use crate::types::location::StoreLocation;
 
@@ -104,6 +105,17 @@ impl Store {
         self.sessions.deadline = meta.maintain_sessions(self.now, age, &mut self.effects);
         if !self.effects.is_empty() {
             self.handle_effects(0);
+        }
+    }
+
+    /// Asks the controller to evict the largest idle sessions, if sessions use more than their budget.
+    pub(super) fn report_idle_sessions(&mut self, controller: StoreLocation) {
+        let counter_bytes = self.memory.used_bytes().saturating_sub(self.memory.session_bytes());
+        let room_bytes = self.config.memory_bytes_max.saturating_sub(counter_bytes);
+        let shards: Vec<_> = self.replicas.iter_mut().filter_map(|replica| replica.sample_windows(self.now)).collect();
+        let idle = self.idle_sessions.search(&shards, self.config.session_limits.budget_bytes(room_bytes));
+        if !idle.is_empty() && self.cluster.level() >= FormatLevel::IDLE_SESSIONS {
+            self.send_control(controller, ControlMessage::IdleSessions(idle));
         }
     }
 

@@ -25,6 +25,7 @@ use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::checks::ReplicaChecks;
 use crate::store::counting::events::IdSweeper;
 use crate::store::counting::expiry::Sweeper;
+use crate::store::counting::idle_sessions::AppliedHistory;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
@@ -141,6 +142,7 @@ pub(super) struct Replica {
     pub(super) accounted: ReplicaMemory,
     /// What it has proposed and announced about sessions as a leader.
     session_proposals: SessionProposals,
+    applied_history: AppliedHistory,
     /// Reused by `apply_committed`.
     applied: Applied,
     pub(super) scans: Scans,
@@ -195,6 +197,7 @@ impl Replica {
             uncommitted_bytes: 0,
             accounted: ReplicaMemory::default(),
             session_proposals: SessionProposals::default(),
+            applied_history: AppliedHistory::default(),
             applied: Applied::default(),
             scans: Scans::default(),
             known_senders: Vec::new(),

@@ -4,18 +4,21 @@
 //! have ended. The leader of a counting shard writes what it is told into its own log, because applying an entry may
 //! depend on nothing else.
 
+use std::collections::BTreeSet;
+
 use super::Replica;
 use crate::mutant::mutant;
 use crate::raft::Effects;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::SessionRegistry;
 use crate::store::command;
+use crate::store::counting::idle_sessions::ShardWindows;
 use crate::store::meta::sessions::reachable_from;
 use crate::types::ids::{FormatLevel, Index, Micros, SessionId, Term};
 use crate::types::limits::{
-    LOG_TIME_STEP_MICROS_MAX, MAINTENANCE_MICROS, SESSION_EVICTABLE_MICROS, SESSION_EXPIRY_MICROS, SESSION_NAMES_MAX,
-    SESSION_RANGES_MAX, SESSION_RESERVE_BYTES_MIN, SESSION_RESERVE_DIVISOR, SESSION_SLACK_DIVISOR, SESSIONS_MAX,
-    SHARD_SESSIONS_MAX,
+    CAUGHT_UP_MICROS_MAX, LOG_TIME_STEP_MICROS_MAX, MAINTENANCE_MICROS, SESSION_EVICTABLE_MICROS,
+    SESSION_EXPIRY_MICROS, SESSION_NAMES_MAX, SESSION_RANGES_MAX, SESSION_RESERVE_BYTES_MIN, SESSION_RESERVE_DIVISOR,
+    SESSION_SLACK_DIVISOR, SESSIONS_MAX, SHARD_SESSIONS_MAX,
 };
 use crate::types::session::{NamedSession, RequestSeq};
 use crate::wire::client::SessionList;
@@ -26,6 +29,8 @@ const SESSION_SLOTS_FREE: usize = 4_096;
 
 /// Sessions that one entry evicts, at most.
 const EVICTED_AT_ONCE: usize = 1_024;
+/// Idle sessions that wait for their eviction, at most. Stores report the others again.
+const IDLE_WAITING_MAX: usize = 64 * EVICTED_AT_ONCE;
 /// One entry expires or ends this fraction of the sessions that a shard may have, at most. Clients wait while it is
 /// applied.
 const DROPPED_AT_ONCE_DIVISOR: usize = 512;
@@ -44,6 +49,9 @@ pub struct SessionLimits {
     /// While the store must not grow, its shards accept new sessions until all that they remember of sessions takes so
     /// many bytes.
     pub reserve_bytes: u64,
+    /// If the sessions of a store use more bytes, the largest idle sessions are evicted. It is half of the reserve, so
+    /// that new sessions find room.
+    pub idle_bytes_max: u64,
 }
 
 impl SessionLimits {
@@ -51,7 +59,13 @@ impl SessionLimits {
     #[must_use]
     pub fn of_store(memory_bytes_max: u64) -> SessionLimits {
         let reserve_bytes = (memory_bytes_max / SESSION_RESERVE_DIVISOR).max(SESSION_RESERVE_BYTES_MIN);
-        SessionLimits { reserve_bytes, ..SessionLimits::default() }
+        SessionLimits { reserve_bytes, idle_bytes_max: reserve_bytes / 2, ..SessionLimits::default() }
+    }
+
+    /// The budget of sessions, if counters leave `room_bytes` of a store's memory. Half of the room stays free for new keys.
+    /// Below the minimum, evictions would free too little to help.
+    pub(crate) fn budget_bytes(&self, room_bytes: u64) -> u64 {
+        (room_bytes / 2).clamp(self.idle_bytes_max / 8, self.idle_bytes_max)
     }
 }
 
@@ -63,6 +77,7 @@ impl Default for SessionLimits {
             evictable_micros: SESSION_EVICTABLE_MICROS,
             shard_max: SHARD_SESSIONS_MAX,
             reserve_bytes: SESSION_RESERVE_BYTES_MIN,
+            idle_bytes_max: SESSION_RESERVE_BYTES_MIN / 2,
         }
     }
 }
@@ -81,6 +96,8 @@ pub(super) struct SessionProposals {
     considered: (Term, SessionId),
     evicted: (Term, Index),
     evicts_at: Micros,
+    /// Sessions that stores have reported as idle, until their eviction is proposed.
+    idle: BTreeSet<SessionId>,
     /// The last entry that it has proposed to refuse ended sessions.
     ended: (Term, Index),
     /// Ended sessions that it has been told of, and has yet to propose.
@@ -148,6 +165,38 @@ impl Replica {
         evicted
     }
 
+    /// The windows of a counting shard, and which of them are idle. Has to be called every few seconds.
+    pub(crate) fn sample_windows(&mut self, now: Micros) -> Option<ShardWindows<'_>> {
+        let idle_micros = self.session_limits.evictable_micros;
+        let idle_up_to = self.applied_history.advance(now, self.group.applied(), idle_micros);
+        // To a replica that gets no entries, all sessions seem idle.
+        let is_current = self.group.caught_up_at(now).is_some_and(|at| now <= at.plus(CAUGHT_UP_MICROS_MAX));
+        Some(ShardWindows { windows: &self.machine.counting()?.windows, idle_up_to: idle_up_to.filter(|_| is_current) })
+    }
+
+    /// As the leader of the meta shard: notes idle sessions for eviction, unless they are young or have a name.
+    pub(crate) fn note_idle_sessions(&mut self, now: Micros, mut sessions: Vec<SessionId>) {
+        let Some(registry) = self.registry() else { return };
+        let age_micros = self.session_limits.evictable_micros;
+        sessions.retain(|session| registry.is_evictable(*session, self.elapsed(now), age_micros));
+        sessions.truncate(IDLE_WAITING_MAX - self.session_proposals.idle.len());
+        self.session_proposals.idle.extend(sessions);
+    }
+
+    /// As the leader of the meta shard: proposes to evict the next idle sessions. One eviction is under way at a time.
+    fn evict_idle_sessions(&mut self, now: Micros, effects: &mut Effects) {
+        if self.is_under_way(self.session_proposals.evicted) {
+            return;
+        }
+        let mut payload = self.begin_entry(now, None);
+        let sessions = std::iter::from_fn(|| self.session_proposals.idle.pop_first()).take(EVICTED_AT_ONCE);
+        payload.extend(sessions.flat_map(command::evict_part));
+        match self.propose_entry(now, payload, effects) {
+            Ok(index) => self.session_proposals.evicted = (self.group.term(), index),
+            Err(_) => self.session_proposals.idle.clear(),
+        }
+    }
+
     /// Whether an entry that this leader has proposed is not applied yet.
     fn is_under_way(&self, (proposed_in, index): (Term, Index)) -> bool {
         proposed_in == self.group.term() && self.group.applied() < index
@@ -163,7 +212,14 @@ impl Replica {
     /// room, or to advance log time when that is due. Returns when to check again.
     pub(crate) fn maintain_sessions(&mut self, now: Micros, age_micros: u64, effects: &mut Effects) -> Option<Micros> {
         // Until a leader has applied an entry of its own term, it may not have applied everything that it inherited.
-        self.registry().filter(|_| self.group.has_applied_own_term())?;
+        if !self.group.has_applied_own_term() {
+            // By its next term, the reported sessions may be active again.
+            self.session_proposals.idle.clear();
+            return None;
+        }
+        if !self.session_proposals.idle.is_empty() {
+            self.evict_idle_sessions(now, effects);
+        }
         let evicted = self.evictable(now);
         let registry = self.registry()?;
         // Sessions that are due soon after the oldest expire together with it, because each expiry is an entry in the

@@ -9,6 +9,7 @@ mod expiry;
 pub(super) mod fixtures;
 mod follower;
 mod idle;
+mod idle_sessions;
 mod install;
 mod leaders;
 mod moved_node;

@@ -14,8 +14,14 @@ use crate::types::limits::{MAINTENANCE_MICROS, SESSION_EXPIRY_MICROS};
 use crate::types::session::{InputProgress, NamedState};
 use crate::types::update::Update;
 
-const ROOM: SessionLimits =
-    SessionLimits { open_max: 6, spare: 2, evictable_micros: 5_000_000, shard_max: 9, reserve_bytes: 1_000 };
+const ROOM: SessionLimits = SessionLimits {
+    open_max: 6,
+    spare: 2,
+    evictable_micros: 5_000_000,
+    shard_max: 9,
+    reserve_bytes: 1_000,
+    idle_bytes_max: 500,
+};
 
 /// A cluster that was created at the newest level, whose sessions do not expire by age.
 fn newest() -> StoreConfig {

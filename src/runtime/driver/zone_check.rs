@@ -1,0 +1,102 @@
+//! Warns if a calendar has other rules for its time zone than this node's tz database.
+//!
+//! Nothing changes automatically, because the node's database may be the older one.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, channel};
+
+use crate::cluster::namespaces::Namespaces;
+use crate::runtime::os::time_zones::ZoneReader;
+use crate::types::calendar::{Calendar, Calendars, UtcOffsets};
+use crate::types::ids::{Micros, NamespaceId, Revision, UnixSeconds};
+use crate::types::warning::{Warning, WarningKind};
+
+/// Interval at which the tz database is read again. Package updates change it while the server runs.
+const CHECK_MICROS: u64 = 3_600_000_000;
+
+/// The check of a node. Store 0 runs it.
+#[derive(Default)]
+pub(super) struct ZoneCheck {
+    check_at: Micros,
+    /// The revision of the namespaces at the last call.
+    revision: Revision,
+    /// The calendars of the last check.
+    calendars: Calendars,
+    /// Whether the rules of each calendar differ, from the reader's thread.
+    results: Option<Receiver<(NamespaceId, bool)>>,
+    /// The command that updates each calendar whose rules differ.
+    commands: BTreeMap<NamespaceId, String>,
+}
+
+impl ZoneCheck {
+    /// Starts a check if it is due or a calendar has changed, and takes the results so far. `time` is the cluster's.
+    pub(super) fn run(&mut self, now: Micros, time: UnixSeconds, namespaces: &Namespaces, reader: &mut ZoneReader) {
+        let has_changed = self.revision != namespaces.revision() && self.calendars != *namespaces.calendars();
+        self.revision = namespaces.revision();
+        if has_changed || self.check_at <= now {
+            self.check_at = now.plus(CHECK_MICROS);
+            self.commands.retain(|id, _| self.calendars.get(id) == namespaces.calendars().get(id));
+            self.calendars = namespaces.calendars().clone();
+
+            // A new channel drops the late results of the last check.
+            let (sender, results) = channel();
+            self.results = Some(results);
+            for (id, calendar) in self.calendars.clone() {
+                let sender = sender.clone();
+                reader.read(calendar.zone.clone(), move |rules| {
+                    _ = sender.send((id, rules.is_some_and(|rules| would_change(&calendar, time, &rules))));
+                });
+            }
+        }
+
+        for (id, differs) in self.results.iter().flat_map(Receiver::try_iter) {
+            self.commands.remove(&id);
+            if differs && let Some((namespace, calendar)) = namespaces.find(id).zip(self.calendars.get(&id)) {
+                self.commands.insert(id, format!("dkc namespace set {} --zone {}", namespace.name, calendar.zone));
+            }
+        }
+    }
+
+    pub(super) fn warning(&self) -> Option<Warning> {
+        let command = self.commands.values().next()?;
+        let mut text = format!(
+            "the stored rules of a time zone differ from the node's tz database: update tzdata on all nodes, and run \
+             `{command}`"
+        );
+        if self.commands.len() > 1 {
+            text += &format!(" (the first of {} namespaces)", self.commands.len());
+        }
+        Some(Warning { kind: WarningKind::TimeZoneRules, text })
+    }
+}
+
+/// Whether `dkc namespace set --zone` would change a calendar. It keeps the present period and the next one.
+fn would_change(calendar: &Calendar, time: UnixSeconds, rules: &UtcOffsets) -> bool {
+    calendar.offsets.followed_by(calendar.start(time, 2), rules).is_some_and(|offsets| offsets != calendar.offsets)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::calendar::CalendarUnit;
+
+    const DAY: u32 = 86_400;
+
+    fn day(number: u32) -> UnixSeconds {
+        UnixSeconds((number * DAY).into())
+    }
+
+    #[test]
+    fn only_rules_that_can_still_be_changed_count() {
+        let old = UtcOffsets::new([(0, -32), (100 * DAY, -28), (300 * DAY, -32)]).unwrap();
+        let abolished = UtcOffsets::new([(0, -32), (100 * DAY, -28)]).unwrap();
+        let moved = UtcOffsets::new([(0, -32), (110 * DAY, -28), (300 * DAY, -32)]).unwrap();
+        let mut calendar = Calendar::new(CalendarUnit::Month, 3, "America/Vancouver", old.clone());
+        assert!((0..400).all(|number| !would_change(&calendar, day(number), &old)));
+        assert!(would_change(&calendar, day(10), &moved) && !would_change(&calendar, day(70), &moved));
+        assert!(would_change(&calendar, day(310), &abolished));
+
+        calendar.offsets = old.followed_by(calendar.start(day(310), 2), &abolished).unwrap();
+        assert!((310..800).all(|number| !would_change(&calendar, day(number), &abolished)), "the warning ends");
+    }
+}
