@@ -1,6 +1,6 @@
 //! The Go client: lints it, tests it with the race detector, and runs the README's example outside the checkout.
 
-use super::{Fixture, example, install_packages, table};
+use super::{Fixture, OVERWRITE_FREED_MEMORY, example, install_packages, table};
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use std::ffi::OsString;
@@ -19,7 +19,9 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
     install_packages(&TOOLS)?;
     let unformatted = output("gofmt", &["-s", "-l", MODULE, BENCHMARK])?;
     ensure!(unformatted.is_empty(), "run gofmt -s -w on these files:\n{unformatted}");
-    let settings = settings(&fixture.folder);
+
+    let mut settings = settings(&fixture.folder).to_vec();
+    let checked = add_memory_checks(fixture, &mut settings)?;
     let go = |folder: &str, args: &[&str]| {
         println!("$ cd {folder} && go {}", args.join(" "));
         let mut command = fixture.command("go");
@@ -28,20 +30,36 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
         Ok(())
     };
     go(MODULE, &["vet", "./..."])?;
-    let in_module = |args: [&str; 2]| {
+    let in_module = |args: &[&str]| {
         let mut command = fixture.command("go");
         command.args(args).envs(settings.clone()).current_dir(MODULE);
         command
     };
-    table::check_runner(fixture, "go", &mut in_module(["run", "./internal/tablerunner"]))?;
-    let errors = String::from_utf8(in_module(["build", "."]).env("CGO_ENABLED", "0").output()?.stderr)?;
+    table::check_runner(fixture, "go", &mut in_module(&["run", &checked, "./internal/tablerunner"]))?;
+    let errors = String::from_utf8(in_module(&["build", "."]).env("CGO_ENABLED", "0").output()?.stderr)?;
     ensure!(errors.contains("needs cgo") && !errors.contains("undefined"), "a build without cgo prints: {errors}");
     go(BENCHMARK, &["vet", "."])?;
-    go(MODULE, &["test", "-race", "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-v", "."])?;
+    go(MODULE, &["test", &checked, "-race", "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-v", "."])?;
     let folder = std::env::temp_dir().join(format!("dkc-go-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let result = run_example(fixture, &folder);
     result.and(fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display())))
+}
+
+/// Turns on the strict check of cgo pointers, and lets C and Go overwrite freed memory. Returns a flag for `go run` and
+/// `go test`. That sets variables only for the program, because they would slow the compiler down.
+fn add_memory_checks(fixture: &Fixture, settings: &mut Vec<(&'static str, OsString)>) -> Result<String> {
+    // Since Go 1.21 the check is compiled in. Earlier versions refuse this experiment.
+    let probe = fixture.command("go").args(["env", "GOEXPERIMENT"]).env("GOEXPERIMENT", "cgocheck2").output();
+    let debug = if probe.context("cannot run go")?.status.success() {
+        settings.push(("GOEXPERIMENT", "cgocheck2".into()));
+        "clobberfree=1"
+    } else {
+        "clobberfree=1,cgocheck=2"
+    };
+
+    let malloc = OVERWRITE_FREED_MEMORY.map(|(name, value)| format!("{name}={value}")).join(" ");
+    Ok(format!("-exec=env GODEBUG={debug} {malloc}"))
 }
 
 /// Variables for `go`. Its cache does not notice a changed header, so each run has a new one in `folder`.

@@ -18,6 +18,10 @@ use fixture::Fixture;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// Makes glibc overwrite freed memory, so that a use after free fails a test. Its thread cache would skip that.
+const OVERWRITE_FREED_MEMORY: [(&str, &str); 2] =
+    [("MALLOC_PERTURB_", "65"), ("GLIBC_TUNABLES", "glibc.malloc.tcache_count=0")];
+
 type Check = fn(&Fixture) -> Result<()>;
 
 const LANGUAGES: &[(&str, Check)] =

@@ -1,10 +1,11 @@
 //! The Python client: builds the wheel, installs it in a new virtual environment outside the checkout, and tests it there.
 
-use super::{Fixture, install_packages, table};
+use super::{Fixture, OVERWRITE_FREED_MEMORY, install_packages, table};
 use crate::process::run as run_program;
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 pub(super) const PACKAGE: &str = "tools/clients/python";
 pub(super) const PYTEST: &str = "pytest==9.2.0";
@@ -40,10 +41,21 @@ fn check_in(fixture: &Fixture, folder: &Path) -> Result<()> {
         // The wheel must work with the library that it contains.
         command.env_remove("LD_LIBRARY_PATH").env("PYTHONDONTWRITEBYTECODE", "1");
         command.arg("-m").args(check).current_dir(PACKAGE);
+        if check[0] == "pytest" {
+            overwrite_freed_memory(&mut command);
+        }
         let status = command.status().with_context(|| format!("cannot run {python}"))?;
         ensure!(status.success(), "{} failed in {PACKAGE}: {status}", check[0]);
     }
-    table::check_runner(fixture, "python", fixture.command(&python).arg(format!("{PACKAGE}/tests/table_runner.py")))
+
+    let mut runner = fixture.command(&python);
+    overwrite_freed_memory(&mut runner);
+    table::check_runner(fixture, "python", runner.arg(format!("{PACKAGE}/tests/table_runner.py")))
+}
+
+/// Python's own allocator would keep small objects, such as keys, from glibc.
+fn overwrite_freed_memory(python: &mut Command) {
+    python.envs(OVERWRITE_FREED_MEMORY).env("PYTHONMALLOC", "malloc");
 }
 
 /// Creates a virtual environment in `folder` with redis-py and the client, and returns its interpreter. The wheel
