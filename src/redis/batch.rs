@@ -72,7 +72,10 @@ impl Answer<'_> {
             Answer::Other(Reply::Get(reply)) => {
                 reply.found.get(position).zip(reply.counts.get(position)).map(|(is_found, count)| {
                     let (deadline, left) = (reply.deadline(position), reply.time_left(position).unwrap_or(0));
-                    let time = UnixMillis(deadline.unwrap_or_default().0.saturating_sub(left));
+                    let time = UnixMillis(match deadline {
+                        Some(deadline) => deadline.0.saturating_sub(left),
+                        None => reply.time.unwrap_or_default().0.saturating_mul(1_000),
+                    });
                     KeyResult { code: found(*is_found != 0), value: *count, deadline, time }
                 })
             }

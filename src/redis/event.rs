@@ -4,19 +4,32 @@
 //! it, and are applied in order. The order between periods does not matter: they have separate counts.
 //!
 //! An event may be sent again, but gets no `LOADING`: a library would also repeat the plain increments of its pipeline.
+//!
+//! `NoPeriod` means too old or too early. So a refused event reads the present period, whose reply has the cluster's time. An
+//! event that was only a little early gets `UNAVAILABLE`, and the client sends it again.
+
+use std::ops::ControlFlow;
 
 use super::node::Node;
-use super::reply::{Effect, Failure, KeyResult};
+use super::reply::{Effect, Failure, KeyResult, Outcome};
 use super::request::Call;
 use super::words::Refusal;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{NamespaceId, UnixSeconds};
+use crate::types::ids::{NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::namespace::{Limit, Namespace};
 use crate::types::update::{Bounds, Update};
 use crate::wire::resp::Replies;
 
 /// The error for `IN` with an unknown name. To create the namespace would hide a typo, and count without the quota.
 pub(super) const NO_NAMESPACE: &str = "ERR there is no such namespace; `dkc namespace create` creates one";
+
+const TOO_EARLY: &str = "UNAVAILABLE the event's period has not begun by the cluster's clock; this attempt was not \
+                         counted, so send it again";
+
+/// A period that begins later than this is refused for good. Otherwise a time in milliseconds would block a queue.
+const EARLY_SECONDS_MAX: u64 = 300;
+/// The time between a refusal and the read of the clock, at most. The period may begin meanwhile.
+const CLOCK_READ_SECONDS_MAX: u64 = 10;
 
 /// A `DKC.INCR`, without its key and its namespace.
 #[derive(Debug)]
@@ -26,6 +39,8 @@ pub(super) struct Event {
     pub(super) ttl_seconds: u32,
     pub(super) update: Update,
     pub(super) at: Option<UnixSeconds>,
+    /// The start of its period, after `NoPeriod`.
+    pub(super) refused_period: Option<UnixSeconds>,
 }
 
 impl Event {
@@ -40,16 +55,51 @@ impl Event {
             (None, None) => None,
         };
         let namespace = namespace.map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
+        if self.refused_period.is_some() {
+            return Ok(Call::Read(namespace));
+        }
         Ok(Call::Events { namespace, at, update: self.update, ttl_seconds: self.ttl_seconds })
     }
 
+    /// Takes the outcome of its call. Breaks if it has written its reply.
+    pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
+        let (result, limit) = match outcome {
+            Outcome::Keys(&[result], limit) => (result, limit),
+            Outcome::Failed(Failure::Code(code)) => (KeyResult::of(*code, 0), None),
+            Outcome::Failed(failure) => {
+                replies.error(&failure.text(Effect::Counts));
+                return ControlFlow::Break(());
+            }
+            _ => (KeyResult::of(ErrorCode::Unknown, 0), None),
+        };
+
+        match (call, result.code) {
+            (Call::Events { at: Some(start), .. }, ErrorCode::NoPeriod) => {
+                self.refused_period = Some(*start);
+                return ControlFlow::Continue(());
+            }
+            (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) if self.was_early(result.time) => {
+                replies.error(TOO_EARLY)
+            }
+            (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) => {
+                replies.error(&Failure::Code(ErrorCode::NoPeriod).text(Effect::Counts));
+            }
+            // Without the time, the refusal is not known to be final.
+            (Call::Read(_), _) => replies.error(&Failure::Code(ErrorCode::Unavailable).text(Effect::Counts)),
+            _ => self.reply(result, limit, replies),
+        }
+        ControlFlow::Break(())
+    }
+
+    /// Whether its period was refused shortly before its start.
+    fn was_early(&self, time: UnixMillis) -> bool {
+        let seconds = time.0 / 1_000;
+        let near = seconds.saturating_sub(CLOCK_READ_SECONDS_MAX)..=seconds + EARLY_SECONDS_MAX;
+        self.refused_period.is_some_and(|start| near.contains(&start.0))
+    }
+
     /// Writes the present count and whether the event was new, or its refusal.
-    pub(super) fn reply(
-        &self,
-        KeyResult { code, value, .. }: KeyResult,
-        limit: Option<Limit>,
-        replies: &mut Replies<'_>,
-    ) {
+    fn reply(&self, KeyResult { code, value, .. }: KeyResult, limit: Option<Limit>, replies: &mut Replies<'_>) {
         let out_of_bounds = ErrorCode::OutOfBounds.cause();
         match code {
             ErrorCode::Ok | ErrorCode::Duplicate => {

@@ -20,7 +20,7 @@ pub(super) struct KeyResult {
     /// The count. For an operation, the count before it.
     pub(super) value: i64,
     pub(super) deadline: Option<UnixMillis>,
-    /// The time of the operation, or of a read that has found a deadline.
+    /// The time of the operation, of a read that has found a deadline, or of a read of a period.
     pub(super) time: UnixMillis,
 }
 

@@ -136,6 +136,7 @@ impl Task {
                 replies.error(&Failure::Late.text(effect));
             }
             (Work::Info(info), outcome) => return info.take(call, outcome, replies),
+            (Work::Event(event), outcome) => return event.take(call, outcome, replies),
             (Work::Rank(rank), outcome) => {
                 return rank.take(arguments.keys().next().unwrap_or_default(), outcome, replies);
             }
@@ -196,7 +197,6 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
             reply::bounded(*delta, *update, result, replies);
         }
-        (Work::Event(event), Outcome::Keys(&[result], limit)) => event.reply(result, limit, replies),
         (Work::Plan(plan), Outcome::Keys(results, _)) => plan.reply(results, replies),
         (Work::Read(kind), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {

@@ -39,7 +39,7 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
         return Err("ERR LBOUND is above UBOUND".into());
     }
-    let event = Event { id: id.to_vec(), delta, ttl_seconds, update, at };
+    let event = Event { id: id.to_vec(), delta, ttl_seconds, update, at, refused_period: None };
     Ok(Command::Task { set, keys, work: Work::Event(Box::new(event)) })
 }
 

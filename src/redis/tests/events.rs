@@ -78,3 +78,29 @@ fn a_wrong_event_gets_a_clear_error_and_sends_nothing() {
     assert!(subject.say("dkc.incr a 1 id x in hourly at 5\n").starts_with("-NOPERM"));
     assert_eq!(subject.writes, 0);
 }
+
+#[test]
+fn an_event_can_be_sent_again_only_if_its_period_is_about_to_begin() {
+    const HOUR: u64 = 1_800_000_000;
+    for (at, now, clock_error, error) in [
+        (HOUR, HOUR - 2, None, "-UNAVAILABLE the event's period"),
+        (HOUR + 3_599, HOUR - 300, None, "-UNAVAILABLE the event's period"),
+        // The period has begun since the refusal.
+        (HOUR, HOUR + 1, None, "-UNAVAILABLE the event's period"),
+        (HOUR, HOUR, Some(ErrorCode::NoPeriod), "-UNAVAILABLE"),
+        (HOUR, HOUR - 301, None, "-ERR the period"),
+        (HOUR, HOUR + 7_200, None, "-ERR the period"),
+        (HOUR * 1_000, HOUR, None, "-ERR the period"),
+    ] {
+        let mut subject = subject();
+        subject.time = UnixMillis(now * 1_000);
+        subject.send(format!("dkc.incr a 1 id x in hourly at {at}\nincr next\n"));
+        subject.answer(Some(ErrorCode::NoPeriod));
+        subject.answer(None);
+        subject.run();
+        subject.answer(clock_error);
+
+        let said = subject.say("");
+        assert!(said.starts_with(error) && said.ends_with(" :1 "), "{at} at {now}: {said}");
+    }
+}

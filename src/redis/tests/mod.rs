@@ -16,7 +16,7 @@ use crate::redis::request::whole;
 use crate::redis::{Next, Node, Progress, Scratch, Session};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis,
+    FormatLevel, Index, Micros, NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
@@ -222,6 +222,7 @@ impl Subject {
                     parts: vec![Part { keys: found.len() as u32, ..Part::default() }],
                     found: found.iter().map(|count| u8::from(count.is_some())).collect(),
                     counts: found.iter().map(|count| count.unwrap_or(0)).collect(),
+                    time: (request.scope.namespace != NamespaceId::DEFAULT).then_some(UnixSeconds(self.time.0 / 1_000)),
                     ..GetReply::default()
                 };
                 encoder.get_reply(&mut out, id, &reply);
