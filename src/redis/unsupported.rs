@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::command_table;
-use super::words::{NAME_BYTES_MAX, Refusal, readable};
+use super::words::{NAME_BYTES_MAX, Refusal, is, readable};
+use crate::wire::resp::WordsOf;
 
 /// Stands for all unknown names in metrics. Otherwise clients could create labels without limit.
 pub const UNKNOWN_NAME: &str = "unknown";
@@ -113,6 +114,14 @@ pub fn advice(name: &str) -> Option<&'static str> {
 #[must_use]
 pub fn is_probe(name: &str) -> bool {
     PROBES.contains(&name)
+}
+
+/// Whether this is the subscription that StackExchange.Redis tries when it connects, perhaps with a channel prefix. It says
+/// nothing about the application, so its refusal is neither counted nor logged.
+pub(super) fn is_config_subscription(name: &[u8], mut channels: WordsOf<'_>) -> bool {
+    is(name, "SUBSCRIBE")
+        && channels.len() == 1
+        && channels.all(|channel| channel.ends_with(b"__Booksleeve_MasterChanged"))
 }
 
 #[cfg(test)]

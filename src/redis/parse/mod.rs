@@ -5,6 +5,7 @@ mod sorted_set;
 
 use super::command::{Command, Local};
 use super::command_table::{self, CommandQuery};
+use super::counter::command::Returned;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::login::Login;
@@ -131,6 +132,9 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
 
 /// A command for `prepare`, or the refusal of one that is unknown or has the wrong number of arguments.
 fn other<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
+    if unsupported::is_config_subscription(name, rest.clone()) {
+        return Ok(Command::Reply(Returned::Error(unsupported::refusal(name))));
+    }
     let entry = command_table::find(name).ok_or_else(|| unsupported::refusal(name))?;
     let needs_preparing = entry.is_about_counters() || entry.is_about_scripts();
     if needs_preparing && entry.takes(1 + rest.len()) {

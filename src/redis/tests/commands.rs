@@ -342,3 +342,13 @@ fn del_refuses_a_set_with_settings_before_it_deletes_anything() {
         assert_eq!(subject.sets.len(), 1);
     }
 }
+
+#[test]
+fn only_the_subscriptions_of_an_application_count_as_refusals() {
+    for (channels, refusals) in [("__Booksleeve_MasterChanged", 0), ("news", 1), ("__Booksleeve_MasterChanged news", 1)]
+    {
+        let mut subject = Subject::new();
+        assert!(subject.say(format!("SUBSCRIBE {channels}\n")).starts_with("-UNSUPPORTED SUBSCRIBE"));
+        assert_eq!(subject.progress.refused.len(), refusals, "{channels}");
+    }
+}
