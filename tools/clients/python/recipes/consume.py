@@ -1,11 +1,15 @@
 """Counts page views from Redis streams until they are drained. Arguments: the broker's URL, and the streams."""
 
 import sys
+import time
 from typing import Any
 
 import redis
 
 import dkc
+
+AGE_SECONDS_MAX = 3 * 86400
+ID_TTL_SECONDS = 4 * 86400
 
 broker: Any = redis.Redis.from_url(sys.argv[1], protocol=2)
 with dkc.Client() as client:
@@ -19,9 +23,12 @@ with dkc.Client() as client:
                     break
                 events = []
                 for offset, entry in entries.items():
-                    if 0 < len(page := entry.get(b"page", b"")) <= 1024:
+                    # An offset begins with the entry's time in milliseconds.
+                    if time.time() - int(offset.split(b"-")[0]) / 1000 > AGE_SECONDS_MAX:
+                        print("too old", partition, offset.decode())
+                    elif 0 < len(page := entry.get(b"page", b"")) <= 1024:
                         events.append(dkc.Event(page, 1, f"{partition}:{offset.decode()}"))
                     else:  # An error would block the partition for ever.
                         print("skipped", partition, offset.decode())
-                views.increment_events(events)
+                views.increment_events(events, id_ttl=ID_TTL_SECONDS)
                 broker.xack(partition, "counters", *entries)

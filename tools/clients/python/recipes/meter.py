@@ -2,20 +2,42 @@
 
 import csv
 import sys
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 
 import dkc
 
+EARLY_MAX = timedelta(hours=1)
+AGE_MAX = timedelta(days=3)
+ID_TTL = timedelta(days=4)  # More than both together, so an id outlives each copy that is sent.
+
+
+def meter(usage: dkc.Namespace, event: str, time: datetime, customer: str, units: int) -> str:
+    """Counts an event, and returns its outcome."""
+    age = datetime.now(timezone.utc) - time
+    if age > AGE_MAX:
+        return "too old"
+    if age < -EARLY_MAX:
+        return "too early"
+
+    try:
+        total, is_new = usage.at(time).increment_once(customer, units, id=event, id_ttl=ID_TTL)
+        return f"counted {total}" if is_new else f"duplicate {total}"
+    except dkc.OutOfBounds as error:
+        return f"over quota {error.count}"
+    except dkc.Refused as error:
+        if error.code == dkc.Code.NO_PERIOD:
+            return "too early"
+        if error.code in (dkc.Code.OTHER_CONTENT, dkc.Code.TOO_LARGE):
+            return f"rejected: {dkc.Code(error.code).name}"
+        raise  # The event is not at fault: run the job again.
+
+
 with dkc.Client() as client:
     usage = client.create_namespace("usage", every="month", zone="Europe/Berlin", keep=12, maximum=700, exist_ok=True)
+    has_early_events = False
     for event, time, customer, units in csv.reader(sys.stdin):
-        month = usage.at(datetime.fromisoformat(time))
-        try:
-            total, is_new = month.increment_once(customer, int(units), id=event, id_ttl=timedelta(days=3))
-            print(event, "counted" if is_new else "duplicate", total)
-        except dkc.OutOfBounds as error:
-            print(event, "over quota", error.count)
-        except dkc.Refused as error:
-            if error.code not in (dkc.Code.OTHER_CONTENT, dkc.Code.NO_PERIOD, dkc.Code.TOO_LARGE):
-                raise  # The event is not at fault: run the job again.
-            print(event, "rejected:", dkc.Code(error.code).name)
+        outcome = meter(usage, event, datetime.fromisoformat(time), customer, int(units))
+        has_early_events |= outcome == "too early"
+        print(event, outcome)
+    if has_early_events:
+        sys.exit("some events were too early to count: run the job again later")

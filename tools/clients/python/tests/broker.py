@@ -4,6 +4,7 @@ import shutil
 import socket
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,17 +24,18 @@ class Broker:
     def __init__(self, url: str, pages: Sequence[str]) -> None:
         self.arguments = [url, *PARTITIONS]
         self.redis: Any = redis.Redis.from_url(url, protocol=2)
+        now_ms = int(time.time() * 1000)
         for number, partition in enumerate(PARTITIONS):
             pipeline = self.redis.pipeline(transaction=False)
             for offset, page in enumerate(pages[number :: len(PARTITIONS)], 1):
-                pipeline.xadd(partition, {"page": page}, id=offset)
+                pipeline.xadd(partition, {"page": page}, id=f"{now_ms}-{offset}")
             pipeline.xgroup_create(partition, GROUP, id=0)
             pipeline.execute()
 
     def acknowledged(self) -> int:
         """How many entries the group has acknowledged."""
         groups = (self.redis.xinfo_groups(partition)[0] for partition in PARTITIONS)
-        return sum(int(group["last-delivered-id"].split(b"-")[0]) - group["pending"] for group in groups)
+        return sum(int(group["last-delivered-id"].split(b"-")[1]) - group["pending"] for group in groups)
 
 
 def listens(path: Path) -> bool:

@@ -140,7 +140,7 @@ def test_the_consumer_of_the_recipes(client: dkc.Client, case: str) -> None:
     source, prng = (broker.RECIPES / "consume.py").read_text(), random.Random(SEED)
     if case == "without ids":
         plain = "increment_many(collections.Counter(event.key for event in events))"
-        source = "import collections\n" + source.replace("increment_events(events)", plain)
+        source = "import collections\n" + source.replace("increment_events(events, id_ttl=ID_TTL_SECONDS)", plain)
     pages = [f"/{prng.randrange(1000)}" for _ in range(ENTRIES)]
     with broker.started(pages) as streams:
         command = [sys.executable, "-c", source, *streams.arguments]

@@ -5,7 +5,8 @@ import shlex
 import subprocess
 import sys
 from collections import Counter
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta, timezone
+from pathlib import Path
 
 import broker
 from broker import GROUP, PARTITIONS, RECIPES
@@ -14,6 +15,14 @@ from cluster import PATIENCE
 import dkc
 
 PAGE = (RECIPES.parents[3] / "docs/recipes.md").read_text()
+AT_TIME = [sys.executable, str(Path(__file__).with_name("at_time.py"))]
+
+
+def run_at(now: datetime, *arguments: str, lines: str = "") -> tuple[int, str]:
+    """The exit code and the output of a recipe whose clock shows `now`."""
+    command = [*AT_TIME, str(now.timestamp()), *arguments]
+    ended = subprocess.run(command, input=lines, stdout=subprocess.PIPE, cwd=RECIPES, text=True, timeout=PATIENCE)
+    return ended.returncode, ended.stdout
 
 
 def test_the_page_has_the_text_of_each_recipe() -> None:
@@ -33,7 +42,9 @@ def test_the_commands_print_what_the_page_shows() -> None:
     commands = re.findall(r"\$ python (.*<<END\n[^$]*?END\n|.*\n)([^$]*)", blocks)
     assert 0 < len(commands) == blocks.count("$ ")
     for arguments, shown in commands:
-        command = f"{shlex.quote(sys.executable)} {arguments}"
+        last_day = max(re.findall(r"\d{4}-\d\d-\d\d", arguments))
+        now = datetime.fromisoformat(f"{last_day}T12:00+00:00")
+        command = f"{shlex.join(AT_TIME)} {now.timestamp()} {arguments}"
         assert subprocess.check_output(command, shell=True, cwd=RECIPES, text=True, timeout=PATIENCE) == shown
 
 
@@ -46,3 +57,39 @@ def test_the_consumer_counts_pending_and_repeated_entries_once(client: dkc.Clien
             subprocess.run([sys.executable, RECIPES / "consume.py", *streams.arguments], check=True, timeout=PATIENCE)
             assert dict(client.namespace("page-views").items()) == Counter(pages)
             assert streams.acknowledged() == len(pages) + 1
+
+        # The same entries come again when their ids are gone.
+        client.clear_namespace("page-views")
+        streams.redis.xgroup_setid(PARTITIONS[1], GROUP, 0)
+        code, output = run_at(datetime.now() + timedelta(days=4), "consume.py", *streams.arguments)
+        assert (code, output.count("too old"), client.namespace("page-views").top()) == (0, 25, [])
+
+
+def test_a_copy_is_not_sent_when_its_id_may_have_expired(client: dkc.Client, key: str) -> None:
+    then = datetime.now(timezone.utc) - timedelta(days=1)
+    event = f"e1,{then.isoformat()},{key},300"
+    assert run_at(then + timedelta(days=3, seconds=1), "meter.py", lines=event) == (0, "e1 too old\n")
+    assert run_at(then + timedelta(days=3, seconds=-1), "meter.py", lines=event) == (0, "e1 counted 300\n")
+    client.drop_namespace("usage")
+
+    code, output = run_at(then + timedelta(days=9), "top_ten.py", str(then.date()), lines=f"p1,{then.date()},{key}")
+    assert (code, output.splitlines()[0], key in output) == (0, "p1 too old", False)
+
+
+def test_an_early_event_fails_the_job_and_counts_in_a_later_run(client: dkc.Client, key: str) -> None:
+    now = datetime.now(timezone.utc)
+    before = now - timedelta(hours=2)
+    events = f"e1,{now.isoformat()},{key}1,5\ne2,{before.isoformat()},{key}2,7"
+    assert run_at(before, "meter.py", lines=events) == (1, "e1 too early\ne2 counted 7\n")
+    assert run_at(now, "meter.py", lines=events) == (0, "e1 counted 5\ne2 duplicate 7\n")
+
+    # The month has begun by the job's clock, but not by the cluster's.
+    ahead = now + timedelta(days=32)
+    assert run_at(ahead, "meter.py", lines=f"e3,{ahead.isoformat()},{key},5") == (1, "e3 too early\n")
+    client.drop_namespace("usage")
+
+
+def test_a_refund_without_a_maximum_counts_above_the_quota(client: dkc.Client, key: str) -> None:
+    usage = client.create_namespace(key, maximum=700)
+    usage.increment_once("acme", 900, id="use", maximum=1000)
+    assert usage.increment_once("acme", -50, id="refund").value == 850
