@@ -3,7 +3,7 @@
 //! | method of the clients | result | file |
 //! |---|---|---|
 //! | `series` | a key's count in each of several periods | `series` |
-//! | `top_of_periods` | the keys with the highest sums over several periods | `top` |
+//! | `top_of_periods` | the keys with the highest sums over several periods | `top`, `sums` |
 //! | `rank` | a key's position among the highest counts | `rank` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
@@ -17,6 +17,7 @@ mod periods;
 mod rank;
 mod scan;
 mod series;
+mod sums;
 mod top;
 
 #[cfg(all(test, feature = "sim"))]

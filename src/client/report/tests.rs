@@ -7,6 +7,7 @@ use crate::sim::host::Server;
 use crate::types::ids::UnixSeconds;
 use crate::types::limits::{KEY_BYTES_MAX, LIST_PAGE_BYTES};
 use crate::types::prng::Prng;
+use crate::types::totals::Totals;
 use crate::wire::client::{GetReply, ScanReply};
 use crate::wire::frame::FrameKind;
 use std::cmp::Reverse;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 type Table = BTreeMap<Vec<u8>, i64>;
+type Rows = Vec<(Vec<u8>, i64)>;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const DAY: u64 = 86_400;
@@ -30,6 +32,16 @@ fn highest(table: &Table, k: u32) -> Vec<(Vec<u8>, i64)> {
 
 /// Table n, from 1 on, begins at n². With `ticks`, a new period begins after each request.
 fn run<R: Report>(tables: &[Table], ticks: bool, report: Result<R, ClientError>) -> Result<R::Output, ErrorCode> {
+    run_counting_scans(tables, ticks, report, &mut 0)
+}
+
+/// A scan has two pieces. Every other scan is lost after its first piece.
+fn run_counting_scans<R: Report>(
+    tables: &[Table],
+    ticks: bool,
+    report: Result<R, ClientError>,
+    scans: &mut u32,
+) -> Result<R::Output, ErrorCode> {
     let code = |error: ClientError| error.code().expect("a refusal");
     let (mut report, mut present, empty) = (report.map_err(code)?, tables.len() as u64, Table::new());
     loop {
@@ -46,16 +58,29 @@ fn run<R: Report>(tables: &[Table], ticks: bool, report: Result<R, ClientError>)
                 Ok(Answer::Counts(GetReply { counts, found, period, ..GetReply::default() }))
             }
             Op::TopK { k, .. } => {
-                let mut top = TopKReply { period, ..TopKReply::default() };
+                let totals = Some(Totals { keys: table.len() as u64, sum: 0 });
+                let mut top = TopKReply { period, totals, ..TopKReply::default() };
                 for (key, count) in highest(table, k) {
                     top.keys.push(&key);
                     top.counts.push(count);
                 }
                 Ok(Answer::Top(top))
             }
+            Op::ScanPrefix { scan, .. } if scan.piece == 1 && *scans % 2 == 1 => {
+                Err(refused(ErrorCode::ScanLost, "lost"))
+            }
+            Op::ScanPrefix { scan, .. } => {
+                *scans += u32::from(scan.piece == 0);
+                let mut piece = ScanReply { last: scan.piece == 1, ..ScanReply::default() };
+                for (key, count) in table.iter().skip(scan.piece as usize).step_by(2) {
+                    piece.keys.push(key);
+                    piece.counts.push(*count);
+                }
+                Ok(Answer::Scanned(piece))
+            }
             _ => panic!("{op:?}"),
         };
-        if let Some(output) = report.step(result, &[]).map_err(code)? {
+        if let Some(output) = report.step(result, &[(ShardId(1), KeyHash(0))]).map_err(code)? {
             return Ok(output);
         }
     }
@@ -63,6 +88,14 @@ fn run<R: Report>(tables: &[Table], ticks: bool, report: Result<R, ClientError>)
 
 fn top(tables: &[Table], k: u32) -> Result<Vec<(Vec<u8>, i64)>, ErrorCode> {
     run(tables, true, TopReport::new(Scope::default(), k, tables.len() as u32)).map(|top| top.rows)
+}
+
+/// The top with memory for `keys_max` sums, and the number of its scans.
+fn top_within(tables: &[Table], k: u32, keys_max: usize) -> (Result<Rows, ErrorCode>, u32) {
+    let bytes_max = keys_max * ("00000".len() + sums::SUM_BYTES);
+    let report = TopReport::new(Scope::default(), k, tables.len() as u32).map(|top| top.with_bytes_max(bytes_max));
+    let mut scans = 0;
+    (run_counting_scans(tables, true, report, &mut scans).map(|top| top.rows), scans)
 }
 
 fn sums(tables: &[Table]) -> Table {
@@ -106,8 +139,27 @@ fn candidates_are_read_in_several_requests() {
 }
 
 #[test]
-fn a_top_is_refused_only_if_it_cannot_be_proved_or_overflows() {
-    assert_eq!(top(&[table(0..21_000), table((0..21_000).rev())], 2_500), Err(ErrorCode::TooLarge));
+fn evenly_spread_counts_are_listed_if_their_sums_fit() {
+    let tables = [table(0..21_000), table([]), table((0..21_000).rev()), table([-1, 1])];
+    let exact = Ok(highest(&sums(&tables), 2_500));
+    assert_eq!(top_within(&tables, 2_500, 21_000), (exact, 6));
+    assert_eq!(top_within(&tables, 2_500, 20_999), (Err(ErrorCode::TooLarge), 2));
+}
+
+#[test]
+fn a_listing_replaces_only_costly_rounds_and_is_tried_once() {
+    let skewed = [table(0..2_000), table(0..2_000)];
+    assert_eq!(top_within(&skewed, 50, 2_000), (Ok(highest(&sums(&skewed), 50)), 0));
+
+    // The second round proves this top with 1,600 candidates.
+    let tables = [table((0..1_000).chain([0; 1_000])), table((0..1_000).rev().chain([0; 1_000]))];
+    for (keys_max, scans) in [(2_000, 4), (1_999, 2), (1_600, 0)] {
+        assert_eq!(top_within(&tables, 50, keys_max), (Ok(highest(&sums(&tables), 50)), scans), "{keys_max}");
+    }
+}
+
+#[test]
+fn a_top_of_equal_counts_is_exact_and_an_overflow_is_refused() {
     assert_eq!(top(&[table([i64::MAX]), table([1])], 1), Err(ErrorCode::Overflow));
     assert_eq!(top(&[table([1; 10_001]), table([1; 10_001])], 2), Ok(highest(&table([2, 2]), 2)));
     assert_eq!(top(&[table([-1; 10_001])], 1), Ok(highest(&table([-1]), 1)));

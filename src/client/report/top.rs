@@ -4,9 +4,13 @@
 //! A *round* reads the TopK of each period. Their keys are the *candidates*. It then reads all candidates in each period
 //! whose TopK was truncated, and adds. The last rows of the truncated lists limit the sum of any other key: that is the
 //! *threshold*. If the k-th candidate reaches it, the result is exact. Otherwise the next round reads longer lists.
+//!
+//! Evenly spread counts never reach the threshold. So once another round is impossible or would cost more, the report lists
+//! all periods, and adds. If these sums do not fit into memory, the remaining rounds may still prove a result.
 
 use super::periods::PeriodWalk;
-use super::{Depth, Report, ShardStarts, get, refused};
+use super::sums::{Row, SUM_BYTES, SUMS_BYTES_MAX, Sums, SumsReport};
+use super::{DEPTH_FACTOR, Depth, Report, ShardStarts, get, refused};
 use crate::client::batch::check_key;
 use crate::client::core::{Answer, AnyOp};
 use crate::client::{ClientError, Scope, check_top_k};
@@ -15,14 +19,11 @@ use crate::types::ids::UnixSeconds;
 use crate::types::keys::PackedKeys;
 use crate::wire::client::TopKReply;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// The first round reads this many times `k` keys of each period.
 const FIRST_DEPTH_FACTOR: u32 = 4;
-/// Memory for the candidates of a round.
-const CANDIDATES_BYTES_MAX: usize = 64 << 20;
-/// Estimated memory of a candidate beside its key.
-const CANDIDATE_BYTES: usize = 80;
+/// A request takes about as long as this many rows.
+const REQUEST_ROWS: u64 = 256;
 /// The counts that a round may read: candidates times truncated periods.
 const ROUND_COUNTS_MAX: usize = 32 << 20;
 
@@ -36,9 +37,6 @@ pub struct TopOfPeriods {
     pub since: UnixSeconds,
 }
 
-/// A sum and a key, in the order of the result.
-type Row<'a> = (Reverse<i128>, &'a [u8]);
-
 /// Finds a [`TopOfPeriods`].
 #[derive(Debug)]
 pub struct TopReport {
@@ -46,13 +44,19 @@ pub struct TopReport {
     depth: Depth,
     walk: PeriodWalk,
     round: Round,
+    /// While it runs, `round` is empty.
+    listing: Option<SumsReport>,
+    has_listed: bool,
+    /// Memory for the sums of a round, or of the listing.
+    bytes_max: usize,
 }
 
 #[derive(Debug, Default)]
 struct Round {
     /// The candidates, with their sums so far.
-    sums: BTreeMap<Vec<u8>, i128>,
-    bytes: usize,
+    sums: Sums,
+    /// The periods that have keys, newest first, with the number of these. `u64::MAX` if an older server does not tell.
+    sizes: Vec<(UnixSeconds, u64)>,
     truncated: Vec<Truncated>,
     /// The candidates, divided into requests. Each is sent for each truncated period.
     batches: Vec<PackedKeys>,
@@ -69,22 +73,38 @@ struct Truncated {
 }
 
 impl Round {
-    fn add_list(&mut self, start: UnixSeconds, top: &TopKReply, is_complete: bool) -> Result<(), ClientError> {
+    fn add_list(
+        &mut self,
+        start: UnixSeconds,
+        top: &TopKReply,
+        is_complete: bool,
+        bytes_max: usize,
+    ) -> Result<(), ClientError> {
+        // The counts of a truncated period are read later, for all candidates.
         let rows = || top.keys.iter().zip(top.counts.iter().copied());
-        for (key, count) in rows() {
-            let sum = self.sums.entry(key.to_vec()).or_insert_with(|| {
-                self.bytes += key.len() + CANDIDATE_BYTES;
-                0
-            });
-            if is_complete {
-                *sum += i128::from(count);
-            }
+        if !self.sums.add(rows().map(|(key, count)| (key, if is_complete { count } else { 0 })), bytes_max) {
+            return Err(too_many_candidates());
         }
-        if !is_complete && let Some((key, last_count)) = rows().last() {
+
+        let Some((key, last_count)) = rows().last() else { return Ok(()) };
+        if is_complete {
+            self.sizes.push((start, top.keys.len() as u64));
+        } else {
+            self.sizes.push((start, top.totals.map_or(u64::MAX, |totals| totals.keys)));
             self.truncated.push(Truncated { start, last_key: key.to_vec(), last_count });
         }
-        let fits = self.bytes <= CANDIDATES_BYTES_MAX && self.sums.len() * self.truncated.len() <= ROUND_COUNTS_MAX;
-        if fits { Ok(()) } else { Err(too_many_candidates()) }
+        Ok(())
+    }
+
+    /// How many counts it reads after the lists.
+    fn counts(&self) -> usize {
+        self.sums.keys().len() * self.truncated.len()
+    }
+
+    /// Whether to list all periods probably costs less than the next round.
+    fn is_listing_cheaper(&self, shards: usize) -> bool {
+        let rows = self.sizes.iter().map(|(_, keys)| keys.saturating_add(shards as u64 * REQUEST_ROWS));
+        rows.fold(0, u64::saturating_add) <= self.counts() as u64 * u64::from(DEPTH_FACTOR)
     }
 
     fn make_batches(&mut self) {
@@ -105,9 +125,9 @@ impl Round {
     }
 
     fn add_counts(&mut self, counts: &[i64]) {
-        for (key, count) in self.batches[self.reads % self.batches.len()].iter().zip(counts) {
-            *self.sums.get_mut(key).expect("batches have only candidates") += i128::from(*count);
-        }
+        // Batches have only candidates, so this takes no memory.
+        let keys = &self.batches[self.reads % self.batches.len()];
+        self.sums.add(keys.iter().zip(counts.iter().copied()), usize::MAX);
         self.reads += 1;
     }
 
@@ -123,9 +143,7 @@ impl Round {
 
     /// The first `k` candidates, unless another key may belong among them.
     fn proven(&self, k: usize) -> Option<Vec<Row<'_>>> {
-        let mut rows: Vec<Row<'_>> = self.sums.iter().map(|(key, sum)| (Reverse(*sum), key.as_slice())).collect();
-        rows.sort_unstable();
-        rows.truncate(k);
+        let rows = self.sums.highest(k);
         let is_exact = self.threshold().is_none_or(|threshold| rows.get(k - 1).is_some_and(|last| *last <= threshold));
         is_exact.then_some(rows)
     }
@@ -136,17 +154,52 @@ impl TopReport {
     pub fn new(scope: Scope, k: u32, periods: u32) -> Result<TopReport, ClientError> {
         check_top_k(k)?;
         let (depth, walk) = (Depth::new(k * FIRST_DEPTH_FACTOR), PeriodWalk::new(scope, periods)?);
-        Ok(TopReport { k: k as usize, depth, walk, round: Round::default() })
+        Ok(TopReport {
+            k: k as usize,
+            depth,
+            walk,
+            round: Round::default(),
+            listing: None,
+            has_listed: false,
+            bytes_max: SUMS_BYTES_MAX,
+        })
     }
 
-    /// Returns the result, or begins the next round.
-    fn end_round(&mut self) -> Result<Option<TopOfPeriods>, ClientError> {
+    /// The same report with another memory limit.
+    #[cfg(all(test, feature = "sim"))]
+    pub(super) fn with_bytes_max(self, bytes_max: usize) -> TopReport {
+        TopReport { bytes_max, ..self }
+    }
+
+    /// Returns the result, or begins the listing or the next round.
+    fn end_round(&mut self, shards: &ShardStarts) -> Result<Option<TopOfPeriods>, ClientError> {
         let round = std::mem::take(&mut self.round);
-        let Some(rows) = round.proven(self.k) else {
-            self.depth = self.depth.deeper().ok_or_else(too_many_candidates)?;
-            self.walk.rewind();
-            return Ok(None);
-        };
+        if let Some(rows) = round.proven(self.k) {
+            return self.output(rows);
+        }
+
+        let should_list = self.depth.deeper().is_none() || round.is_listing_cheaper(shards.len());
+        if should_list && self.begin_listing(&round) { Ok(None) } else { self.begin_round() }
+    }
+
+    fn begin_round(&mut self) -> Result<Option<TopOfPeriods>, ClientError> {
+        self.depth = self.depth.deeper().ok_or_else(too_many_candidates)?;
+        self.walk.rewind();
+        Ok(None)
+    }
+
+    /// Begins to list the periods of a round, unless their sums are known not to fit. Returns whether it did.
+    fn begin_listing(&mut self, round: &Round) -> bool {
+        let keys_max = (self.bytes_max / SUM_BYTES) as u64;
+        if !self.has_listed && round.sizes.iter().all(|(_, keys)| *keys <= keys_max) {
+            let periods = round.sizes.iter().map(|(start, _)| self.walk.at(*start)).collect();
+            self.listing = SumsReport::new(periods, self.bytes_max);
+            self.has_listed = true;
+        }
+        self.listing.is_some()
+    }
+
+    fn output(&self, rows: Vec<Row<'_>>) -> Result<Option<TopOfPeriods>, ClientError> {
         let rows: Option<_> = rows.into_iter().map(|(sum, key)| Some((key.to_vec(), sum.0.try_into().ok()?))).collect();
         let rows =
             rows.ok_or_else(|| refused(ErrorCode::Overflow, "a sum does not fit into 64 bits; ask for fewer periods"))?;
@@ -158,6 +211,9 @@ impl Report for TopReport {
     type Output = TopOfPeriods;
 
     fn request(&self) -> (Scope, AnyOp) {
+        if let Some(listing) = &self.listing {
+            return listing.request();
+        }
         match self.round.next_read() {
             Some((start, keys)) => (self.walk.at(start), get(keys).into()),
             None => (self.walk.scope(), self.depth.request().into()),
@@ -167,19 +223,32 @@ impl Report for TopReport {
     fn step(
         &mut self,
         result: Result<Answer, ClientError>,
-        _: &ShardStarts,
+        shards: &ShardStarts,
     ) -> Result<Option<Self::Output>, ClientError> {
+        if let Some(listing) = &mut self.listing {
+            let Some(sums) = listing.step(result, shards)? else { return Ok(None) };
+            self.listing = None;
+            return match sums {
+                Some(sums) => self.output(sums.highest(self.k)),
+                None => self.begin_round(),
+            };
+        }
+
         if self.walk.is_done() {
             self.round.add_counts(&result?.into_counts()?.counts);
         } else {
             let top = result.map_err(|error| self.walk.explain(error))?.into_top()?;
-            self.round.add_list(self.walk.advance(top.period)?, &top, self.depth.covers(&top))?;
+            self.round.add_list(self.walk.advance(top.period)?, &top, self.depth.covers(&top), self.bytes_max)?;
             if !self.walk.is_done() {
                 return Ok(None);
             }
+            if self.round.counts() > ROUND_COUNTS_MAX {
+                let round = std::mem::take(&mut self.round);
+                return if self.begin_listing(&round) { Ok(None) } else { Err(too_many_candidates()) };
+            }
             self.round.make_batches();
         }
-        if self.round.next_read().is_some() { Ok(None) } else { self.end_round() }
+        if self.round.next_read().is_some() { Ok(None) } else { self.end_round(shards) }
     }
 }
 

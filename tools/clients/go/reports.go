@@ -25,8 +25,8 @@ func (c Counters) Series(ctx context.Context, key string, periods int) ([]Period
 }
 
 // TopOfPeriods is like [Counters.Top], for the sums over the same periods as [Counters.Series].
-// The result is exact. If too many keys have similar counts to prove that, the error is
-// [ErrTooLarge].
+// The result is exact. With evenly spread counts, it lists the periods. If their sums need more
+// than 64 MiB, the error is [ErrTooLarge].
 func (c Counters) TopOfPeriods(ctx context.Context, k, periods int) (Reading, error) {
 	r := request{operation: opTopOfPeriods, k: uint32(k), periods: uint32(periods)}
 	r.require(fitsUint32(int64(k)) && fitsUint32(int64(periods)), "k or periods is out of range")

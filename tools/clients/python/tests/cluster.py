@@ -2,6 +2,7 @@
 
 import os
 import socket
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -29,6 +30,12 @@ class Cluster:
     def aio_client(self, requests_max: int = 1024) -> dkc.aio.Client:
         """A new asyncio client."""
         return dkc.aio.Client(self.endpoints, credentials=self.credentials, timeout=PATIENCE, requests_max=requests_max)
+
+    def create_user(self, name: str, *arguments: str) -> str:
+        """Runs `dkc user create`, and returns the token."""
+        command = [os.environ["DKC_TEST_CLI"], f"--endpoints={self.endpoints}", f"--credentials={self.credentials}"]
+        command += ["user", "create", name, *arguments, "-o", "csv"]
+        return subprocess.check_output(command, text=True).strip().partition(",")[2]
 
     def control(self, command: str) -> None:
         """Injects or ends a fault."""

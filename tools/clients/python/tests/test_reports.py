@@ -3,7 +3,6 @@
 import asyncio
 import os
 import random
-import subprocess
 import time
 from collections import Counter
 from datetime import timedelta
@@ -19,11 +18,9 @@ RUNS = KEYS // 1000
 
 def test_a_user_of_one_namespace_lists_each_key_once(key: str) -> None:
     counts = {str(number): number for number in range(KEYS)}
-    command = [os.environ["DKC_TEST_CLI"], f"--endpoints={TLS.endpoints}", f"--credentials={TLS.credentials}"]
-    command += ["user", "create", key, "--may", "read", "-n", key, "-o", "csv"]
     with TLS.client() as admin:
         admin.create_namespace(key).increment_many(counts)
-        token = subprocess.check_output(command, text=True).strip().partition(",")[2]
+        token = TLS.create_user(key, "--may", "read", "-n", key)
         with dkc.Client(TLS.endpoints, credentials=TLS.credentials, token=token, timeout=PATIENCE) as reader:
             assert all(counts.pop(name) == count for name, count in reader.namespace(key).items())
             assert not counts
@@ -53,6 +50,15 @@ def test_the_top_of_random_tables_is_exact(client: dkc.Client, key: str) -> None
             hours.at(now - 3600 * age).increment_many(table)
             sums.update(table)
         assert hours.at(now).top(k, periods=periods) == sorted(sums.items(), key=lambda row: (-row[1], row[0]))[:k]
+
+
+def test_the_top_of_evenly_spread_counts_is_exact(client: dkc.Client, key: str) -> None:
+    days, noon = client.create_namespace(key, every="day", keep=5), (time.time() // 86400 - 0.5) * 86400
+    days.at(noon).increment_many({str(number): number for number in range(21_000)})
+    days.at(noon - 86400).increment_many({str(number): 21_000 - number for number in range(21_000)})
+    days.at(noon).increment("10500")
+    assert days.at(noon).top(2, periods=3) == [("10500", 21_001), ("0", 21_000)]
+    client.drop_namespace(key)
 
 
 def test_a_series_has_each_period_once(client: dkc.Client, key: str) -> None:
