@@ -7,15 +7,23 @@
 
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the fronts of the client draw seeds")]
 
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+use rustix::mm::{Advice, MapFlags, ProtFlags, mmap_anonymous, munmap};
 use rustix::process::getpid;
 use rustix::rand::{GetRandomFlags, getrandom};
+use std::ffi::{c_int, c_void};
 use std::hash::{BuildHasher, RandomState};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 
 /// Bytes to map; the kernel rounds up to a page.
 const PAGE_BYTES: usize = size_of::<AtomicU64>();
+/// An advice that every kernel refuses.
+const INVALID_ADVICE: c_int = -1;
+
+// SAFETY: this is its signature in the C library. rustix cannot pass an invalid advice.
+unsafe extern "C" {
+    fn madvise(address: *mut c_void, bytes: usize, advice: c_int) -> c_int;
+}
 
 /// A process. What belongs to one stores this, to detect a fork.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +78,7 @@ fn wiped_page() -> Option<&'static AtomicU64> {
         };
         // SAFETY: it changes only the mapping just made, which nothing else uses yet, and only what forked children
         // find there.
-        if unsafe { madvise(page, PAGE_BYTES, Advice::LinuxWipeOnFork) }.is_err() {
+        if !wipe_on_fork(|advice| unsafe { madvise(page, PAGE_BYTES, advice) } == 0) {
             // SAFETY: the mapping just made, which nothing else uses.
             let _ = unsafe { munmap(page, PAGE_BYTES) };
             return None;
@@ -81,6 +89,12 @@ fn wiped_page() -> Option<&'static AtomicU64> {
     // SAFETY: the page is zeroed, aligned and never unmapped; it is accessed by atomic operations only, and the kernel
     // clears a child's copy before the child runs.
     unsafe { PAGE.load(Ordering::Acquire).as_ref() }
+}
+
+/// Asks for a page to be cleared in children, and returns whether it will be. `advise` returns whether `madvise` succeeds.
+/// Old versions of qemu-user accept any advice, and ignore it.
+fn wipe_on_fork(advise: impl Fn(c_int) -> bool) -> bool {
+    !advise(INVALID_ADVICE) && advise(Advice::LinuxWipeOnFork as c_int)
 }
 
 /// A random seed that differs from those of all other clients, in this process, its ancestors and its children.
@@ -105,5 +119,12 @@ mod tests {
         let by_id = Process { number: process_id(), page: None };
         assert!(by_id.is_current() && !Process { number: by_id.number + 1, ..by_id }.is_current());
         assert_ne!(seed(), seed());
+    }
+
+    #[test]
+    fn a_system_that_accepts_any_advice_is_not_trusted() {
+        assert!(!wipe_on_fork(|_| true));
+        assert!(!wipe_on_fork(|_| false));
+        assert!(wipe_on_fork(|advice| advice == libc::MADV_WIPEONFORK));
     }
 }
