@@ -22,6 +22,11 @@ class Hook(BuildHookInterface[Any]):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Builds the files, and tags the wheel: it fits every Python 3, but only this platform."""
+        if self.target_name == "sdist":
+            raise RuntimeError("a source archive would lack libdkc: build a wheel, with `python -m build --wheel`")
+        if version == "editable":
+            raise RuntimeError("an editable install would lack libdkc: run `pip install` without -e")
+
         repository = Path(self.root).resolve().parents[2]
         prefix = os.environ.get("DKC_LIBRARY")
         library = Path(prefix, "lib/libdkc.so.0").resolve(strict=True) if prefix else compile_library(repository)
