@@ -20,6 +20,7 @@ pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/relea
 pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
 const THIRD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0");
 const THIRD_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/b014d5c");
+const FOURTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/5ab3e40");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -263,4 +264,48 @@ fn a_backup_file_with_deadlines_is_restored() {
         let row: Value = serde_json::from_str(&printed(line)).expect("one row");
         assert_eq!((row["count"].as_i64(), row["expires_at_millis"].as_u64()), (Some(7), Some(7_258_118_400_000)));
     }
+}
+
+/// Repeats the events and the session of `5ab3e40/make.sh`. None may count again.
+///
+/// The deadlines of the ids passed in 2020. A server keeps such ids for `CLOCK_HOLD_MICROS` after its start, on any date.
+fn assert_state_of_fourth_release(server: &Server) {
+    let run = |line: &str| run_dkc(server, &line.split(' ').collect::<Vec<_>>());
+    let printed = |line: &str| stdout(&run(line));
+    let assert_counts = || {
+        assert_eq!(printed("list --sorted"), "early\t5\nlate\t5\nline\t2\n");
+        // The first minutes of February and June in Berlin.
+        assert_eq!(printed("-n usage --at 2020-01-31T23:00Z list --sorted"), "early\t2\nlate\t2\n");
+        assert_eq!(printed("-n usage --at 2020-05-31T22:00Z list --sorted"), "early\t6\nlate\t6\n");
+    };
+    assert_counts();
+    let settings = "usage\tresets every month in Europe/Berlin, keeps 3000 periods\tat most 700\n";
+    assert_eq!(printed("namespace list"), settings);
+
+    stdout(&run_dkc(server, &["count", "--session", "nightly", &format!("{FOURTH}/lines.txt")]));
+    for key in ["early", "late"] {
+        printed(&format!("incr {key} 5 --id counted"));
+        assert_eq!(run(&format!("incr {key} 9 --id refused")).status.code(), Some(4), "the id keeps its refusal");
+        printed(&format!("-n usage --at 2020-02-15 incr {key} 2 --id counted"));
+        printed(&format!("-n usage --at 2020-06-15 incr {key} 6 --id counted"));
+    }
+    assert_counts();
+}
+
+#[test]
+fn data_of_the_fourth_release_opens_with_its_event_ids_and_calendar() {
+    let folder = unpack(&format!("{FOURTH}/one.tar.gz"));
+    let mut server = Server::start(folder.path(), &[]);
+    assert_state_of_fourth_release(&server);
+    stdout(&run_dkc(&server, &["cluster", "finalize"]));
+    server.kill();
+    assert_state_of_fourth_release(&Server::start(folder.path(), &[]));
+}
+
+#[test]
+fn a_backup_of_the_fourth_release_is_restored_with_its_event_ids_and_calendar() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    stdout(&run_dkc(&server, &["restore", &format!("{FOURTH}/backup.dkc")]));
+    assert_state_of_fourth_release(&server);
 }

@@ -141,11 +141,20 @@ fn assert_events_are_unsupported(cluster: &Cluster) {
     assert_eq!(cluster.client(TEST_TIMEOUT).get(&["event"]), Ok(vec![None]));
 }
 
-/// Whether a new cluster has nothing to finalize.
-fn is_at_newest_level(cluster: &Cluster) -> bool {
+/// Delivers the same event as each earlier call.
+fn assert_event_counts_once(cluster: &Cluster) {
+    let mut events = EventBatch::new(EventOptions::default()).expect("valid");
+    events.push(b"event", 1, b"id").expect("it fits");
+    let mut client = cluster.client(TEST_TIMEOUT);
+    client.increment_events(events).expect("counted");
+    assert_eq!(client.get(&["event"]), Ok(vec![Some(1)]));
+}
+
+/// The format level of a new cluster.
+fn format_level(cluster: &Cluster) -> FormatLevel {
     cluster.client(TEST_TIMEOUT).top_k(1).expect("the cluster serves");
     let stores = (0..cluster.len()).flat_map(|node| cluster.connect(node).status().expect("it replies").stores);
-    stores.flat_map(|store| store.shards).any(|shard| shard.level == FormatLevel::NEWEST)
+    stores.flat_map(|store| store.shards).map(|shard| shard.level).max().expect("it has shards")
 }
 
 /// Adds a fourth node, and waits until each node has about a quarter of the 39 replicas and of the 13 leaders.
@@ -164,13 +173,23 @@ fn grow(cluster: &mut Cluster) {
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     let mut cluster = Cluster::start(Setup { shards: 12, checkpoints: true, older: true, ..Setup::default() });
-    let level_rises = !is_at_newest_level(&cluster);
+    let level = format_level(&cluster);
+    let level_rises = level < FormatLevel::NEWEST;
+    let has_events = level >= FormatLevel::EVENT_IDS;
+    if has_events {
+        assert_event_counts_once(&cluster);
+    }
+
     let load = Load::start(&cluster);
     cluster.await_progress();
     cluster.change_program(0, false);
     cluster.await_progress();
-    if level_rises {
+    if has_events {
+        assert_event_counts_once(&cluster);
+    } else {
         assert_events_are_unsupported(&cluster);
+    }
+    if level_rises {
         let refused = finalize(&cluster, "5");
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && text.contains("older version"), "{text}");
@@ -201,6 +220,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.change_program(1, false);
     cluster.await_progress();
     grow(&mut cluster);
+    assert_event_counts_once(&cluster);
     let counted = load.finish(&cluster);
     cluster.await_agreement();
     println!("{counted} increments, all counted once");

@@ -1,10 +1,11 @@
-//! Nodes of an older version and of this one send each other snapshots under load. The older version must know the
-//! newest format level, because a cluster has to be finalized before it grows.
+//! Nodes of an older version and of this one send each other snapshots under load. The older version must be able to
+//! split shards. The cluster stays at its format level.
 
 use dkc::types::cluster::ClusterChange;
+use dkc::types::ids::FormatLevel;
 use dkc::types::prng::Prng;
 
-use super::{Load, is_at_newest_level};
+use super::{Load, format_level};
 use crate::admin::metric;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that};
@@ -45,8 +46,8 @@ fn upgrade(cluster: &mut Cluster) {
 #[ignore = "it needs the programs of an older version: cargo xtask upgrade"]
 fn snapshots_move_between_the_versions_in_both_directions() {
     let mut cluster = Cluster::start(Setup { shards: SHARDS / 2, checkpoints: true, older: true, ..Setup::default() });
-    if !is_at_newest_level(&cluster) {
-        return println!("not applicable: the older version has a lower format level");
+    if format_level(&cluster) < FormatLevel::SPLITS {
+        return println!("not applicable: the older version cannot split shards");
     }
     let (mut client, mut prng) = (cluster.client(TEST_TIMEOUT), Prng::new(1));
     let mut key = || (0..512).map(|_| prng.below(256) as u8).collect();
