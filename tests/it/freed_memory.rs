@@ -1,6 +1,6 @@
 //! Many keys go while other clients count: a period ends, a namespace is dropped, half of all keys are deleted.
 //!
-//! Short by default; `cargo xtask freed-memory` measures with millions of keys (variables `DKC_PERIOD_KEYS`,
+//! Short by default; `cargo xtask long freed_memory::` measures with millions of keys (variables `DKC_PERIOD_KEYS`,
 //! `DKC_DROP_KEYS`, `DKC_DELETE_KEYS`, `DKC_FREED_NODES` and `DKC_FREED_SECONDS`). Times and bytes are printed beside
 //! their limits.
 

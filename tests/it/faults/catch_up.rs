@@ -1,7 +1,7 @@
 //! Catch-up of a node that was down: its leaders send it the missing entries from memory, or, if that would take too
 //! much memory, a checkpoint first (snapshot transfer). The test prints how this affects the latency of other clients.
 //!
-//! Short by default. `cargo xtask catch-up --seconds 600` keeps the node down for that long under load (variable
+//! Short by default. `cargo xtask long catch_up::` keeps the node down for a minute under load (variable
 //! `DKC_CATCH_UP_SECONDS`).
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

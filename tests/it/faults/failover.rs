@@ -1,7 +1,7 @@
 //! Failover: how long clients wait for answers when the leader of their shards crashes, is partitioned, has a disk that
 //! hangs, or is stopped gracefully. None of this may return an error to a client.
 //!
-//! Short by default; `cargo xtask failover --times 100` measures (variable `DKC_FAILOVERS`). All nodes share the disk
+//! Short by default; `cargo xtask long failover::` measures (variable `DKC_FAILOVERS`). All nodes share the disk
 //! of this machine, so each result also says how slow that disk was meanwhile. Nodes with a
 //! [`FaultyDisk`](super::faulty_disk::FaultyDisk) have disks in memory.
 

@@ -1,6 +1,6 @@
 //! `kill -9` under pipelined load: no acknowledged increment is lost, and none without an answer counts twice.
 //!
-//! Short by default; `cargo xtask kill --times 50` kills more often (variable `DKC_KILLS`).
+//! Short by default; `cargo xtask long kill::` kills more often (variable `DKC_KILLS`).
 
 use dkc::client::batch::Batch;
 use dkc::client::blocking::Connection;

@@ -5,7 +5,7 @@
 //! written. The server is killed when a random part of a checkpoint has been written. Afterwards the files show whether
 //! that succeeded: there is a checkpoint that the log does not name.
 //!
-//! Short by default; `cargo xtask kill --during-checkpoints` kills more often (variable `DKC_KILLS`).
+//! Short by default; `cargo xtask long killed_checkpoints::` kills more often (variable `DKC_KILLS`).
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,6 +1,6 @@
 //! Clusters grow, shrink and heal under load. No client may see an error, and each increment must count once.
 //!
-//! Short by default; `cargo xtask grow` measures with more data (variables `DKC_GROW_KEYS`, `DKC_GROW_SECONDS`,
+//! Short by default; `cargo xtask long grow::` measures with more data (variables `DKC_GROW_KEYS`, `DKC_GROW_SECONDS`,
 //! `DKC_GROW_DEAD_AFTER` and `DKC_GROW_CONTROLLER`). Each step prints how long it took, what it moved, and what clients
 //! noticed, each beside its limit.
 

@@ -65,22 +65,25 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         }
         ended.push((name, result, start.elapsed()));
     }
-    summarize(&ended);
-    let failed = ended.iter().filter(|(_, result, _)| result.is_err()).count();
-    ensure!(failed == 0, "{failed} of {} steps failed", ended.len());
-    Ok(())
+    summarize(&ended)
 }
 
-fn summarize(ended: &[(&str, Result<Outcome>, Duration)]) {
-    println!("\n{:<10} {:>8}  result", "step", "seconds");
+/// Prints a table of steps. Fails if one of them has failed.
+pub(crate) fn summarize(ended: &[(&str, Result<Outcome>, Duration)]) -> Result<()> {
+    let width = ended.iter().map(|(name, ..)| name.len()).fold("step".len(), usize::max);
+    println!("\n{:<width$} {:>8}  result", "step", "seconds");
     for (name, result, took) in ended {
         let text = match result {
             Ok(Outcome::Passed) => "passed".to_owned(),
             Ok(Outcome::Skipped(reason)) => format!("skipped: {reason}"),
             Err(error) => format!("FAILED: {error}"),
         };
-        println!("{name:<10} {:>8.1}  {text}", took.as_secs_f64());
+        println!("{name:<width$} {:>8.1}  {text}", took.as_secs_f64());
     }
+
+    let failed = ended.iter().filter(|(_, result, _)| result.is_err()).count();
+    ensure!(failed == 0, "{failed} of {} steps failed", ended.len());
+    Ok(())
 }
 
 fn fmt() -> Result<Outcome> {

@@ -19,6 +19,7 @@ mod check;
 mod clients;
 mod codegen;
 mod console;
+mod executables;
 mod guards;
 mod long_tests;
 mod manual;
@@ -30,7 +31,7 @@ mod server;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use long_tests::{acceptance, chaos, freed_memory, fuzz, kill, mutants, network, outsiders, upgrade};
+use long_tests::{chaos, fuzz, long, mutants, network, outsiders, upgrade};
 use measure::{access_log, capacity, chart, compare_redis, instructions};
 use package::libdkc;
 use std::path::Path;
@@ -46,7 +47,6 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
-    Acceptance(acceptance::Flags),
     AccessLog(access_log::Flags),
     Capacity(capacity::Flags),
     Chaos(chaos::Chaos),
@@ -56,14 +56,10 @@ enum Command {
     Codegen(codegen::Flags),
     CompareRedis(compare_redis::Flags),
     Console(console::Flags),
-    Failover(chaos::Failover),
-    CatchUp(chaos::CatchUp),
-    FreedMemory(freed_memory::Flags),
     Fuzz(fuzz::Flags),
-    Grow(chaos::Grow),
     Instructions(instructions::Flags),
-    Kill(kill::Flags),
     Libdkc(libdkc::Flags),
+    Long(long::Flags),
     Manual(manual::Flags),
     Monitoring(monitoring::Flags),
     Mutants(mutants::Flags),
@@ -88,7 +84,6 @@ fn run(command: Command) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     std::env::set_current_dir(&root).with_context(|| format!("cannot work in {}", root.display()))?;
     match command {
-        Command::Acceptance(flags) => acceptance::run(&flags),
         Command::AccessLog(flags) => access_log::run(&flags),
         Command::Capacity(flags) => capacity::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
@@ -98,14 +93,10 @@ fn run(command: Command) -> Result<()> {
         Command::Codegen(flags) => codegen::run(&flags),
         Command::CompareRedis(flags) => compare_redis::run(&flags),
         Command::Console(flags) => console::run(&flags),
-        Command::Failover(flags) => chaos::failover(&flags),
-        Command::CatchUp(flags) => chaos::catch_up(&flags),
-        Command::FreedMemory(flags) => freed_memory::run(&flags),
         Command::Fuzz(flags) => fuzz::run(&flags),
-        Command::Grow(flags) => chaos::grow(&flags),
         Command::Instructions(flags) => instructions::run(&flags),
-        Command::Kill(flags) => kill::run(&flags),
         Command::Libdkc(flags) => libdkc::run(&flags),
+        Command::Long(flags) => long::run(&flags),
         Command::Manual(flags) => manual::run(&flags),
         Command::Monitoring(flags) => monitoring::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),

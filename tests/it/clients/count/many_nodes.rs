@@ -11,7 +11,7 @@ use super::{TEXT, expected, top_csv, words};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, dkc, run_dkc, stdout, variable};
 
 #[test]
-#[ignore = "it starts 100 processes, with 5 GiB of log files: cargo xtask acceptance killed_node"]
+#[ignore = "it starts 100 processes, with 5 GiB of log files"]
 fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
     // The text is counted once for each node.
     let (nodes, folder) = (variable("DKC_LOCAL_NODES", 100) as usize, tempfile::tempdir().unwrap());

@@ -1,5 +1,4 @@
-//! `cargo xtask chaos`, `failover`, `catch-up` and `grow`: the long forms of tests that inject faults into clusters of
-//! real processes, or change their nodes.
+//! `cargo xtask chaos`: the long form of the test that injects faults into clusters of real processes.
 
 use super::upgrade;
 use crate::process;
@@ -40,14 +39,6 @@ pub(crate) struct Chaos {
     io: Vec<String>,
 }
 
-/// Measures how long clients wait when the leader is killed, partitioned or stopped, or its disk hangs.
-#[derive(Args)]
-pub(crate) struct Failover {
-    /// Number of times for each fault.
-    #[arg(long, value_name = "N", default_value_t = 100)]
-    times: u32,
-}
-
 pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let (seconds, nodes, seed) = ((60 * flags.minutes).to_string(), flags.nodes.to_string(), flags.seed.to_string());
     let older = flags.mixed_versions.then(|| upgrade::older_programs(flags.older_programs.clone())).transpose()?;
@@ -62,74 +53,4 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     variables.push(("DKC_IO", &io));
     let build = if programs.is_some() { "--workspace" } else { "--release" };
     process::run_tests(&[build], "chaos::nothing_is_lost", &[], &variables)
-}
-
-/// Keeps a node down under load, and measures its catch-up and the latency of clients meanwhile.
-#[derive(Args)]
-pub(crate) struct CatchUp {
-    /// How long the node is down, in seconds.
-    #[arg(long, value_name = "N", default_value_t = 60)]
-    seconds: u32,
-}
-
-/// Lets clusters grow, shrink and heal under load, and measures how long that takes and what clients notice.
-#[derive(Args)]
-pub(crate) struct Grow {
-    /// Number of counters that the shards have at first.
-    #[arg(long, value_name = "N", default_value_t = 2_000_000)]
-    keys: u32,
-    /// For how long latencies are measured before and after each step, in seconds.
-    #[arg(long, value_name = "N", default_value_t = 5)]
-    seconds: u32,
-    /// After how many seconds a lost node counts as dead.
-    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u8).range(5..=60))]
-    dead_after: u8,
-    /// Loses another node than the controller.
-    #[arg(long)]
-    keep_controller: bool,
-    /// Runs only one of the tests.
-    #[arg(long, value_enum)]
-    only: Option<GrowTest>,
-}
-
-/// What happens to a cluster.
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum GrowTest {
-    /// A node joins, and another one is decommissioned.
-    Joins,
-    /// A node is lost with its disk, and replaced.
-    Lost,
-    /// A single server becomes a cluster, and the number of replicas changes.
-    Single,
-}
-
-pub(crate) fn grow(flags: &Grow) -> Result<()> {
-    let (keys, seconds) = (flags.keys.to_string(), flags.seconds.to_string());
-    let variables = [
-        ("DKC_GROW_KEYS", &keys[..]),
-        ("DKC_GROW_SECONDS", &seconds),
-        ("DKC_GROW_DEAD_AFTER", &flags.dead_after.to_string()),
-        ("DKC_GROW_CONTROLLER", if flags.keep_controller { "0" } else { "1" }),
-        ("RUST_TEST_THREADS", "1"),
-    ];
-    let name = match flags.only {
-        None => "grow::",
-        Some(GrowTest::Joins) => "grow::a_node_joins",
-        Some(GrowTest::Lost) => "grow::a_node_that_is_lost",
-        Some(GrowTest::Single) => "grow::a_single_server",
-    };
-    test(name, &variables)
-}
-
-pub(crate) fn catch_up(flags: &CatchUp) -> Result<()> {
-    let variables = [("DKC_CATCH_UP_SECONDS", &flags.seconds.to_string()[..]), ("RUST_TEST_THREADS", "1")];
-    test("catch_up::", &variables)
-}
-
-pub(crate) fn failover(flags: &Failover) -> Result<()> {
-    test("failover::", &[("DKC_FAILOVERS", &flags.times.to_string()), ("RUST_TEST_THREADS", "1")])
-}
-
-fn test(name: &str, variables: &[(&str, &str)]) -> Result<()> {
-    process::run_tests(&["--release"], name, &[], variables)
 }

@@ -59,7 +59,8 @@ const NODE_PACKAGES: [&str; 11] = [
 ];
 
 /// Counts with redis-cli, redis-benchmark, redis-py, ioredis, node-redis and redigo, also while leaders are killed.
-/// Runs rate limiters for Python, Node, Ruby and PHP. Compares random pipelines with redis-server. Checks that they, Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
+/// Runs rate limiters for Python, Node, Ruby and PHP. Compares random pipelines with redis-server. Checks that they,
+/// Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
 #[derive(Args)]
 pub(crate) struct Flags {
     /// Numbered increments while leaders are killed, and as many plain ones.
@@ -68,6 +69,14 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
+    let folder = install()?;
+    let increments = flags.increments.to_string();
+    let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
+    run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
+}
+
+/// Installs the clients, and compiles the programs that use them. Returns their folder.
+pub(super) fn install() -> Result<String> {
     install_packages(&DEBIAN)?;
     fs::create_dir_all(FOLDER).with_context(|| format!("cannot make {FOLDER}"))?;
     let folder = fs::canonicalize(FOLDER)?.to_string_lossy().into_owned();
@@ -84,9 +93,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     compile_scripts(&folder, &with(".mts"))?;
     compile_go(&folder, &with(".go"))?;
     run_program("javac", &[&["-Xlint:all", "-Werror"], &with(".java")[..]].concat(), &[])?;
-    let increments = flags.increments.to_string();
-    let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
-    run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
+    Ok(folder)
 }
 
 fn check_python(folder: &str, scripts: &[&str]) -> Result<()> {

@@ -9,13 +9,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The released commits, oldest first.
-const RELEASES: [&str; 3] = [
+pub(super) const RELEASES: [&str; 4] = [
     "0bcafbb7050f08406ae4dc93e3b1370c5dc17e77",
     "2b067a515c4c2e9c7fa47fa41801c4a150e4530d",
     "b014d5c02cf1e6261645588338b7d0abbdd8b475",
+    "5ab3e40f6b0a59b60da64e2a5630a7a10859a025",
 ];
 
-const GROWTH_TEST: &str = "upgrade::growth::";
+pub(super) const GROWTH_TEST: &str = "upgrade::growth::";
 
 /// Upgrades a cluster of each release under load, downgrades one node in between, adds a node, and checks every count.
 #[derive(Args)]
@@ -64,6 +65,11 @@ pub(crate) fn older_programs(given: Option<PathBuf>) -> Result<String> {
     absolute(&given.map_or_else(|| build(RELEASES[0], "dkc-server"), Ok)?)
 }
 
+/// The name of a release.
+pub(super) fn short(commit: &str) -> &str {
+    &commit[..7]
+}
+
 /// The absolute path of a folder that must exist.
 pub(crate) fn absolute(folder: &Path) -> Result<String> {
     let folder = fs::canonicalize(folder).with_context(|| format!("there is no {}", folder.display()))?;
@@ -74,7 +80,7 @@ pub(crate) fn absolute(folder: &Path) -> Result<String> {
 ///
 /// Intermediate files go to this workspace's build directory, so dependencies that are compiled already are reused. The
 /// server itself is not optimized. That is faster to build, and keeps its files apart from those of this version.
-fn build(commit: &str, program: &str) -> Result<PathBuf> {
+pub(super) fn build(commit: &str, program: &str) -> Result<PathBuf> {
     let folder = Path::new("target/upgrade").join(&commit[..12]);
     let programs = folder.join("target/debug");
     if programs.join(program).is_file() {

@@ -4,6 +4,7 @@
 //! Times depend on what else the machine does; these counts do not. Each load runs twice, once with more increments, and
 //! the difference is theirs alone. The compiler and the processor's features have some influence, hence the tolerance.
 
+use crate::executables::benchmark;
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -73,7 +74,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
 
 fn compare_idle_groups() -> Result<()> {
     // The benchmark itself checks the bytes.
-    println!("{}", output("cargo", &["bench", "--quiet", "--bench", "groups"])?);
+    println!("{}", output(&benchmark("groups")?.to_string_lossy(), &["--bench"])?);
     for [full_rate, slowed] in [["full-rate", "slowed"], ["full-rate-one-dead", "slowed-one-dead"]] {
         let per_second = |load| per_increment(("groups", load, IDLE_SECONDS, 1));
         let (before, after) = (per_second(full_rate)?, per_second(slowed)?);
@@ -96,10 +97,10 @@ fn per_increment((bench, load, times, increments): (&str, &str, u64, u64)) -> Re
 
 /// The instructions of one run.
 fn count(bench: &str, load: &str, times: u64) -> Result<u64> {
-    let valgrind = "valgrind --tool=cachegrind --cache-sim=no --cachegrind-out-file=/dev/null --log-fd=1";
-    let runner = format!("target.{}-unknown-linux-gnu.runner=\"{valgrind}\"", std::env::consts::ARCH);
-    let bench = ["--config", &runner, "bench", "--quiet", "--bench", bench, "--", load, &times.to_string()];
-    let printed = output("cargo", &bench)?;
+    let program = benchmark(bench)?;
+    let options = ["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null", "--log-fd=1"];
+    let command = [&*program.to_string_lossy(), load, &times.to_string(), "--bench"];
+    let printed = output("valgrind", &[options, command].concat())?;
     instructions(&printed).with_context(|| format!("valgrind printed no count of instructions:\n{printed}"))
 }
 

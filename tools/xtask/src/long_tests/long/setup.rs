@@ -1,0 +1,78 @@
+//! Builds or installs what tests need, when the first test needs it.
+
+use super::Flags;
+use crate::executables;
+use crate::long_tests::outsiders;
+use crate::long_tests::upgrade::{self, RELEASES, absolute, short};
+use crate::process::install_packages;
+use anyhow::{Error, Result};
+use std::collections::BTreeMap;
+
+/// Programs that tests call, and the Debian packages that have them.
+const DEBIAN: [(&str, &str); 8] = [
+    ("curl", "curl"),
+    ("faketime", "faketime"),
+    ("mkfs.ext4", "e2fsprogs"),
+    ("strace", "strace"),
+    ("tc", "iproute2"),
+    ("tcpdump", "tcpdump"),
+    ("time", "time"),
+    ("valgrind", "valgrind"),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    /// The packages in [`DEBIAN`].
+    Packages,
+    /// The optimized programs of this version.
+    Programs,
+    /// Redis and its client libraries.
+    Outsiders,
+    /// The server of this released commit.
+    OlderServer(&'static str),
+    /// The `dkc` of each release.
+    ReleasedTools,
+    Benchmark(&'static str),
+}
+
+/// The variable that tells a test where to find what it needs.
+type Variable = (&'static str, String);
+
+pub(super) struct Setup<'a> {
+    flags: &'a Flags,
+    /// Failures are kept too, so that a broken build is not repeated for each test.
+    prepared: BTreeMap<Need, Result<Option<Variable>, String>>,
+}
+
+impl Setup<'_> {
+    pub(super) fn new(flags: &Flags) -> Setup<'_> {
+        Setup { flags, prepared: BTreeMap::new() }
+    }
+
+    pub(super) fn provide(&mut self, needs: &[Need]) -> Result<Vec<Variable>> {
+        let mut variables = Vec::new();
+        for &need in needs {
+            let first_time = || prepare(need, self.flags).map_err(|error| format!("not run: {error:#}"));
+            variables.extend(self.prepared.entry(need).or_insert_with(first_time).clone().map_err(Error::msg)?);
+        }
+        Ok(variables)
+    }
+}
+
+fn prepare(need: Need, flags: &Flags) -> Result<Option<Variable>> {
+    let release = |commit, program| match &flags.releases {
+        Some(folder) => absolute(&folder.join(short(commit))),
+        None => absolute(&upgrade::build(commit, program)?),
+    };
+    Ok(Some(match need {
+        Need::Packages => return install_packages(&DEBIAN).map(|()| None),
+        Need::Benchmark(name) => return executables::benchmark(name).map(|_| None),
+        Need::Programs => ("DKC_PROGRAMS", absolute(&flags.programs.clone().map_or_else(executables::programs, Ok)?)?),
+        Need::Outsiders => ("DKC_OUTSIDERS", outsiders::install()?),
+        Need::OlderServer(commit) => ("DKC_OLDER_PROGRAMS", release(commit, "dkc-server")?),
+        Need::ReleasedTools => {
+            let tools = RELEASES.into_iter().map(|commit| Ok(release(commit, "dkc")? + "/dkc"));
+            ("DKC_RELEASED_TOOLS", tools.collect::<Result<Vec<_>>>()?.join(","))
+        }
+    }))
+}
