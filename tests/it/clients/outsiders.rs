@@ -83,9 +83,11 @@ fn redis_cli_counts_nothing_in_another_database() {
     assert_eq!(server.connect().get(&["x"]), Ok(vec![None]), "another database counts nothing");
 }
 
-/// The lines of Python in a page.
+/// The blocks of Python in a page that import redis-py.
 fn python_in(page: &str) -> String {
-    page.split("```python\n").skip(1).map(|block| block.split("```").next().expect("a block ends")).collect()
+    let blocks = page.split("```python\n").skip(1).map(|block| block.split("```").next().expect("a block ends"));
+    let imports_redis = |line: &str| line.starts_with("import ") && line.contains("redis");
+    blocks.filter(|block| block.lines().any(imports_redis)).collect()
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Random commands, which `redis-server` and this server have to answer alike. `cargo xtask outsiders` runs this.
+//! Random commands, which `redis-server` and this server have to answer alike. CI runs this.
 
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
