@@ -25,6 +25,21 @@ const WITHOUT_SERVER: &[&[&str]] = &[
 /// The library as applications use it.
 const CLIENT: &[&str] = &["--package", "distributed-key-counter", "--no-default-features"];
 
+/// The features that clients may turn on in their dependencies. Cargo turns them on for all crates of an application, so
+/// they must only add to an API. `rustix/linux_5_11`, for example, makes other crates fail on older kernels.
+const CLIENT_FEATURES: &[(&str, &[&str])] = &[
+    ("hashbrown", &["inline-more"]),
+    ("rustix", &["event", "fs", "mm", "net", "param", "process", "rand", "system", "thread", "time"]),
+    // It chooses a crypto provider, which is why the feature `tls` is off by default.
+    ("rustls", &["aws_lc_rs", "aws-lc-rs"]),
+    ("serde", &["derive", "serde_derive"]),
+    ("tokio", &["libc", "mio", "net", "rt", "socket2", "sync", "time"]),
+    ("toml", &["display", "parse", "serde"]),
+    ("xxhash-rust", &["xxh3"]),
+];
+/// The same for any dependency.
+const COMMON_FEATURES: &[&str] = &["alloc", "default", "std"];
+
 /// Checks that clients, tools and the library without the feature `server` have no dependency of the server, and
 /// clients none that is optional.
 pub(crate) fn trees() -> Result<Outcome> {
@@ -40,5 +55,42 @@ pub(crate) fn trees() -> Result<Outcome> {
         println!("{}: {} dependencies", selection.join(" "), tree.lines().count());
     }
     ensure!(found.is_empty(), "{}; see `cargo tree --invert`", found.join(", "));
+    check_client_features()?;
     Ok(Outcome::Passed)
+}
+
+fn check_client_features() -> Result<()> {
+    let direct = ["tree", "--edges=normal", "--depth=1", "--prefix=none", "--format={p} {f}", "--features=tls,tokio"];
+    let tree = output("cargo", &[&direct, CLIENT].concat())?;
+    ensure!(tree.contains("\nrustix "), "cargo tree does not list the dependencies of the client");
+    let found = unlisted_features(&tree).join(", ");
+    ensure!(
+        found.is_empty(),
+        "the client turns on {found} for the whole application; move that to the feature `server`, or list it in {}",
+        file!()
+    );
+    Ok(())
+}
+
+/// Each line of the tree has a crate, its version and its features. The first line is the client.
+fn unlisted_features(tree: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for line in tree.lines().skip(1) {
+        let [name, .., features] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let listed = CLIENT_FEATURES.iter().find(|(known, _)| *known == name).map_or(&[][..], |(_, listed)| listed);
+        let is_unlisted = |feature: &&str| !listed.contains(feature) && !COMMON_FEATURES.contains(feature);
+        found.extend(features.split_terminator(',').filter(is_unlisted).map(|feature| format!("{name}/{feature}")));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::unlisted_features;
+
+    #[test]
+    fn only_features_that_are_not_listed_are_found() {
+        let tree = "client v1 (/src) tls\nitoa v1 \nrustix v1 fs,linux_5_11,std\nserde_json v1 preserve_order\n";
+        assert_eq!(unlisted_features(tree), ["rustix/linux_5_11", "serde_json/preserve_order"]);
+    }
 }
