@@ -9,6 +9,7 @@ pub(crate) use import_all::import_all;
 use crate::args::{ExportArgs, Format};
 use crate::import::Content;
 use crate::output::keys::escape;
+use crate::requests::event_ids;
 use crate::requests::periods::{Retention, in_scope, unless_expired};
 use crate::{export, warn};
 use anyhow::{Context, bail};
@@ -58,7 +59,22 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     }
     let written = write_atomically(&list, &manifest::encode(&all.files));
     written.with_context(|| format!("the export is incomplete: {} was not written", list.display()))?;
+    warn_of_event_ids(client, all.files.iter().map(|(table, _)| table));
     Ok(0)
+}
+
+fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a Table>) {
+    const HARM: &str = "so copies of their events would count again after an import; `dkc backup` keeps them";
+    for table in tables {
+        let namespace = table.namespace.clone().unwrap_or_default();
+        let period = namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start));
+        match event_ids::exist(client, (namespace.id, period)) {
+            Ok(false) => {}
+            Ok(true) => return warn(&format!("event ids are left out, {HARM}")),
+            // The export is complete, also if the user may not read ids.
+            Err(error) => return warn(&format!("cannot look for event ids ({error}); any ids are left out, {HARM}")),
+        }
+    }
 }
 
 /// An export that is being written.

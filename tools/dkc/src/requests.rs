@@ -1,5 +1,6 @@
 //! Splits any number of keys into requests. A request has a limit of keys and a limit of bytes.
 
+pub(crate) mod event_ids;
 pub(crate) mod periods;
 pub(crate) mod ranges;
 pub(crate) mod scan;

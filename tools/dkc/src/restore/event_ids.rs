@@ -5,6 +5,7 @@
 
 use crate::input::sink::WINDOW;
 use crate::output::backups::counted;
+use crate::requests::event_ids::count_known;
 use crate::warn;
 use anyhow::{Context, bail};
 use dkc::backup::{IdBlock, IdQueue};
@@ -12,7 +13,8 @@ use dkc::client::blocking::Client;
 use dkc::client::core::Answer;
 use dkc::client::{ClientError, Namespace};
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::UnixSeconds;
+use dkc::types::event::EventVerdict;
+use dkc::types::ids::{KeyHash, UnixSeconds};
 use dkc::types::keys::PackedKeys;
 use dkc::wire::calls::backups::ReadFullCatalog;
 use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
@@ -21,10 +23,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone)]
 pub(super) struct IdSender {
     queue: IdQueue,
+    routing_seed: u64,
     /// The cluster's time when the restore began; 0 if it was not known.
     start: UnixSeconds,
     restored: u64,
     expired: u64,
+    /// Events that both the backup and the cluster have counted, for keys that exist in both.
+    known: u64,
 }
 
 impl IdSender {
@@ -45,7 +50,24 @@ impl IdSender {
         }
         let catalog = client.control(ReadFullCatalog::default())?;
         let (queue, start) = (IdQueue::new(catalog.routing_seed), catalog.time.unwrap_or_default());
-        Ok(Some(IdSender { queue, start, restored: 0, expired: 0 }))
+        Ok(Some(IdSender { queue, routing_seed: catalog.routing_seed, start, restored: 0, expired: 0, known: 0 }))
+    }
+
+    /// Notes how many events of these keys the cluster has counted by itself. Call it before their ids are sent.
+    pub(super) fn note_known(
+        &mut self,
+        client: &mut Client,
+        (namespace, period): (&Namespace, u64),
+        keys: &BTreeSet<&[u8]>,
+        block: &IdBlock,
+    ) -> anyhow::Result<()> {
+        let mut positions = Vec::new();
+        for (key, ids) in block.rows().filter(|(key, _)| keys.contains(key)) {
+            let hash = KeyHash::of(namespace.id.routing_seed(self.routing_seed), key);
+            positions.extend(ids.iter().filter(|id| id.verdict == EventVerdict::Counted).map(|id| (hash, id.digest)));
+        }
+        self.known += count_known(client, (namespace.id, period), positions).context("cannot read event ids")?;
+        Ok(())
     }
 
     /// Restores the ids that a block has for these keys, and waits for all replies. No other request may be in flight.
@@ -88,6 +110,14 @@ impl IdSender {
 
     pub(super) fn report(&self) {
         warn(&format!("{} restored in this run", counted(self.restored, "event id")));
+        if self.known > 0 {
+            warn(&format!(
+                "the cluster already knew {} of existing keys: each such event now counts twice, unless its key was \
+                 deleted after the cluster had counted it; for exact counts, restore into a cleared namespace or a \
+                 new cluster, and only then deliver events again",
+                counted(self.known, "event id")
+            ));
+        }
         if self.expired > 0 {
             warn(&format!("the TTL has passed for {}, so copies may count again", counted(self.expired, "event id")));
         }

@@ -21,7 +21,7 @@ use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX};
 use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
 use dkc::wire::client::IncrementReply;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 pub(super) struct Sender {
@@ -40,6 +40,8 @@ pub(super) struct Sender {
     last_table: Option<PartScope>,
     /// The keys of that block that got their counts, once the reply has come.
     last_restored: PackedKeys,
+    /// The keys of that block that existed before --add.
+    last_existing: BTreeSet<Vec<u8>>,
 }
 
 struct Request {
@@ -75,6 +77,7 @@ impl Sender {
             ids,
             last_table,
             last_restored,
+            last_existing: BTreeSet::new(),
         })
     }
 
@@ -103,12 +106,16 @@ impl Sender {
         let Some(table) = self.last_table else { return Ok(()) };
         self.drain(client)?;
         let table = (&self.target.namespaces[&table.namespace], table.period);
-        self.ids.as_mut().map_or(Ok(()), |ids| ids.send(client, table, &self.last_restored, block))
+        let Some(ids) = &mut self.ids else { return Ok(()) };
+        let summed = self.last_restored.iter().filter(|key| self.last_existing.contains(*key)).collect();
+        ids.note_known(client, table, &summed, block)?;
+        ids.send(client, table, &self.last_restored, block)
     }
 
     /// Sends the next block, if it is in the part that is restored and no earlier run has finished it.
     fn send_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
         self.last_table = None;
+        self.last_existing.clear();
         let (table, keys) = (block.table.scope, block.keys.len() as u64);
         let Some(scope) = self.target.scope(table).filter(|_| keys > 0) else { return Ok(()) };
         // A session can be closed only after all that earlier runs have sent was sent again.
@@ -130,7 +137,8 @@ impl Sender {
             client.select(scope);
             // An earlier run may have created the keys of the requests that it has reached.
             if self.tally.mode == Mode::Add && request.number > self.named.reached {
-                self.tally.existed += existing_keys(client, &request.block)?;
+                self.last_existing = existing_keys(client, &request.block)?;
+                self.tally.existed += self.last_existing.len() as u64;
             }
             self.in_flight.insert(client.submit(Op::Increment { batch, want_values: false, delivery })?, request);
             (self.last_table, self.last_restored) = (Some(table), PackedKeys::default());
@@ -222,11 +230,13 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     }
 }
 
-/// How many keys of a block exist in the selected table.
-fn existing_keys(client: &mut Client, block: &Block) -> Result<u64, ClientError> {
+/// The keys of a block that exist in the selected table.
+fn existing_keys(client: &mut Client, block: &Block) -> Result<BTreeSet<Vec<u8>>, ClientError> {
     match client.get(&block.keys.iter().collect::<Vec<_>>()) {
-        Ok(counts) => Ok(counts.iter().flatten().count() as u64),
-        Err(error) if may_be_about_period(&error) => Ok(0),
+        Ok(counts) => {
+            Ok(block.keys.iter().zip(counts).filter_map(|(key, count)| count.map(|_| key.to_vec())).collect())
+        }
+        Err(error) if may_be_about_period(&error) => Ok(BTreeSet::new()),
         Err(error) => Err(error),
     }
 }

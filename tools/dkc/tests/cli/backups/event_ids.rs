@@ -1,8 +1,13 @@
 //! A restore brings event ids only with the counts that it restores.
 
+use std::time::Duration;
+
+use dkc::client::blocking::Client;
+use dkc::client::{EventBatch, EventOptions};
 use dkc::sim::host::Server;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
+use dkc::wire::calls::event_ids::CALL_IDS_MAX;
 
 use super::{DAY, START, Site};
 
@@ -145,5 +150,49 @@ fn a_restore_of_deleted_keys_warns_only_if_their_table_has_ids() {
             let (_, said) = site.run(0, &format!("{scope}restore night.dkc {options}"));
             assert_eq!(said.contains("a deleted key keeps its ids"), has_ids, "{scope}{options}: {said}");
         }
+    }
+}
+
+#[test]
+fn adding_reports_the_events_that_count_twice() {
+    let (_from, restore) = Site::with_events();
+    let restore = format!("{restore} --add");
+    let to = Site::for_events();
+    to.deliver();
+    to.assert_says(0, &restore, "already knew 5 event ids");
+    assert_eq!(to.deliver(), [10; 5]);
+
+    // A deleted key, another event, and a refused copy.
+    let to = Site::for_events();
+    to.run_all(&[EVENTS[0], "delete a:1", "incr b:1 5 --id other", "-n shop incr c"]);
+    to.run(4, "-n shop incr c 5 --id e --max 2");
+    let (_, said) = to.run(0, &restore);
+    assert!(!said.contains("already knew"), "{said}");
+}
+
+#[test]
+fn known_ids_of_a_hot_key_are_counted_across_replies() {
+    let [from, to] = [0..300, 100..CALL_IDS_MAX + 1_000].map(|ids| {
+        let site = Site::start();
+        let mut client = Client::connect(site.server.endpoints(), Duration::from_secs(60)).unwrap();
+        for ids in Vec::from_iter(ids).chunks(1_000) {
+            let mut events = EventBatch::new(EventOptions::default()).unwrap();
+            ids.iter().for_each(|id| events.push(b"hot", 1, &id.to_le_bytes()).unwrap());
+            client.increment_events(events).unwrap();
+        }
+        site
+    });
+    from.printed("backup night.dkc");
+    to.assert_says(0, &format!("restore {} --add", from.path("night.dkc")), "already knew 200 event ids");
+}
+
+#[test]
+fn an_export_of_everything_warns_only_if_it_leaves_out_ids() {
+    for line in EVENTS.into_iter().chain(["incr plain"]) {
+        let site = Site::for_events();
+        site.printed(line);
+        let (_, said) = site.run(0, "export --all all");
+        assert_eq!(said.contains("ids are left out"), line.contains("--id"), "{line}: {said}");
+        assert!(!said.contains("cannot"), "{said}");
     }
 }
