@@ -4,8 +4,9 @@ use crate::args::{At, Every, Format, NamespaceCommand, ScopeArgs, UsageError};
 use crate::commands::change::failed_after;
 use crate::output::csv_field;
 use crate::output::keys::escape;
-use crate::output::shell;
-use crate::requests::periods::{at_option, time_of};
+use crate::output::{periods, shell};
+use crate::requests::periods::{Retention, at_option, time_of};
+use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope};
@@ -137,6 +138,7 @@ fn set(client: &mut Client, name: &str, change: NamespaceChange, zone: Option<&s
     let mut namespace = find(client, name)?;
     if let Some(zone) = zone {
         client.set_zone(&namespace, zone).map_err(|error| failed(error, "changed"))?;
+        report_new_zone(client, &namespace);
     }
     if change != NamespaceChange::default() {
         let done = if zone.is_some() { "changed, except for its time zone" } else { "changed" };
@@ -144,6 +146,16 @@ fn set(client: &mut Client, name: &str, change: NamespaceChange, zone: Option<&s
         namespace = result.map_err(|error| failed_after(zone.is_some(), failed(error, done)))?;
     }
     client.describe_namespace(&namespace).map_err(|error| failed_after(true, error.into()))
+}
+
+/// Says from when a new zone applies. The change is done, so it is no failure if the cluster cannot tell the time.
+fn report_new_zone(client: &mut Client, namespace: &Namespace) {
+    let start = Retention::of(client, namespace).ok().flatten().and_then(|retention| {
+        let calendar = retention.calendar?;
+        Some(periods::time(calendar.start(retention.periods.start(retention.present), 2), Some(&calendar)))
+    });
+    let start = start.as_deref().unwrap_or("them");
+    warn(&format!("the present period and the next one keep their start and end; the zone applies after {start}"));
 }
 
 /// Creates a namespace of a backup or an export.

@@ -6,9 +6,9 @@ use crate::args::{Format, ImportArgs, UsageError};
 use crate::commands::expiry::check_level_of_deadlines;
 use crate::commands::namespace::{create_saved, settings_of};
 use crate::import::{self, Content};
-use crate::output::csv_field;
 use crate::output::keys::escape;
 use crate::output::terminal::JsonEscaper;
+use crate::output::{csv_field, periods, shell};
 use crate::requests::periods::{Retention, in_scope};
 use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
 use anyhow::{Context, bail, ensure};
@@ -198,12 +198,24 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
         if !created.contains_key(&exported.name) {
             created.insert(exported.name.clone(), create_saved(client, exported, table.calendar.as_ref())?);
         }
+    }
+
+    // All namespaces exist by now, so that single files can be imported after a refusal.
+    for (number, CheckedFile { table, summary, .. }) in files.iter().enumerate() {
+        let Some(exported) = &table.namespace else { continue };
         let retention = Retention::of(client, &created[&exported.name])?;
         let Some((kept, start)) = retention.zip(table.period) else { continue };
-        if kept.calendar.is_some() && kept.start_of(start) != start {
-            bail!("{}, begins at another time in the cluster; drop the namespace first", table.description());
+        if let Some(calendar) = table.calendar.as_ref().filter(|_| summary.rows > 0 && kept.start_of(start) != start) {
+            bail!(
+                "{}, begins at another time in the cluster, because the rules of the time zone differ; to keep all \
+                 counts, import each file that --dry-run lists by its date, like `dkc -n={} --at {} import {}`",
+                table.description(),
+                shell::quote(&exported.name),
+                periods::date(start, calendar),
+                table.file_name(number)
+            );
         }
-        if kept.periods.number(start) > kept.present {
+        if kept.periods.number(kept.start_of(start)) > kept.present {
             bail!("{}, has not begun by the cluster's clock; check the clocks of its nodes", table.description());
         }
     }

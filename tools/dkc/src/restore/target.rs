@@ -181,14 +181,7 @@ impl Target {
             };
             let start = retention.periods.start(table.period);
             if retention.start_of(start) != start {
-                if !args.partial {
-                    bail!(refused(format!(
-                        "{}, is no period of the cluster's namespace, because the time zones differ; drop the \
-                         namespace first, or leave the period out with --partial",
-                        self.describe(table)
-                    )));
-                }
-                self.leave_out(table, "is from another time zone");
+                self.check_other_zone(part, table, args.partial)?;
             } else if table.period < retention.oldest() {
                 if !args.partial && !args.missing {
                     self.check_expired_in_backup(part, table, retention.present)?;
@@ -203,6 +196,29 @@ impl Target {
                 );
             }
         }
+        Ok(())
+    }
+
+    /// Refuses a period that begins at another time in the cluster. With --partial, leaves it out.
+    fn check_other_zone(&mut self, part: &Part, table: PartScope, is_partial: bool) -> Result<(), ClientError> {
+        // By the cluster's calendar, the start may have another date.
+        let saved = part.calendars.get(&table.namespace);
+        let name = &self.namespaces[&table.namespace].name;
+        let is_same_zone =
+            saved.zip(self.calendars.get(&table.namespace)).is_some_and(|(old, new)| old.zone == new.zone);
+        let cause = if is_same_zone { "the rules of the time zone differ" } else { "the time zones differ" };
+        let period = backups::table(Some(name), table, saved);
+        let reason = format!("{period}, begins at another time in the cluster, because {cause}");
+
+        if !is_partial {
+            let name = shell::quote(name);
+            return Err(refused(format!(
+                "{reason}; to keep all counts, restore the rest with --partial, and the whole backup into a temporary \
+                 server; then copy each period that was left out, with `dkc -n={name} --at DATE export FILE` there and \
+                 `dkc -n={name} --at DATE import FILE` here; that adds its counts, but no event ids"
+            )));
+        }
+        self.left_out.insert((table.namespace, table.period), (reason, 0));
         Ok(())
     }
 

@@ -109,3 +109,44 @@ fn backups_and_exports_keep_the_calendar() {
         target.fails(4, &format!("import --all {path}/all"), "other settings");
     }
 }
+
+#[test]
+fn a_change_of_the_zone_says_from_when_it_applies() {
+    let cluster = Cluster::in_new_york(CalendarUnit::Month);
+    let said = cluster.said(0, &["namespace", "set", "a", "--zone", "UTC"]);
+    assert!(said.contains("the zone applies after 2027-01-01T00:00:00-05:00"), "{said}");
+    assert_eq!(cluster.said(0, &["namespace", "set", "a", "--keep", "3"]), "");
+}
+
+#[test]
+fn the_advice_for_other_rules_of_a_zone_keeps_all_counts() {
+    let source = Cluster::in_new_york(CalendarUnit::Month);
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().display();
+    source.ok("-n a incr k 5");
+    source.ok(&format!("backup {path}/backup"));
+    source.ok(&format!("export --all {path}/all"));
+
+    // By these rules, the backup's November begins on 31 October.
+    let calendar = Calendar::new(CalendarUnit::Month, 2, "America/New_York", UtcOffsets::new([(0, -20)]).unwrap());
+    let [restored, imported] = [(); 2].map(|()| {
+        let target = Cluster::in_november();
+        target.client().create_calendar(CreateCalendar::restoring("a", (..=700).into(), &calendar)).unwrap();
+        target.ok("-n a incr k 2");
+        target
+    });
+    let why = "2026-11-01 in America/New_York, begins at another time in the cluster, because the rules";
+
+    restored.fails(4, &format!("restore {path}/backup --add"), why);
+    assert!(restored.said(0, &["restore", &format!("{path}/backup"), "--add", "--partial"]).contains(why));
+    let temporary = Cluster::in_november();
+    temporary.ok(&format!("restore {path}/backup"));
+    temporary.ok(&format!("-n=a --at 2026-11-01 export {path}/one.csv"));
+    restored.ok(&format!("-n=a --at 2026-11-01 import {path}/one.csv"));
+
+    for part in [why, "`dkc -n=a --at 2026-11-01 import 1.csv`"] {
+        imported.fails(1, &format!("import --all {path}/all"), part);
+    }
+    imported.ok(&format!("-n=a --at 2026-11-01 import {path}/all/1.csv"));
+    assert_eq!([restored, imported].map(|target| target.ok("-n a get k")), ["7\n"; 2]);
+}
