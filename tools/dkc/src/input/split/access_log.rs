@@ -99,10 +99,18 @@ impl<'a> Entry<'a> {
             Part::Path => self.request_parts()[1].split(|&byte| byte == b'?').next().unwrap_or_default(),
             Part::Protocol => self.request_parts()[2],
             Part::Status => self.status,
+            // Other formats agree with this one only up to the status.
+            Part::Bytes | Part::Referer | Part::Agent if !self.has_client() => return Err(UNCLEAR),
             Part::Bytes => self.bytes,
             Part::Referer => quoted(self.rest).ok_or(NOT_COMBINED)?.0,
             Part::Agent => quoted(self.rest).and_then(|(_, rest)| quoted(rest)).ok_or(NOT_COMBINED)?.0,
         })
+    }
+
+    /// Whether a client is among the words before the time, perhaps after a prefix.
+    fn has_client(&self) -> bool {
+        self.head.split(|&byte| byte == b' ').any(|word| word == b"-" || is_address(word))
+            || Head::parse(self.head).is_some()
     }
 
     /// Method, URL and protocol. The URL may have spaces, and the protocol may be missing.
@@ -145,15 +153,26 @@ impl<'a> Head<'a> {
             (false, false) if third == b"-" => true,
             (false, false) => return None,
         };
-        let (client, user) = if has_host { (second, more) } else { (first, after_second) };
+        let (client, ident, user) = if has_host { (second, third, more) } else { (first, second, after_second) };
+
+        // Container engines put a time or a name before each line. Before a dash, a client may also be a hash.
+        if ident != b"-" && !is_address(client) && !(is_name(client) && is_name(ident)) {
+            return None;
+        }
+        let is_time = memchr::memchr_iter(b':', first).count() > 1 && first.contains(&b'T');
         let is_one_field = !user.contains(&b' ') || user.split(|&byte| byte == b' ').all(|word| word != b"-");
-        Some(Head { host: has_host.then_some(first), client, user: is_one_field.then_some(user) })
+        Some(Head { host: (has_host && !is_time).then_some(first), client, user: is_one_field.then_some(user) })
     }
 }
 
 /// Whether a word is an IP address, with or without a port.
 fn is_address(word: &[u8]) -> bool {
     str::from_utf8(word).is_ok_and(|text| text.parse::<IpAddr>().is_ok() || text.parse::<SocketAddr>().is_ok())
+}
+
+/// Whether a word can be the name of a host or a user, with or without a port.
+fn is_name(word: &[u8]) -> bool {
+    word.splitn(2, |&byte| byte == b':').flatten().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(byte))
 }
 
 /// Splits at the first space.

@@ -104,6 +104,11 @@ fn the_client_is_found_after_a_virtual_host_or_the_line_is_reported() {
         ("192.0.2.1 192.0.2.7 - -", [none; 3]),
         ("192.0.2.7, 192.0.2.8 - -", [none; 3]),
         ("tea.example 192.0.2.7 -", [none; 3]),
+        ("pc.example ann ann", [none, "pc.example", "ann"]),
+        ("q+7/Zw== - -", [none, "q+7/Zw==", "-"]),
+        ("2026-03-01T10:00:00.1Z 192.0.2.7 - -", [none, "192.0.2.7", "-"]),
+        ("2026-03-01T10:00:00.1Z stdout F", [none; 3]),
+        ("web-1 | 2026-03-01T10:00:00.1Z", [none; 3]),
         ("Mar 3 09:15:02 web nginx: 192.0.2.7 - -", [none; 3]),
     ] {
         let text =
@@ -113,6 +118,15 @@ fn the_client_is_found_after_a_virtual_host_or_the_line_is_reported() {
         }
         assert_found("--field path -", &text, &["/tea", "/tea"]);
     }
+}
+
+#[test]
+fn the_word_after_the_status_is_the_size_only_in_a_line_with_a_client() {
+    let text = r#"2026-03-01T10:00:00.1Z stdout F 192.0.2.7 - - [01/Mar/2026:10:00:00 +0000] "GET /a HTTP/1.1" 200 512
+2026-03-01T10:00:00.1Z stdout F [2026-03-01T10:00:00.100Z] "GET /b HTTP/1.1" 200 - via_upstream - "-" 0 512
+"#;
+    assert_found("--field bytes -", text, &["512", "<skipped 2: there is no field"]);
+    assert_found("--field path -", text, &["/a", "/b"]);
 }
 
 #[test]
