@@ -136,14 +136,14 @@ fn unnamed_file(directory: &Path) -> io::Result<File> {
 
 /// Writes as the log does: one block after another, over zeros that are durable already. Returns at least one time.
 fn time_writes(file: &File) -> io::Result<Vec<Duration>> {
-    // The log works without O_DIRECT, too.
+    // The log probes O_DIRECT with one block, and works without it. A larger write may fit larger sectors by chance.
     let _ = fcntl_setfl(file, OFlags::DIRECT);
-    let zeros = AlignedBuffer::zeroed(WRITES_MAX * WAL_BLOCK_BYTES);
-    if file.write_all_at(&zeros, 0).is_err() {
+    if file.write_all_at(&AlignedBuffer::zeroed(WAL_BLOCK_BYTES), 0).is_err() {
         fcntl_setfl(file, OFlags::empty())?;
-        file.write_all_at(&zeros, 0)?;
     }
+    file.write_all_at(&AlignedBuffer::zeroed(WRITES_MAX * WAL_BLOCK_BYTES), 0)?;
     file.sync_all()?;
+
     let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
     // Some disks skip blocks of zeros.
     block.fill(0xa5);
