@@ -32,9 +32,9 @@ impl Store {
             replica.propose_namespaces(time, &mut self.effects);
         }
         // In this order, because a new list voids a deletion that follows it.
-        if let Some(shard) = replica.machine.counting() {
+        if let Some(shard) = replica.machine.counting_mut() {
             replica.namespace_proposals.propose_expired_periods(time, &mut replica.group, shard, &mut self.effects);
-            replica.id_sweeper.tick(self.now, &shard.tables);
+            replica.id_sweeper.tick(time, &mut shard.tables);
         }
         replica.propose_namespaces(time, &mut self.effects);
         if self.shutdown.is_some() {

@@ -180,14 +180,13 @@ impl IdMap {
     /// One slice of the search for due ids. Returns the range that it has visited, if any, and where the search continues.
     #[must_use]
     pub fn find_due(&self, from: IdKey, time: UnixSeconds) -> (Option<DueIds>, Option<IdKey>) {
-        let rest = &self.pages[self.page_of(from.sort_key())..];
-        let skipped = rest.iter().take(SKIPPED_PAGES_MAX).take_while(|page| !is_due(page.earliest, time)).count();
+        let (_, rest) = self.skip_pages(from, time);
         let mut len = 0;
         let fits = |page: &&IdPage| {
             len += page.len;
             len == page.len || len <= self.page_ids_max
         };
-        let (pages, rest) = rest[skipped..].split_at(rest[skipped..].iter().take_while(fits).count());
+        let (pages, rest) = rest.split_at(rest.iter().take_while(fits).count());
         let ids = || pages.iter().flat_map(IdPage::ids);
         let found = ids().next().zip(ids().next_back()).map(|(first, last)| DueIds {
             range: IdKey::of(first)..=IdKey::of(last),
@@ -196,6 +195,18 @@ impl IdMap {
             earliest: UnixSeconds(ids().map(deadline).fold(u32::MAX, u32::min).into()),
         });
         (found, rest.first().and_then(|page| page.ids().next()).map(IdKey::of))
+    }
+
+    /// A lower bound of the deadlines in the pages that [`IdMap::find_due`] skips.
+    pub(crate) fn earliest_skipped(&self, from: IdKey, time: UnixSeconds) -> Option<UnixSeconds> {
+        let (skipped, _) = self.skip_pages(from, time);
+        skipped.iter().map(|page| UnixSeconds(page.earliest.into())).min()
+    }
+
+    /// The next pages without due ids, and all pages after them.
+    fn skip_pages(&self, from: IdKey, time: UnixSeconds) -> (&[IdPage], &[IdPage]) {
+        let rest = &self.pages[self.page_of(from.sort_key())..];
+        rest.split_at(rest.iter().take(SKIPPED_PAGES_MAX).take_while(|page| !is_due(page.earliest, time)).count())
     }
 
     /// Forgets the ids of a range that are due.

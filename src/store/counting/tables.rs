@@ -22,7 +22,7 @@ use crate::counters::checkpoint::AppliedUpTo;
 use crate::counters::{Counters, CountersConfig, HashSecret};
 use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
-use crate::store::counting::events::IdMap;
+use crate::store::counting::events::{EarliestDeadline, IdMap};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
@@ -62,6 +62,8 @@ pub(crate) struct Tables {
     expiring: BTreeSet<TableKey>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
+    /// The event ids that the sweep has not been told of. Not part of the replicated state.
+    pub(crate) new_ids: EarliestDeadline,
 }
 
 /// The counters of a namespace, or of one of its periods.
@@ -150,6 +152,7 @@ impl Tables {
             others_saved_bytes: tables.values().map(|table| table.saved_bytes).sum(),
             expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
             entry_millis: None,
+            new_ids: EarliestDeadline::default(),
             others: tables,
             dropped: DroppedTables::default(),
             none_expired_at: None,

@@ -15,7 +15,7 @@ mod tests;
 mod verdicts;
 
 pub(crate) use crate::counters::event_ids::{IdKey, IdMap, StoredId};
-pub(crate) use sweep::IdSweeper;
+pub(crate) use sweep::{EarliestDeadline, IdSweeper};
 pub(crate) use verdicts::{Recording, Verdicts};
 
 use crate::counters::{Counters, Increment, IncrementOutcome};
@@ -113,6 +113,9 @@ impl CountingShard {
         head: &PartHead<'_>,
         events: PartEvents<'_>,
     ) -> Result<PartOutcome, CommandError> {
+        self.tables
+            .new_ids
+            .note(UnixSeconds(batch.time.unwrap_or_default().0.saturating_add(events.ttl_seconds.into())));
         let mut writer = EventWriter {
             bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
             table: self.tables.enter(head.scope, index, batch.time),
@@ -149,6 +152,7 @@ impl CountingShard {
                 entry.set(id, EVENT_TTL_SECONDS_MAX);
             }
         }
+        self.tables.new_ids = EarliestDeadline::default();
         self.tables.account(key);
     }
 }

@@ -1,15 +1,17 @@
-//! The leader's search for expired event ids. A pass over all tables begins at each maintenance tick, and runs in slices.
+//! The leader's search for expired event ids. A pass over all tables begins at a maintenance tick if an id may be due,
+//! and runs in slices.
 //!
 //! Ids are spread by their hashes, so under a steady load every page has a few due ids all the time. A page gets an entry
 //! when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass repeats a
 //! lost entry.
 
-use crate::counters::event_ids::{DueIds, IdKey};
+use crate::counters::event_ids::{DueIds, IdKey, IdMap};
 use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
 use crate::store::command::IdSweep;
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
 use crate::store::counting::tables::{DEFAULT_TABLE, TableKey, Tables};
+use crate::store::meta::cluster_clock::ClusterTime;
 use crate::types::ids::{Index, Micros, UnixSeconds};
 use crate::wal::record::RECORD_HEADER_BYTES;
 
@@ -20,6 +22,18 @@ const DUE_DIVISOR: usize = 8;
 /// Other ranges wait so long that a table needs about this many entries a second for them.
 const SPARSE_ENTRIES_PER_SECOND: u64 = 4;
 
+/// A lower bound of the deadlines of some ids. The default is 0, for ids that are unknown.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct EarliestDeadline(UnixSeconds);
+
+impl EarliestDeadline {
+    const NO_IDS: EarliestDeadline = EarliestDeadline(UnixSeconds(u64::MAX));
+
+    pub(super) fn note(&mut self, deadline: UnixSeconds) {
+        self.0 = self.0.min(deadline);
+    }
+}
+
 /// The id sweep of one replica.
 #[derive(Default)]
 pub(crate) struct IdSweeper {
@@ -29,15 +43,22 @@ pub(crate) struct IdSweeper {
     next: Option<(TableKey, IdKey)>,
     /// Its entries that are not applied yet.
     entries: Vec<Index>,
+    /// Of the ids that the last pass has found, and of newer ids. Swept ids count too: their entry may be lost.
+    earliest: EarliestDeadline,
 }
 
 impl IdSweeper {
-    /// Begins a pass, unless one is under way. Resumes a pass that had to stop.
-    pub(crate) fn tick(&mut self, now: Micros, tables: &Tables) {
-        if self.run_at.is_none() && self.entries.is_empty() {
-            self.next = self.next.or_else(|| first_ids(tables, Some(DEFAULT_TABLE)));
-            self.run_at = self.next.map(|_| now);
+    /// Begins a pass if an id may be due, unless one is under way. Resumes a pass that had to stop.
+    pub(crate) fn tick(&mut self, time: ClusterTime<'_>, tables: &mut Tables) {
+        self.earliest.note(std::mem::replace(&mut tables.new_ids, EarliestDeadline::NO_IDS).0);
+        if self.run_at.is_some() || !self.entries.is_empty() {
+            return;
         }
+        if self.next.is_none() && time.id_sweep_time(0).is_some_and(|now| self.earliest.0 <= now) {
+            self.earliest = EarliestDeadline::NO_IDS;
+            self.next = first_ids(tables, Some(DEFAULT_TABLE));
+        }
+        self.run_at = self.next.map(|_| time.now);
     }
 
     /// Entries up to `applied` were applied. A pass that has waited for them continues.
@@ -70,9 +91,10 @@ impl IdSweeper {
         // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
         if let Some(ids) = tables.get(table).map(|table| &table.ids)
             && let ttl_seconds = if mutant!("id-sweeps-ignore-ttls") { 0 } else { ids.ttl_seconds_max() }
-            && let Some(time) = conditions.time.id_sweep_time(ttl_seconds)
+            // Without a trusted time nothing is due, and the pass only finds the earliest deadline.
+            && let time = conditions.time.id_sweep_time(ttl_seconds).unwrap_or_default()
             && let time = UnixSeconds(time.0 + u64::from(mutant!("ids-swept-a-second-early")))
-            && let (Some(DueIds { range, len, due, earliest }), after) = ids.find_due(from, time)
+            && let (Some(DueIds { range, len, due, earliest }), after) = self.find_due(ids, from, time)
         {
             let is_dense = due * DUE_DIVISOR >= len;
             let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
@@ -93,6 +115,15 @@ impl IdSweeper {
         }
         self.next = next.map(|key| (table, key)).or_else(|| first_ids(tables, tables.key_after(table)));
         self.run_at = self.next.map(|_| run_at);
+    }
+
+    /// As [`IdMap::find_due`], and notes the deadlines on the way.
+    fn find_due(&mut self, ids: &IdMap, from: IdKey, time: UnixSeconds) -> (Option<DueIds>, Option<IdKey>) {
+        let (found, after) = ids.find_due(from, time);
+        for deadline in found.iter().map(|found| found.earliest).chain(ids.earliest_skipped(from, time)) {
+            self.earliest.note(deadline);
+        }
+        (found, after)
     }
 }
 

@@ -251,8 +251,9 @@ fn replica_checks_find_any_wrong_id_of_a_hot_key_in_bounded_ranges() {
     }
 }
 
-/// Runs a pass of the leader, whose clock showed `start` when it began `held` seconds ago. Returns how many ids are left.
-fn pass(all: &mut TestGroup, start: u64, held: u64) -> u64 {
+/// Runs a pass of the leader, whose clock showed `start` when it began `held` seconds ago. Returns whether the pass
+/// was needed, and how many ids are left.
+fn pass(all: &mut TestGroup, start: u64, held: u64) -> (bool, u64) {
     let (cluster, now) = (view_of(1), NOW.plus(held * 1_000_000));
     let mut clock = clock_of(&cluster, start);
     clock.tick(NOW, &cluster, true);
@@ -268,7 +269,8 @@ fn pass(all: &mut TestGroup, start: u64, held: u64) -> u64 {
         record_bytes_max: 4_096,
     };
     let Replica { id_sweeper, machine, .. } = &mut all.replicas[0];
-    id_sweeper.tick(now, &machine.counting().unwrap().tables);
+    id_sweeper.tick(conditions.time, &mut machine.counting_mut().unwrap().tables);
+    let has_run = id_sweeper.run_at.is_some();
     while all.replicas[0].id_sweeper.run_at.is_some() {
         let Replica { id_sweeper, group, machine, .. } = &mut all.replicas[0];
         let tables = &machine.counting().unwrap().tables;
@@ -277,7 +279,7 @@ fn pass(all: &mut TestGroup, start: u64, held: u64) -> u64 {
             all.replicate();
         }
     }
-    all.replicas[0].machine.counting().unwrap().tables.iter().map(|(_, table)| table.ids.len()).sum()
+    (has_run, all.replicas[0].machine.counting().unwrap().tables.iter().map(|(_, table)| table.ids.len()).sum())
 }
 
 #[test]
@@ -287,7 +289,29 @@ fn one_pass_sweeps_all_tables_once_the_clock_has_held_also_at_full_memory() {
     let parts = [PartScope::DEFAULT, OTHER].map(|scope| part(scope, Update::Add, None, &hot_key(400)));
     all.replicas[0].group.propose(batch(Some(100), &parts.concat()), &mut all.effects).unwrap();
     all.replicate();
-    assert_eq!([(999_999, 9), (100, 10), (100, 11)].map(|(start, held)| pass(&mut all, start, held)), [800, 800, 0]);
+    assert_eq!([(999_999, 9), (100, 10), (100, 11)].map(|(start, held)| pass(&mut all, start, held).1), [800, 800, 0]);
+}
+
+#[test]
+fn the_sweep_waits_for_the_earliest_deadline_of_old_new_and_restored_ids() {
+    let mut all = TestGroup::elect();
+    all.replicas[0].machine = Shard::new().machine;
+    let count_at = |all: &mut TestGroup, seconds, scope| {
+        let entry = batch(Some(seconds), &part(scope, Update::Add, None, &hot_key(20)));
+        all.replicas[0].group.propose(entry, &mut all.effects).unwrap();
+        all.replicate();
+    };
+    count_at(&mut all, 5_000, OTHER);
+    assert_eq!([1, 2, 99].map(|held| pass(&mut all, 100, held)), [(true, 20), (false, 20), (false, 20)]);
+
+    count_at(&mut all, 200, PartScope::DEFAULT);
+    let passes = [109, 111, 112, 113].map(|held| pass(&mut all, 100, held));
+    assert_eq!(passes, [(false, 40), (true, 20), (true, 20), (false, 20)]);
+
+    let record = EventRecord::new(EventDigest::default(), 1, EventVerdict::Counted, UnixSeconds(300));
+    let restored = [StoredId::new(KeyHash(1), record, Index(9))].into_iter();
+    all.replicas[0].machine.counting_mut().unwrap().restore_ids(Index(9), Some(DEFAULT_TABLE), restored);
+    assert_eq!([2_000, 2_001, 4_911].map(|held| pass(&mut all, 100, held)), [(true, 20), (true, 20), (true, 0)]);
 }
 
 #[test]
