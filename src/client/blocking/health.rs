@@ -6,6 +6,7 @@ use super::survey::{NodeReport, Survey};
 use crate::types::cluster::{ClusterStatus, NodeState};
 use crate::types::escape::escape;
 use crate::types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
+use crate::types::limits::DEAD_AFTER_MICROS_MIN;
 use crate::types::status::{PortsStatus, ShardStatus, StoreStatus};
 use crate::types::warning::WarningKind;
 use crate::wire::client::Status;
@@ -58,24 +59,34 @@ impl Health {
     #[must_use]
     pub fn during_elections(survey: &Survey, electing: &BTreeSet<ShardId>) -> Health {
         let shards = survey.shard_leaders();
-        let without_leader = shards.iter().filter(|(_, leader)| leader.is_none()).map(|(id, _)| *id);
-        let (electing, leaderless): (Vec<_>, Vec<_>) = without_leader.partition(|id| electing.contains(id));
+        let without_leader = survey.leaderless_shards();
+        let only_reported = survey.leaderless_out_of_sight(&without_leader);
+        let (electing, leaderless): (Vec<_>, Vec<_>) = without_leader.into_iter().partition(|id| electing.contains(id));
+        let leaderless =
+            Leaderless { count: leaderless.len() + only_reported, has_meta: leaderless.contains(&ShardId::META) };
+
         let (reachable, nodes) = (survey.statuses().count(), survey.nodes.len());
-        let of_shards = match (leaderless.len(), electing.len()) {
+        let of_shards = match (leaderless.count, electing.len()) {
             (0, 0) => format!("All {} shards have a leader", shards.len()),
             (0, count) => format!("{count} of {} shards {} electing a leader", shards.len(), is(count)),
             (count, _) => format!("{count} of {} shards {} no leader", shards.len(), has(count)),
         };
-        let of_nodes = match nodes {
-            1 if reachable == 1 => "the node is reachable".to_owned(),
-            _ => format!("{reachable} of {nodes} nodes {} reachable", is(reachable)),
+        let of_nodes = match survey.reached_only_by_cluster().len() {
+            0 if (reachable, nodes) == (1, 1) => "the node is reachable".to_owned(),
+            0 => format!("{reachable} of {nodes} nodes {} reachable", is(reachable)),
+            more => format!(
+                "{reachable} of {nodes} nodes {} reachable from here, and the cluster reaches {more} more",
+                is(reachable)
+            ),
         };
+
         let mut findings = Findings { survey, all: Vec::new() };
-        findings.availability(&shards, &leaderless);
+        findings.availability(&shards, leaderless);
         findings.sessions(shards.get(&ShardId::META).copied().flatten());
         findings.disks();
         findings.procedures();
-        findings.warnings(&shards, &leaderless);
+        findings.warnings(&shards, leaderless);
+        findings.own_network();
         findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
     }
@@ -115,6 +126,60 @@ impl Survey {
             }
         }
         shards
+    }
+
+    /// The nodes that did not reply to this client, but do reply to the cluster. A tunnel or a load balancer hides them.
+    #[must_use]
+    pub fn reached_only_by_cluster(&self) -> BTreeSet<NodeId> {
+        let known = self.status.iter().flat_map(|status| &status.nodes);
+        let heard = known.filter(|node| node.silent_micros <= DEAD_AFTER_MICROS_MIN);
+        let mut heard: BTreeSet<NodeId> = heard.map(|node| node.description.node).collect();
+
+        // Leaders miss a node some seconds before the controller does.
+        let peers = self.shard_leaders().into_values().flatten().flat_map(|(_, leader)| &leader.peers);
+        for peer in peers.filter(|peer| !peer.is_present()) {
+            heard.remove(&peer.place.node);
+        }
+
+        let silent = self.nodes.iter().filter(|node| node.status.is_err());
+        silent.map(|node| node.node).filter(|node| heard.contains(node)).collect()
+    }
+
+    /// The shards that are known to have no leader. Unlike [`Survey::shard_leaders`], this allows for leaders on nodes that
+    /// only the cluster reaches.
+    #[must_use]
+    pub fn leaderless_shards(&self) -> BTreeSet<ShardId> {
+        let running = self.reached_only_by_cluster();
+        let newest = self.newest_replicas();
+        let may_have_leader = |shard: &ShardId| match newest.get(shard) {
+            // A follower may name a leader that has stopped.
+            Some(replica) => replica.leader.is_some_and(|leader| running.contains(&leader.node)),
+            None => !running.is_empty(),
+        };
+
+        let unseen = self.shard_leaders().into_iter().filter(|(_, leader)| leader.is_none());
+        unseen.map(|(shard, _)| shard).filter(|shard| !may_have_leader(shard)).collect()
+    }
+
+    /// How many shards besides the `known` ones have no leader. Only the controller can tell that of shards without a
+    /// reachable replica, and it does not name them.
+    fn leaderless_out_of_sight(&self, known: &BTreeSet<ShardId>) -> usize {
+        let newest = self.newest_replicas();
+        let out_of_sight = self.shards.iter().filter(|shard| !newest.contains_key(shard) && !known.contains(shard));
+        let reported = self.status.as_ref().map_or(0, |status| status.shards_without_leader as usize);
+        reported.saturating_sub(known.len()).min(out_of_sight.count())
+    }
+
+    /// For each shard, the reachable replica that knows most about its leader.
+    fn newest_replicas(&self) -> BTreeMap<ShardId, &ShardStatus> {
+        let mut newest = BTreeMap::new();
+        for replica in stores(&self.nodes).flat_map(|(_, store)| &store.shards) {
+            let known = newest.entry(replica.shard).or_insert(replica);
+            if (known.term, known.leader.is_some()) < (replica.term, replica.leader.is_some()) {
+                *known = replica;
+            }
+        }
+        newest
     }
 
     /// The number of shards whose leader misses a replica. It is the sum of `dkc_shards_under_replicated` over all nodes.
@@ -175,6 +240,13 @@ fn stores(nodes: &[NodeReport]) -> impl Iterator<Item = (NodeNumber, &StoreStatu
     nodes.iter().flat_map(|node| node.status.iter().flat_map(|status| &status.stores).map(|store| (node.number, store)))
 }
 
+/// The shards that lack a leader for longer than is normal.
+#[derive(Clone, Copy)]
+struct Leaderless {
+    count: usize,
+    has_meta: bool,
+}
+
 struct Findings<'a> {
     survey: &'a Survey,
     all: Vec<Finding>,
@@ -185,12 +257,15 @@ impl Findings<'_> {
         self.all.push(Finding { severity, text, remedy: remedy.to_owned() });
     }
 
-    fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: &[ShardId]) {
-        let unreachable = self.survey.nodes.iter().filter(|node| node.status.is_err());
+    fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: Leaderless) {
+        let running = self.survey.reached_only_by_cluster();
+        let unreachable = self.survey.nodes.iter().filter(|node| node.status.is_err() && !running.contains(&node.node));
         let unreachable: BTreeSet<NodeNumber> = unreachable.map(|node| node.number).collect();
-        if !leaderless.is_empty() {
+        if leaderless.count > 0 {
             let text = match leaderless {
-                [ShardId::META] => "Shard 0 has no leader, so no session can be opened.".to_owned(),
+                Leaderless { count: 1, has_meta: true } => {
+                    "Shard 0 has no leader, so no session can be opened.".to_owned()
+                }
                 _ => "Keys of shards without a leader cannot be counted.".to_owned(),
             };
             let remedy = match unreachable.is_empty() {
@@ -204,7 +279,7 @@ impl Findings<'_> {
         let secret = if is_rotation_unfinished(&self.survey.nodes) { " --secret new.secret" } else { "" };
         if let Some(first) = unreachable.first() {
             let remedy = match unreachable.len() {
-                _ if !leaderless.is_empty() => "Check the processes, their logs, and the network.".to_owned(),
+                _ if leaderless.count > 0 => "Check the processes, their logs, and the network.".to_owned(),
                 1 => format!(
                     "Start it, or check the network. If its disk is lost: `dkc-server invite --replaces {first}{secret}`"
                 ),
@@ -230,6 +305,25 @@ impl Findings<'_> {
             let text = format!("{lacking} of {} shards {} under-replicated.", shards.len(), is(lacking));
             self.add(Severity::Warning, text, "Stop no other node. `dkc node list` shows the repair.");
         }
+    }
+
+    /// Nodes that only this client cannot reach. That is more than a notice: their warnings are unknown, and one of them
+    /// may have stopped a moment ago.
+    fn own_network(&mut self) {
+        let running = self.survey.reached_only_by_cluster();
+        let nodes = self.survey.nodes.iter().filter(|node| running.contains(&node.node));
+        let numbers: BTreeSet<NodeNumber> = nodes.map(|node| node.number).collect();
+        if numbers.is_empty() {
+            return;
+        }
+
+        let them = if numbers.len() == 1 { "it" } else { "them" };
+        let text = format!("{} cannot be reached from here; the cluster reaches {them}.", name_nodes("Node", &numbers));
+        self.add(
+            Severity::Warning,
+            text,
+            &format!("To check {them}, run `dkc status` where all nodes can be reached."),
+        );
     }
 
     fn sessions(&mut self, meta: Leader<'_>) {
@@ -280,9 +374,9 @@ impl Findings<'_> {
     }
 
     /// The warnings of the stores. Equal ones of several nodes are one finding.
-    fn warnings(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: &[ShardId]) {
+    fn warnings(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: Leaderless) {
         let is_known = |kind| match kind {
-            WarningKind::Leaderless => !leaderless.is_empty(),
+            WarningKind::Leaderless => leaderless.count > 0,
             WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
             _ => false,
         };

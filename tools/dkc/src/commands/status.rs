@@ -88,8 +88,9 @@ fn write_text(
     if !lists_all {
         write_totals(out, nodes)?;
     }
+    let running = cluster.reached_only_by_cluster();
     for report in nodes.iter().filter(|report| lists_all || has_problem(report)) {
-        write_node(out, report)?;
+        write_node(out, report, running.contains(&report.node))?;
         let stores = report.status.iter().flat_map(|status| &status.stores);
         if details || nodes.len() == 1 {
             stores.clone().try_for_each(|store| write_store(out, store))?;
@@ -190,7 +191,7 @@ fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
 }
 
 /// The number is that of `dkc node list`. Logs show the id.
-fn write_node(out: &mut impl Write, report: &NodeReport) -> io::Result<()> {
+fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: bool) -> io::Result<()> {
     let NodeReport { number, node, address, status } = report;
     write!(out, "node {number:<5} at {}", printable(address))?;
     match status {
@@ -200,7 +201,10 @@ fn write_node(out: &mut impl Write, report: &NodeReport) -> io::Result<()> {
             let (version, level) = (printable(&status.server_version), status.level_newest);
             writeln!(out, ", version {version} (format level {level}), up for {uptime}, id {node}")
         }
-        Err(error) => writeln!(out, " UNREACHABLE, id {node}: {}", printable(&error.to_string())),
+        Err(error) => {
+            let place = if is_reached_by_cluster { " from here" } else { "" };
+            writeln!(out, " UNREACHABLE{place}, id {node}: {}", printable(&error.to_string()))
+        }
     }
 }
 
@@ -577,5 +581,75 @@ mod tests {
             let in_json = printed(Format::Json, &cluster).contains(r#""healthy":true"#);
             assert_eq!([is_healthy(&cluster), in_text, in_json], [is_note; 3], "{zones}");
         }
+    }
+
+    /// The client reaches only node 1 of three. That leads shard 0, follows node 2 in shard 1, and has no further shard.
+    fn through_tunnel(shards: u32, change: fn(&mut ClusterStatus, &mut PeerStatus)) -> Survey {
+        let heard = |node| NodeStatus {
+            description: NodeDescription { node: NodeId(node), ..NodeDescription::default() },
+            ..NodeStatus::default()
+        };
+        let second = StoreLocation { node: NodeId(2), ..StoreLocation::default() };
+        let mut status = ClusterStatus { nodes: (1..=3).map(heard).collect(), ..ClusterStatus::default() };
+        let mut peer = PeerStatus { place: second, ..PeerStatus::default() };
+        change(&mut status, &mut peer);
+
+        let leads = ShardStatus { role: "leader".into(), peers: vec![peer], ..ShardStatus::default() };
+        let follows = ShardStatus { shard: ShardId(1), leader: Some(second), ..ShardStatus::default() };
+        let first = report_of(1, StoreStatus { shards: vec![leads, follows], ..StoreStatus::default() });
+        let hidden = |node| NodeReport {
+            status: Err(ClientError::Unreachable { reason: "refused".into() }),
+            ..report(node, vec![])
+        };
+        Survey {
+            nodes: vec![first, hidden(2), hidden(3)],
+            shards: (1..shards).map(ShardId).collect(),
+            status: Some(status),
+        }
+    }
+
+    #[test]
+    fn nodes_behind_a_tunnel_are_no_outage() {
+        for shards in [3, 100] {
+            let cluster = through_tunnel(shards, |_, _| {});
+            let text = printed(Format::Text, &cluster);
+            assert!(text.contains(&format!("All {shards} shards have a leader")), "{text}");
+            assert!(text.contains("Nodes 2 and 3 cannot be reached from here; the cluster reaches them."), "{text}");
+            assert!(!["salvage", "NO LEADER", "lack"].iter().any(|alarm| text.contains(alarm)), "{text}");
+
+            // The fields for scripts are about what this client has seen.
+            let health = HealthReport::of(&cluster);
+            assert_eq!((health.healthy, health.nodes_unreachable), (false, 2));
+            assert_eq!(health.shards_without_leader, shards as usize - 1);
+        }
+    }
+
+    #[test]
+    fn a_tunnel_hides_no_outage() {
+        let missed_by_controller = through_tunnel(3, |status, _| status.nodes[1].silent_micros = u64::MAX);
+        let missed_by_leader = through_tunnel(3, |_, peer| peer.silent_micros = TOO_LATE_MICROS);
+        for cluster in [missed_by_controller, missed_by_leader] {
+            let json = printed(Format::Json, &cluster);
+            assert!(json.contains("1 of 3 shards has no leader") && json.contains("Node 2 is unreachable"), "{json}");
+        }
+
+        let text = printed(Format::Text, &through_tunnel(3, |status, _| status.shards_without_leader = 1));
+        assert!(text.contains("1 of 3 shards has no leader") && !text.contains("salvage"), "{text}");
+
+        let without_controller = Survey { status: None, ..through_tunnel(3, |_, _| {}) };
+        assert!(printed(Format::Text, &without_controller).contains("2 of 3 shards have no leader"));
+    }
+
+    #[test]
+    fn the_list_of_nodes_shows_a_quarantine() {
+        let warnings = vec![Warning { kind: WarningKind::ReplicaMismatch, text: "its replica differs".into() }];
+        let nodes = vec![report_of(2, StoreStatus { warnings, ..StoreStatus::default() })];
+        let mut progress = crate::output::nodes::Progress::default();
+        progress.health = Some(HealthReport::of(&Survey { nodes, shards: vec![], status: None }));
+
+        let mut out = Vec::new();
+        crate::output::nodes::write(&mut out, Format::Text, &ClusterStatus::default(), &progress, false)
+            .expect("written");
+        assert!(out.ends_with(b"WARNING from node 2: its replica differs\n"));
     }
 }

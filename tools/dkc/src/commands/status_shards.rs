@@ -20,16 +20,28 @@ pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io
     if details || rows.len() <= SHARDS_LISTED_MAX {
         return write_rows(out, cluster, rows.into_iter());
     }
-    let has_problem = |leader: &Leader<'_>| leader.is_none_or(|(_, status)| status.is_under_replicated());
-    let problems = rows.values().filter(|leader| has_problem(leader)).count();
+
+    let leaderless = cluster.leaderless_shards();
+    let unseen = rows.values().filter(|leader| leader.is_none()).count() - leaderless.len();
+    let has_problem = |shard: &ShardId, leader: &Leader<'_>| {
+        leaderless.contains(shard) || leader.is_some_and(|(_, status)| status.is_under_replicated())
+    };
+    let problems = rows.iter().filter(|(shard, leader)| has_problem(shard, leader)).count();
     let (shards, keys) = (rows.len(), HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum()));
+    if problems == 0 && unseen > 0 {
+        return writeln!(out, "\n{unseen} of {shards} shards cannot be checked from here; --details lists all shards");
+    }
     if problems == 0 {
         return writeln!(
             out,
             "\n{shards} shards with {keys} keys, all with a leader and all replicas; --details lists them"
         );
     }
-    write_rows(out, cluster, rows.into_iter().filter(|(_, leader)| has_problem(leader)).take(PROBLEMS_LISTED_MAX))?;
+    write_rows(
+        out,
+        cluster,
+        rows.into_iter().filter(|(shard, leader)| has_problem(shard, leader)).take(PROBLEMS_LISTED_MAX),
+    )?;
     writeln!(out, "{problems} of {shards} shards lack a leader or a replica; --details lists all shards")
 }
 
@@ -55,11 +67,13 @@ fn write_rows<'a>(
         "\n{:>5} {:>22} {:>6} {:>14} {:>14}  other replicas",
         "shard", "led by", "term", "committed", "keys"
     )?;
+    let leaderless = cluster.leaderless_shards();
     for (shard, leader) in rows {
         let Some((node, status)) = leader else {
             match reported_leaders.get(&shard) {
                 Some((_, node)) => writeln!(out, "{shard:>5} {:>22}  reported by followers", address(*node))?,
-                None => writeln!(out, "{shard:>5} {:>22}", "NO LEADER")?,
+                None if leaderless.contains(&shard) => writeln!(out, "{shard:>5} {:>22}", "NO LEADER")?,
+                None => writeln!(out, "{shard:>5} {:>22}", "not known here")?,
             }
             continue;
         };

@@ -1,7 +1,9 @@
 //! The health of a cluster, as `dkc status` and `dkc node list` give it to scripts.
 
+use crate::commands::status::printable;
 use dkc::client::blocking::Survey;
 use dkc::client::blocking::health::{Finding, Health};
+use dkc::types::warning::WarningKind;
 use serde::Serialize;
 
 /// The JSON field `health`.
@@ -14,6 +16,9 @@ pub(crate) struct HealthReport {
     pub(crate) shards_without_leader: usize,
     pub(crate) shards_under_replicated: usize,
     pub(crate) findings: Vec<Finding>,
+    /// Lines for the text of `dkc node list`. JSON has them among the findings.
+    #[serde(skip)]
+    pub(crate) replica_warnings: Vec<String>,
 }
 
 impl HealthReport {
@@ -26,6 +31,20 @@ impl HealthReport {
             shards_without_leader: survey.shard_leaders().values().filter(|leader| leader.is_none()).count(),
             shards_under_replicated: survey.shards_under_replicated(),
             findings: health.findings,
+            replica_warnings: replica_warnings(survey),
         }
     }
+}
+
+/// The warnings about replicas that differ or take no writes. The controller counts such replicas like all others.
+fn replica_warnings(survey: &Survey) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in &survey.nodes {
+        for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
+            if matches!(warning.kind, WarningKind::ReplicaMismatch | WarningKind::ReadOnly) {
+                lines.push(format!("WARNING from node {}: {}", node.number, printable(&warning.text)));
+            }
+        }
+    }
+    lines
 }

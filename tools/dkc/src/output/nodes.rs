@@ -160,6 +160,9 @@ pub(crate) fn write(
             write_total_rate(out, progress)?;
             write_shards(out, status, progress.health.as_ref())?;
             write_splits(out, status)?;
+            for warning in progress.health.iter().flat_map(|health| &health.replica_warnings) {
+                writeln!(out, "{warning}")?;
+            }
             status.problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
         Format::Json => {
