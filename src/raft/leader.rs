@@ -172,19 +172,6 @@ impl Leader {
         self.released
     }
 
-    /// The lowest index up to which those followers have the log that receive a checkpoint, or the entries after one.
-    /// `None` if there are none.
-    pub(super) fn catch_up_index(&self) -> Option<Index> {
-        self.peers.iter().filter(|peer| peer.is_catching_up && !peer.is_absent()).map(Progress::matched).min()
-    }
-
-    /// The followers that have their checkpoint need no more entries than the normal cache holds.
-    pub(super) fn end_catch_up(&mut self) {
-        for peer in &mut self.peers {
-            peer.is_catching_up = matches!(peer.flow, Flow::Checkpoint(_));
-        }
-    }
-
     /// Whether an entry of this leader's own term is committed.
     pub(super) fn has_committed(&self, commit: Index) -> bool {
         commit >= self.first || mutant!("reads-before-the-own-term-commits")

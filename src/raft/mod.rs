@@ -85,6 +85,7 @@
 //!   checkpoint.
 
 mod age;
+mod cache;
 mod candidate;
 pub mod commit_coalescer;
 pub mod configuration;
@@ -111,10 +112,10 @@ use std::rc::Rc;
 
 use crate::mutant::mutant;
 use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Round, ShardId, Term};
-use crate::types::limits::{RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX};
 use crate::types::prng::Prng;
 use crate::wal::Record;
 use age::Age;
+pub use cache::{CacheBudget, CacheLimits};
 use candidate::Votes;
 use configuration::{Configuration, ConfigurationError, ConfigurationHistory};
 use leader::Leader;
@@ -134,8 +135,6 @@ const FAILOVER_JITTER_MICROS_MAX: u64 = 18_750;
 /// How often the election timeout doubles after failed elections. A vote takes two writes, one at each side, and a slow
 /// disk may need a second for each.
 const ELECTION_DOUBLINGS_MAX: u32 = 3;
-/// How many bytes of old entries an idle replica removes from memory at a time.
-const RAFT_TRIM_BYTES: usize = 4 << 20;
 
 /// The settings of one replica.
 #[derive(Clone, Copy, Debug)]
@@ -279,21 +278,6 @@ pub struct Group {
     pending: OwnerReads,
     cache: CacheLimits,
     faulty: Option<&'static str>,
-}
-
-/// How many bytes of applied entries stay in memory for followers that are behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CacheLimits {
-    /// Normally.
-    pub usual_bytes: usize,
-    /// While a follower receives a checkpoint: it needs the entries after it.
-    pub pinned_bytes: usize,
-}
-
-impl Default for CacheLimits {
-    fn default() -> CacheLimits {
-        CacheLimits { usual_bytes: RAFT_CACHE_BYTES_MAX, pinned_bytes: RAFT_CACHE_PINNED_BYTES_MAX }
-    }
 }
 
 impl Group {
@@ -510,52 +494,6 @@ impl Group {
         self.applied = entry.index;
         self.trim(log::bytes_of(&entry));
         Some(entry)
-    }
-
-    /// Removes applied entries from memory that neither this replica nor, within limits, its followers need. Each call
-    /// does a bounded amount of work, but frees at least `bytes` if it can.
-    fn trim(&mut self, bytes: usize) {
-        // Without other members there are no followers that could need old entries.
-        let alone = self.history.latest().1.members().len() <= 1;
-        let mut bytes_max = if alone { 0 } else { self.cache.usual_bytes };
-        if self.log.bytes() <= bytes_max {
-            return;
-        }
-        let mut up_to = self.applied;
-        if let Role::Leader(leader) = &mut self.role
-            && !alone
-        {
-            up_to = up_to.min(leader.released());
-            // A follower that receives a checkpoint needs the entries after it, also when the checkpoint is in effect.
-            if let Some(catch_up_index) = leader.catch_up_index() {
-                self.log.trim_step(up_to.min(catch_up_index), bytes_max, bytes);
-                if self.log.bytes() > bytes_max {
-                    bytes_max = self.cache.pinned_bytes;
-                } else {
-                    leader.end_catch_up();
-                }
-            }
-        }
-        self.log.trim_step(up_to, bytes_max, bytes);
-        self.history.forget_before(self.log.before().index);
-    }
-
-    /// Removes applied entries from memory beyond `bytes_max`, even if followers still need them. They get a checkpoint
-    /// then.
-    pub fn forget(&mut self, bytes_max: usize) {
-        let up_to = match &self.role {
-            Role::Leader(leader) => leader.released().min(self.applied),
-            _ => self.applied,
-        };
-        self.log.trim(up_to, bytes_max);
-        self.history.forget_before(self.log.before().index);
-    }
-
-    /// Sets how much stays in memory for followers that are behind. Calling it from time to time also frees what an
-    /// idle group keeps beyond that.
-    pub fn set_cache(&mut self, cache: CacheLimits) {
-        self.cache = cache;
-        self.trim(RAFT_TRIM_BYTES);
     }
 
     /// The process of this group's leader has died: this replica may campaign, or vote for another, without waiting for

@@ -64,6 +64,8 @@ pub(super) struct Progress {
     pub(super) added_at: Index,
     /// Its log is durable and matches up to here.
     matched: Index,
+    /// Until it acknowledges anything or needs a checkpoint: the highest index up to which its log may match.
+    may_match: Index,
     /// The next entry to send.
     next: Index,
     /// The number of the last append sent.
@@ -90,7 +92,7 @@ pub(super) struct Progress {
     /// that is damaged too, the follower is the likely cause, and must not make the leader give up all its checkpoints.
     pub(super) damaged_checkpoints: u32,
     /// It is receiving a checkpoint, or the entries after one.
-    pub(super) is_catching_up: bool,
+    is_catching_up: bool,
     /// For how many heartbeat intervals it has not answered.
     silent_intervals: u32,
 }
@@ -103,6 +105,7 @@ impl Progress {
             added_at,
             flow: Flow::Probe { sent: None },
             matched: Index(0),
+            may_match: last,
             next: last.next(),
             number: AppendNumber(0),
             flow_since: AppendNumber(1),
@@ -183,6 +186,7 @@ impl Progress {
         if matched > self.matched {
             self.matched = matched;
             self.matched_since = self.number.next();
+            self.may_match = Index(0);
             self.stalled_intervals = 0;
         }
         self.window.acknowledge(now, timing, self.matched);
@@ -234,8 +238,25 @@ impl Progress {
 
     /// It needs entries that are no longer in memory.
     pub(super) fn needs_checkpoint(&mut self) {
-        self.is_catching_up = true;
+        // The memory for snapshot transfers is not for a follower that may be down.
+        self.is_catching_up = self.silent_intervals == 0;
+        self.may_match = Index(0);
         self.set_flow(Flow::Checkpoint(CheckpointSender::default()), self.next);
+    }
+
+    /// Whether the entries after this index may be enough to bring it up to date.
+    pub(super) fn may_catch_up_from(&self, before: Index) -> bool {
+        !matches!(self.flow, Flow::Lost) && self.matched.max(self.may_match) >= before
+    }
+
+    /// Whether it is receiving a checkpoint, or the entries after one.
+    pub(super) fn follows_snapshot(&self) -> bool {
+        self.is_catching_up && !self.is_absent()
+    }
+
+    /// If it has its checkpoint, it needs no more entries than the usual cache holds.
+    pub(super) fn end_catch_up(&mut self) {
+        self.is_catching_up &= matches!(self.flow, Flow::Checkpoint(_));
     }
 
     /// It has lost acknowledged entries, and does not count any more.
@@ -252,8 +273,7 @@ impl Progress {
         self.credit_bytes = 0;
     }
 
-    /// Whether it has been away for longer than a short interruption. Then no entries are kept and no checkpoint is
-    /// made for it.
+    /// Whether it has been away for longer than a short interruption. Then no checkpoint is made for it.
     pub(super) fn is_absent(&self) -> bool {
         self.silent_intervals > if mutant!("hiccups-taken-for-absence") { 0 } else { ABSENT_INTERVALS }
     }
@@ -269,7 +289,10 @@ impl Progress {
         }
         match &mut self.flow {
             Flow::Probe { .. } => self.repeat_probe(),
-            Flow::Checkpoint(sending) => sending.on_interval(timing),
+            Flow::Checkpoint(sending) => {
+                self.is_catching_up |= !is_silent;
+                sending.on_interval(timing);
+            }
             Flow::Replicate | Flow::Lost => {}
         }
     }

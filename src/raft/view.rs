@@ -18,7 +18,7 @@ pub struct PeerView {
     pub last_contact: Micros,
     /// It has lost entries that it had acknowledged. This leader sends it nothing more.
     pub is_lost: bool,
-    /// It is receiving a checkpoint, or the entries after one, which only this leader has kept for it.
+    /// It receives a checkpoint, or needs entries that only this leader has kept for it. It may be absent.
     pub is_catching_up: bool,
 }
 
@@ -67,7 +67,7 @@ impl Group {
             keeps_up: peer.keeps_up(self.last(), self.timing),
             last_contact: peer.last_contact,
             is_lost: matches!(peer.flow, Flow::Lost),
-            is_catching_up: peer.is_catching_up && !peer.is_absent(),
+            is_catching_up: self.keeps_entries_for(peer),
         })
     }
 

@@ -15,7 +15,8 @@ use crate::mutant::mutant;
 use crate::raft::heartbeats::HeartbeatFrame;
 use crate::raft::snapshot_transfer::{CheckpointWork, Stored};
 use crate::raft::{
-    CacheLimits, Conditions, Effects, Envelope, Group, GroupSetup, Message, Notice, RecoveredReplica, Timing,
+    CacheBudget, CacheLimits, Conditions, Effects, Envelope, Group, GroupSetup, Message, Notice, RecoveredReplica,
+    Timing,
 };
 use crate::store::Store;
 use crate::store::checkpoint::Piece;
@@ -27,17 +28,11 @@ use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::peer::PeerMessage;
 use crate::store::replica::Replica;
 use crate::types::ids::{FormatLevel, Micros, NodeId, ReplicaId, ShardId};
-use crate::types::limits::{
-    APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS, RAFT_CACHE_BYTES_MAX, RAFT_CACHE_PINNED_BYTES_MAX,
-    REPLICA_CACHE_BYTES_MIN, STORE_CACHE_PINNED_FACTOR,
-};
+use crate::types::limits::{APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 use crate::wal::Record;
 
-/// For a large shard that limit is this fraction of its state, if that is more. So a snapshot transfer succeeds as long
-/// as the shard's log grows no faster than this fraction of the rate at which checkpoints are made and sent.
-const STATE_PER_PINNED_BYTE: u64 = 4;
 /// How many replicas of a store may campaign at the same time.
 const STORE_CAMPAIGNS_MAX: usize = 64;
 
@@ -206,23 +201,19 @@ impl Store {
         (0..self.replicas.len()).for_each(|position| self.set_cache(position));
     }
 
-    /// Sets how many applied entries a group keeps in memory for lagging followers. What is written during a snapshot
-    /// transfer has to stay in memory until the follower has it. Otherwise it would need another checkpoint, again and
-    /// again. The larger the state, the longer a transfer takes.
+    /// Sets how many applied entries a group keeps in memory for lagging followers.
     pub(super) fn set_cache(&mut self, position: usize) {
-        let bytes = self.config.cache_bytes_max;
-        let least = REPLICA_CACHE_BYTES_MIN.min(bytes);
-        let (replicas, memory_bytes) = (self.replicas.len() as u64, self.memory.bytes());
-        let share = |bytes: usize, most: usize| (bytes / replicas as usize).clamp(least, most);
+        let budget = CacheBudget {
+            reserved_bytes: self.config.cache_bytes_max,
+            replicas: self.replicas.len(),
+            state_bytes: self.memory.replica_bytes(),
+            free_bytes: self.config.memory_bytes_max.saturating_sub(self.memory.bytes()),
+        };
+
         // No checkpoint of the meta shard can be made before it has the cluster map. So its first entries stay in memory.
-        let lacks_map = self.replicas[position].machine.lacks_map();
-        let usual_bytes = if lacks_map { RAFT_CACHE_BYTES_MAX } else { share(bytes, RAFT_CACHE_BYTES_MAX) };
-        let pinned_bytes = share(STORE_CACHE_PINNED_FACTOR * bytes, RAFT_CACHE_PINNED_BYTES_MAX);
-        let replica = &mut self.replicas[position];
-        let room = self.config.memory_bytes_max.saturating_sub(memory_bytes) / replicas;
-        let of_state = (replica.machine.memory_bytes() / STATE_PER_PINNED_BYTE).min(room) as usize;
-        let of_state = if mutant!("checkpoints-outdated-under-way") { 0 } else { of_state };
-        replica.group.set_cache(CacheLimits { usual_bytes, pinned_bytes: pinned_bytes.max(of_state) });
+        let Replica { group, machine, .. } = &mut self.replicas[position];
+        let limits = if machine.lacks_map() { CacheLimits::default() } else { budget.limits(machine.memory_bytes()) };
+        group.set_cache(limits);
     }
 
     /// Another node's process is down: it refused a new connection. Failover begins at once for the groups that it led.

@@ -1,6 +1,8 @@
 //! Tests of snapshot transfers: what happens between two chunks, restarts afterwards, and when leaders make checkpoints
 //! for followers.
 
+mod entry_cache;
+
 use std::rc::Rc;
 
 use super::follower::{Follower, LEADER, SHARD, STEP_MICROS, envelopes_of, quiet};
