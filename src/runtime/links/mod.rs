@@ -74,7 +74,7 @@ use crate::runtime::net::{BufferedSocket, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
-use crate::store::part::{PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::{ForwardedParts, Lane, PeerMessage, deferred, unknown_there, unsent};
@@ -83,6 +83,7 @@ use crate::types::ids::{Lsn, Micros, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::frame::Decoder;
+use former_leaders::{Leaders, Misdirected};
 use handshake::LinkError;
 use incoming::{Incoming, Visited};
 use outgoing::Outgoing;
@@ -96,14 +97,6 @@ const LINK_HANDSHAKES_MAX: usize = 64;
 const LINKS_OF_STORE_MAX: usize = 4;
 /// A node that has sent something within this time is known to run.
 const LAST_SEEN_MICROS_MAX: u64 = 1_000_000;
-
-/// Parts that were sent to other stores than the new leader of their shard.
-struct Superseded {
-    since: Micros,
-    check_at: Micros,
-    parts: Vec<(Ticket, StoreLocation)>,
-    new_leader: StoreLocation,
-}
 
 /// The link that a timer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,7 +139,9 @@ pub struct Links {
     /// By which connection each store sent its last parts. Answers go there.
     answer_links: BTreeMap<StoreLocation, LinkId>,
     forwarded: ForwardedParts,
-    superseded: VecDeque<Superseded>,
+    leaders: Leaders,
+    /// With the time of the next check, ascending.
+    misdirected: VecDeque<(Micros, Misdirected)>,
     /// When links have to be looked at.
     timers: BTreeSet<(Micros, Timer)>,
     /// When the first of the other waits ends, or earlier.
@@ -190,7 +185,8 @@ impl Links {
             next_copy_warning: Micros(0),
             answer_links: BTreeMap::new(),
             forwarded: ForwardedParts::default(),
-            superseded: VecDeque::new(),
+            leaders: Leaders::default(),
+            misdirected: VecDeque::new(),
             timers: BTreeSet::new(),
             wait_deadline: None,
             arrived: Vec::new(),
@@ -264,7 +260,8 @@ impl Links {
     /// Sends a part of a request. If it cannot be sent, returns the answer for the gateway.
     #[allow(clippy::result_large_err, reason = "the part itself comes back")]
     pub fn request(&mut self, now: Micros, to: StoreLocation, part: PartRequest) -> Result<(), PartReply> {
-        if !self.is_started {
+        let is_misdirected = self.leaders.is_misdirected(&part, to);
+        if !self.is_started || (is_misdirected && self.hangs(now, to)) {
             return Err(unsent(part));
         }
         let route = Route { to, purpose: Purpose::Messages };
@@ -288,6 +285,9 @@ impl Links {
         self.encoder.part(queue, &part);
         link.note_part(now);
         self.forwarded.sent(to, &part);
+        if is_misdirected {
+            self.watch_part(now, to, &part);
+        }
         self.dirty_outgoing.insert(route);
         Ok(())
     }
@@ -367,10 +367,14 @@ impl Links {
             return self.watch(route);
         }
         let was_open = link.is_open();
-        let (arrived, forwarded) = (&mut self.arrived, &mut self.forwarded);
-        let mut take = |event: LinkEvent| match &event {
-            LinkEvent::Reply(reply) if !forwarded.answered(route.to, reply) => {}
-            _ => arrived.push(event),
+        let mut take = |event: LinkEvent| {
+            if let LinkEvent::Reply(reply) = &event {
+                if !self.forwarded.answered(route.to, reply) {
+                    return;
+                }
+                self.leaders.note_reply(route.to, reply);
+            }
+            self.arrived.push(event);
         };
         match link.visit(now, &self.greeter, route, allowance, &mut take) {
             Ok(true) => self.inbox.wake(Source::LinkTo(route)),

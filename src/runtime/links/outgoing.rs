@@ -177,6 +177,11 @@ impl Outgoing {
         self.awaited_since.unwrap_or(self.last_seen_at)
     }
 
+    /// Whether the connection is open, and nothing has arrived on it since a part was sent.
+    pub(super) fn awaits_reply(&self) -> bool {
+        self.is_open() && self.awaited_since.is_some()
+    }
+
     /// A part is sent.
     pub(super) fn note_part(&mut self, now: Micros) {
         self.note_data(now);

@@ -60,8 +60,8 @@ impl Links {
         let late = self.strangers.iter().filter(|id| deadline_of(id).is_none_or(|at| at <= now));
         late.copied().collect::<Vec<_>>().into_iter().for_each(|id| self.end(id));
         let hello = self.strangers.first().and_then(|id| self.incoming.get(id)?.deadline());
-        let superseded = self.superseded.front().map(|one| one.check_at);
-        self.wait_deadline = hello.into_iter().chain(superseded).chain(self.draining.values().copied()).min();
+        let misdirected = self.misdirected.front().map(|(check_at, _)| *check_at);
+        self.wait_deadline = hello.into_iter().chain(misdirected).chain(self.draining.values().copied()).min();
     }
 
     fn tick_outgoing(&mut self, now: Micros, route: Route) {

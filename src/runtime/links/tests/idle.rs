@@ -30,7 +30,7 @@ fn is_open(from: &Peer, to: &Peer) -> bool {
     from.links.outgoing.get(&Route { to: to.at, purpose: Purpose::Messages }).is_some_and(Outgoing::is_open)
 }
 
-fn part(from: &Peer) -> PartRequest {
+pub(super) fn part(from: &Peer) -> PartRequest {
     let ticket = Ticket { origin: from.at, slot: 0, generation: 0, part: 0 };
     PartRequest { ticket, shard: ShardId::META, body: PartBody::ListNamespaces }
 }

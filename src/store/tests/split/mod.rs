@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
-use crate::raft::{Envelope, Group, Message};
+use crate::raft::{Envelope, Group, Message, Timing};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
@@ -315,5 +315,38 @@ fn nothing_is_split_below_the_format_level_or_on_a_full_disk() {
     for is_full in [true, false] {
         cluster.hosts[leader].store.disk_health.note_full(location(follower), is_full);
         assert_eq!(begins(&mut cluster), !is_full);
+    }
+}
+
+#[test]
+fn after_a_hang_at_any_step_the_other_nodes_learn_leaders_within_a_failover() {
+    for role in 0..3 {
+        for steps in 0.. {
+            let mut cluster = ClusterHost::with_parent(3);
+            let hung = cluster.roles()[role];
+            cluster.order(PARENT);
+            (0..steps).for_each(|_| cluster.step());
+            let is_last_step = CHILDREN.iter().all(|child| cluster.leader(*child).is_some());
+
+            cluster.down.insert(hung);
+            cluster.advance(Timing::default().failover_micros());
+
+            // The links free the parts at the hung node by the leader that was reported last.
+            let shards = if cluster.split_nodes().is_empty() { &[PARENT][..] } else { &CHILDREN };
+            for (&shard, node) in shards.iter().flat_map(|shard| [1, 2].map(|offset| (shard, (hung + offset) % 3))) {
+                let reported = cluster.events.iter().rev().find_map(|(at, event)| match *event {
+                    ReplicaEvent::Follows { shard: of, leader } if (*at, of) == (node, shard) => Some(leader),
+                    _ => None,
+                });
+                let leader = cluster.leader(shard).map(location);
+                assert!(leader.is_some() && reported == leader, "role {role}, step {steps}, shard {shard}");
+            }
+            cluster.count(shards);
+            cluster.down.clear();
+            cluster.assert_counts(hung, shards, 2);
+            if is_last_step {
+                break;
+            }
+        }
     }
 }
