@@ -16,7 +16,7 @@ mod turn;
 pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
-pub use network::NETWORK;
+pub use network::{NETWORK, SICK_NODES};
 pub use splits::SPLITS;
 pub use turn::TURN;
 
@@ -738,14 +738,27 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
 
 /// All bugs.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, EVENTS, CORE, CORE_CAUGHT_BY_TESTS, SPLITS, COMPRESSION, ID_BACKUPS, CAUGHT_BY_TESTS]
-        .into_iter()
-        .flatten()
+    [
+        NODE,
+        CLUSTER,
+        TURN,
+        NETWORK,
+        SICK_NODES,
+        EVENTS,
+        CORE,
+        CORE_CAUGHT_BY_TESTS,
+        SPLITS,
+        COMPRESSION,
+        ID_BACKUPS,
+        CAUGHT_BY_TESTS,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, EVENTS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

@@ -6,10 +6,14 @@
 use std::sync::Arc;
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
+use super::health::{HealthReport, Mark};
 use super::state::ClusterState;
 use crate::types::cluster::{LoadReport, NodeDescription, Placement};
 use crate::types::ids::{EntryId, FormatLevel, NodeId, Revision, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
+
+/// The size of [`ControlMessage::LargeProbe`]: more than a jumbo frame.
+pub const LARGE_PROBE_BYTES: usize = 16 << 10;
 
 /// A message from or to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +54,12 @@ pub enum ControlMessage {
     Leaders(Vec<(ShardId, (StoreLocation, Term))>),
     /// A store asks the controller to evict these sessions. Needs [`FormatLevel::IDLE_SESSIONS`].
     IdleSessions(Vec<SessionId>),
+    /// A store tells the controller what it has observed. Needs [`FormatLevel::SICK_NODES`], like the next two.
+    Health(Box<HealthReport>),
+    /// The controller tells a store all sick nodes.
+    Marks(Vec<Mark>),
+    /// Padding that tests a link with full packets. It has no reply: if it is not delivered, its connection times out.
+    LargeProbe,
 }
 
 /// The new leader of a shard.
@@ -108,6 +118,9 @@ impl ControlMessage {
             ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
             ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
             ControlMessage::IdleSessions(_) => FormatLevel::IDLE_SESSIONS,
+            ControlMessage::Health(_) | ControlMessage::Marks(_) | ControlMessage::LargeProbe => {
+                FormatLevel::SICK_NODES
+            }
             ControlMessage::Poll(_)
             | ControlMessage::Cluster(_)
             | ControlMessage::Report(_)
@@ -133,6 +146,9 @@ const SPLITS: u8 = 41;
 const ANNOUNCE: u8 = 50;
 const LEADERS: u8 = 51;
 const IDLE_SESSIONS: u8 = 60;
+const HEALTH: u8 = 61;
+const MARKS: u8 = 62;
+const LARGE_PROBE: u8 = 63;
 
 impl Encode for ControlMessage {
     fn put(&self, out: &mut Vec<u8>) {
@@ -199,6 +215,18 @@ impl Encode for ControlMessage {
                 out.push(IDLE_SESSIONS);
                 sessions.put(out);
             }
+            ControlMessage::Health(report) => {
+                out.push(HEALTH);
+                report.put(out);
+            }
+            ControlMessage::Marks(marks) => {
+                out.push(MARKS);
+                marks.put(out);
+            }
+            ControlMessage::LargeProbe => {
+                out.push(LARGE_PROBE);
+                out.resize(out.len() + LARGE_PROBE_BYTES, 0);
+            }
         }
     }
 
@@ -220,6 +248,9 @@ impl Encode for ControlMessage {
             SPLIT => ControlMessage::Split(Encode::take(rest)?),
             SPLITS => ControlMessage::Splits(Encode::take(rest)?),
             IDLE_SESSIONS => ControlMessage::IdleSessions(Encode::take(rest)?),
+            HEALTH => ControlMessage::Health(Box::new(Encode::take(rest)?)),
+            MARKS => ControlMessage::Marks(Encode::take(rest)?),
+            LARGE_PROBE if rest.take_rest().len() == LARGE_PROBE_BYTES => ControlMessage::LargeProbe,
             _ => return Err(DecodeError("unknown message of the controller")),
         })
     }

@@ -11,6 +11,7 @@
 
 pub mod codec;
 pub mod control;
+pub mod health;
 mod membership;
 pub mod namespaces;
 mod placement;

@@ -1,4 +1,4 @@
-//! Bugs that take a slow network or disk for a dead one.
+//! Bugs that take a slow network or disk for a dead one, or a sick node for a healthy one.
 
 use super::Mutant;
 
@@ -12,4 +12,11 @@ pub const NETWORK: &[Mutant] = &[
     Mutant { name: "probes-repeat-their-entries", what: "a probe's entries are sent again with every heartbeat" },
     Mutant { name: "slow-chunks-sent-again", what: "chunks of a snapshot are sent again after 100 ms without a reply" },
     Mutant { name: "stalled-leaders-step-down", what: "a leader with a stalled disk steps down without a successor" },
+];
+
+/// The simulator must find them in worlds with a sick node.
+pub const SICK_NODES: &[Mutant] = &[
+    Mutant { name: "heartbeats-taken-for-progress", what: "a leader whose links stall keeps its shards" },
+    Mutant { name: "stalled-links-not-probed", what: "a node gets its shards back while it loses large packets" },
+    Mutant { name: "sick-nodes-lead", what: "the controller marks no node" },
 ];

@@ -29,6 +29,15 @@ impl Group {
         self.finish(effects);
     }
 
+    /// Gives up the leadership without a successor. This replica has the longest log and would win again, so it does not
+    /// campaign until the other voters have had time for an election. It still votes.
+    pub fn step_down(&mut self, now: Micros, effects: &mut Effects) {
+        if self.is_leader() {
+            self.become_follower(now, None, effects);
+            self.election_at = self.election_at.plus(self.timing.failover_micros());
+        }
+    }
+
     /// Starts a pre-vote.
     pub(super) fn pre_campaign(&mut self, now: Micros, effects: &mut Effects) {
         if self.history.latest().1.is_sole_voter(self.me) {

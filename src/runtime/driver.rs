@@ -8,6 +8,7 @@
 //! store's thread, as in Redis, is no faster either.
 
 mod host;
+mod pauses;
 mod shard_events;
 mod slow_log;
 mod warning_log;
@@ -49,6 +50,7 @@ use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::types::warning::Warning;
 use crate::wal::DiskDone;
+use pauses::{PauseMeter, thread_cpu_micros};
 use slow_log::SlowLog;
 use warning_log::WarningLog;
 use zone_check::ZoneCheck;
@@ -119,6 +121,7 @@ pub struct LoopState {
     metrics: Metrics,
     warnings: WarningLog,
     slow_log: SlowLog,
+    pauses: PauseMeter,
     zones: ZoneReader,
     zone_check: ZoneCheck,
     reported_log: bool,
@@ -260,7 +263,11 @@ impl Driver {
         let ended = self.clock.now();
         self.state.metrics.turns += 1;
         self.state.metrics.busy_micros += ended.0 - now.0;
-        self.state.slow_log.note_turn(now.min(self.state.wake_at), ended);
+        let due_at = now.min(self.state.wake_at);
+        self.state.slow_log.note_turn(due_at, ended);
+        if let Some(micros) = self.state.pauses.note_turn(due_at, ended, thread_cpu_micros) {
+            core.store.step(now, Input::Paused(micros));
+        }
         let long_reads_from = self.schedule_long_reads(now, ended, has_read, core);
         let deadlines = [
             core.deadline(),
@@ -406,6 +413,7 @@ impl Driver {
                 }
                 LinkEvent::Reply(reply) => core.gateway.answer(reply),
                 LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
+                LinkEvent::TimedOut { to, age_micros } => core.store.step(now, Input::LinkTimedOut { to, age_micros }),
                 LinkEvent::NodeDown(node) => {
                     tracing::info!(store = self.id.0, node = node.0, "a peer node's process has ended");
                     core.peer_down(now, node);

@@ -49,4 +49,4 @@ mod world;
 pub use disk::Faults;
 pub use report::{Report, Violation};
 pub use sabotage::Sabotage;
-pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits, slow_seed};
+pub use world::{Tracer, World, run, run_sabotaged, search, seed_with_splits, sick_seed, slow_seed};

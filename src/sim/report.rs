@@ -118,6 +118,7 @@ report! {
     clock_jumps: "jumps of the server's clock",
     suspensions: "processes suspended",
     slow_worlds: "slow worlds without faults",
+    sick_nodes: "sick nodes",
     disk_stalls: "stalls of all disks",
     bulk_batches: "batches of bulk loads",
     links_made: "connections of real clients made",

@@ -54,6 +54,7 @@ impl Store {
             PeerMessage::Heartbeats { beats, disk_full, memory_full } => {
                 self.memory.note_full(self.now, from, memory_full);
                 self.disk_health.note_full(from, disk_full);
+                self.health.links.note_heartbeats(self.now, from);
                 let frame = HeartbeatFrame { to: self.cluster.here, beats };
                 frame.envelopes().for_each(|envelope| self.receive_raft(from, envelope));
             }
@@ -219,6 +220,7 @@ impl Store {
     /// Another node's process is down: it refused a new connection. Failover begins at once for the groups that it led.
     pub(super) fn peer_down(&mut self, node: NodeId) {
         self.elections.expect(self.now);
+        self.health.links.note_process_end(node);
         for position in 0..self.replicas.len() {
             let replica = &mut self.replicas[position];
             if replica.leader_location().is_some_and(|leader| leader.node == node) {
@@ -244,8 +246,9 @@ impl Store {
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
             let may_idle =
                 knows_idle_groups && !(shard == ShardId::META && self.cluster.must_replace_controller_fast());
+            let is_sick = self.health.marks.of(self.now, self.cluster.here.node).is_some();
             let replica = &mut self.replicas[position];
-            let leads_last = disk_full || replica.checks.is_quarantined;
+            let leads_last = disk_full || is_sick || replica.checks.is_quarantined;
             let conditions = Conditions { log_stalled, campaigns_full, leads_last, may_idle };
             replica.timer = None;
             replica.group.set_timing(self.latencies.timing());

@@ -42,6 +42,15 @@ pub enum Input {
     PeerDown(NodeId),
     /// A round trip to another node has taken this many microseconds.
     RoundTrip(NodeId, u64),
+    /// The kernel has ended a connection, because no byte was acknowledged for seconds.
+    LinkTimedOut {
+        /// The store at its other end.
+        to: StoreLocation,
+        /// For how long it was open.
+        age_micros: u64,
+    },
+    /// The store had work, and did not run for this many microseconds.
+    Paused(u64),
     /// Where a shard's replicas should be. Only the shard's leader acts on it, and the next leader may not know it. So the
     /// sender repeats it until the shard's configuration follows it.
     Relocate {

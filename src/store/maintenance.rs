@@ -16,14 +16,24 @@ impl Store {
     pub(super) fn run_maintenance(&mut self, position: usize) {
         // The cache for lagging followers shrinks when the counters have grown.
         self.set_cache(position);
+        let probes = self.health.probes(self.now, &self.cluster);
+        self.send_all(probes);
         let replica = &mut self.replicas[position];
         replica.expire_proposals(self.now, &mut self.output.replies);
         if !replica.group.is_leader() {
             return replica.query_membership(self.now, &self.cluster, &mut self.output.peers);
         }
-        if replica.checks.is_quarantined {
+
+        // A leader that cannot replicate cannot transfer its leadership either: no successor would get the log.
+        replica.commits.observe(self.now, &replica.group);
+        self.health.watch_followers(self.now, self.latencies.timing(), replica);
+        if self.followers(&self.replicas[position]).need_another_leader() {
+            return self.replicas[position].group.step_down(self.now, &mut self.effects);
+        }
+        if self.replicas[position].checks.is_quarantined {
             return self.transfer_to_successor(position);
         }
+
         self.announce_leader(position);
         let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
         // It was refused if leadership was being transferred, and the shard may have applied nothing since.
@@ -41,9 +51,9 @@ impl Store {
             return self.transfer_to_successor(position);
         }
         self.run_checks(position);
-        let should_not_lead =
-            self.disk_health.was_full_lately(self.now) || self.cluster.is_drained(self.cluster.here.node);
+
         let followers = self.followers(&self.replicas[position]);
+        let should_not_lead = self.disk_health.was_full_lately(self.now) || !followers.is_fit(self.cluster.here);
         if should_not_lead && followers.successor().is_some_and(|to| followers.is_fit_to_lead(to)) {
             self.transfer_to_successor(position);
         } else {
@@ -109,6 +119,7 @@ impl Store {
             leader,
             latencies: &self.latencies,
             disks: &self.disk_health,
+            health: &self.health,
             cluster: &self.cluster,
         }
     }

@@ -108,6 +108,7 @@ use counting::memory_use::MemoryUse;
 use health::disks::DiskHealth;
 use health::elections::Elections;
 pub use health::latencies::Latencies;
+use health::sick_nodes::NodeHealth;
 use membership::Membership;
 use meta::cluster_clock::ClusterClock;
 use meta::cluster_view::{ClusterView, MetaLeader};
@@ -251,6 +252,7 @@ pub struct Store {
     reads: Reads,
     schedule: Schedule,
     disk_health: DiskHealth,
+    health: NodeHealth,
     older_backups: OlderBackups,
     /// What scrubbing has found.
     findings: Findings,
@@ -333,6 +335,7 @@ impl Store {
             reads: Reads::default(),
             schedule: Schedule::default(),
             disk_health: DiskHealth::new(now),
+            health: NodeHealth::default(),
             older_backups: OlderBackups::default(),
             findings: Findings::default(),
             sessions: SessionExpiry::default(),
@@ -404,6 +407,12 @@ impl Store {
             Input::Peer(from, message) => self.peer(from, message),
             Input::PeerDown(node) => self.peer_down(node),
             Input::RoundTrip(node, micros) => self.latencies.note_round_trip(self.now, node, micros),
+            Input::LinkTimedOut { to, age_micros } => {
+                if self.health.links.note_timeout(self.now, to, age_micros) {
+                    self.report_health();
+                }
+            }
+            Input::Paused(micros) => self.health.speed.note_pause(micros),
             Input::SessionsExpired(expired_up_to) => self.expire_sessions(expired_up_to),
             Input::SessionsEnded(ranges) => self.refuse_ended_sessions(&ranges),
             Input::Relocate { shard, placement } => self.relocate(shard, placement),
@@ -619,7 +628,9 @@ impl Store {
             return;
         }
         if self.wal.durable() > durable {
-            self.latencies.note_log_write(bytes, self.disk_health.log_waits_micros(self.now));
+            let micros = self.disk_health.log_waits_micros(self.now);
+            self.latencies.note_log_write(bytes, micros);
+            self.health.speed.note_log_write(bytes, micros);
             self.disk_health.log_progressed(self.now);
         }
         self.checkpoints.free_obsolete(&mut self.wal);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::namespaces::Namespaces;
 use crate::store::Store;
+use crate::store::health::commits;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
@@ -29,6 +30,8 @@ impl Store {
             warnings.push(Warning { kind: WarningKind::DiskSpace, text: text.into() });
         }
         warnings.extend(self.elections.warning(self.now));
+        let stopped = self.replicas.iter().filter(|replica| replica.commits.has_stopped(self.now, &replica.group));
+        warnings.extend(commits::warning(stopped.map(|replica| replica.shard)));
         warnings.extend(read_only_warning(&self.cluster, &self.wal));
         warnings.extend(self.findings.warning(&self.cluster));
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
@@ -36,6 +39,7 @@ impl Store {
             && let Some(meta) = self.replicas[0].machine.meta()
         {
             warnings.extend(self.controller.warnings(self.now).cloned());
+            warnings.extend(self.health.marks.warnings(self.now, &meta.cluster));
             warnings.extend(meta.restore_warning());
             warnings.extend(names_warning(meta.registry.names()));
             warnings.extend(nodes_warning(meta.cluster.nodes().len()));

@@ -192,6 +192,8 @@ impl FormatLevel {
     pub const IDLE_SESSIONS: FormatLevel = FormatLevel(8);
     /// Dropping a namespace forgets the names of its sessions.
     pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
+    /// The controller marks sick nodes, so that other nodes lead.
+    pub const SICK_NODES: FormatLevel = FormatLevel(8);
     /// The highest level that this program knows.
     pub const NEWEST: FormatLevel = FormatLevel(8);
 }

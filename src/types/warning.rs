@@ -41,6 +41,10 @@ pub enum WarningKind {
     SessionNames,
     /// Most node numbers are used.
     NodeNumbers,
+    /// A node runs but should not lead: its links stall, it flaps, or it is much slower than its peers.
+    SickNode,
+    /// A shard has a leader, and commits nothing.
+    CommitsStalled,
 }
 
 impl WarningKind {
@@ -68,6 +72,8 @@ impl WarningKind {
             WarningKind::TimeZoneRules,
             WarningKind::SessionNames,
             WarningKind::NodeNumbers,
+            WarningKind::SickNode,
+            WarningKind::CommitsStalled,
         ])
     }
 
@@ -92,6 +98,8 @@ impl WarningKind {
             WarningKind::TimeZoneRules => "time_zone_rules",
             WarningKind::SessionNames => "session_names",
             WarningKind::NodeNumbers => "node_numbers",
+            WarningKind::SickNode => "sick_node",
+            WarningKind::CommitsStalled => "commits_stalled",
             WarningKind::Other => "other",
         }
     }

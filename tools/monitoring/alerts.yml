@@ -85,6 +85,23 @@ groups:
           summary: 'Leaders keep timing out, as seen from {{ $labels.instance }}'
           description: 'Run `dkc status`. Look for packet loss or paused machines, or raise --election-timeout.'
 
+      - alert: DkcCommitsStalled
+        expr: dkc_warning{kind="commits_stalled"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'A shard that {{ $labels.instance }} leads has stopped committing'
+          description: >-
+            Run `dkc status`. Check the disks of its replicas, and the MTU between their nodes.
+
+      - alert: DkcSickNode
+        expr: dkc_warning{kind="sick_node"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A node leads no shards, because it is slow, flaps or has stalled links'
+          description: >-
+            `dkc status` names the node and the reason. See "A sick node" in docs/operating/troubleshooting.md.
+
       - alert: DkcLinkDown
         expr: max without (store) (dkc_relayed_peers) > 0
         for: 5m

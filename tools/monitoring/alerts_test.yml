@@ -290,6 +290,18 @@ tests:
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="time_zone_rules"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcTimeZoneRulesDiffer"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="commits_stalled"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcCommitsStalled"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="sick_node"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcSickNode"}', value: 1}]}
   - name: an invalid certificate is in use
     interval: 1m
     input_series:

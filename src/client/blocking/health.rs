@@ -193,6 +193,9 @@ impl Survey {
     pub fn severity_of(&self, kind: WarningKind) -> Severity {
         match kind {
             WarningKind::Zones if self.status.as_ref().is_some_and(has_too_few_zones) => Severity::Notice,
+            // It lasts for the rest of the cluster's life, and must not block the scripts that wait for health.
+            WarningKind::NodeNumbers => Severity::Notice,
+            WarningKind::CommitsStalled => Severity::Critical,
             _ => Severity::Warning,
         }
     }

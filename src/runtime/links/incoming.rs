@@ -93,6 +93,10 @@ impl Incoming {
         self.socket.waiting_bytes() == 0
     }
 
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.socket.has_timed_out()
+    }
+
     /// Until when it has to introduce itself.
     pub(super) fn deadline(&self) -> Option<Micros> {
         self.from.is_none().then(|| self.since.plus(LINK_HANDSHAKE_MICROS_MAX))

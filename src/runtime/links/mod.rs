@@ -453,6 +453,8 @@ impl Links {
             self.outgoing.remove(&Route { purpose: Purpose::Control, ..route });
         }
         let Some(link) = self.outgoing.get_mut(&route) else { return };
+        self.arrived
+            .extend(link.timed_out_after(now).map(|age_micros| LinkEvent::TimedOut { to: route.to, age_micros }));
         if !was_reached {
             link.note_not_reached();
         }
@@ -641,7 +643,11 @@ impl Links {
     /// A connection from another store has ended.
     fn end(&mut self, id: LinkId) {
         self.strangers.remove(&id);
-        if let Some((from, start)) = self.incoming.remove(&id).and_then(|link| link.from()) {
+        if let Some(link) = self.incoming.remove(&id)
+            && let Some((from, start)) = link.from()
+        {
+            // A large reply may have stalled it. That only starts the probes, because a relay may be at fault.
+            self.arrived.extend(link.has_timed_out().then_some(LinkEvent::TimedOut { to: from, age_micros: u64::MAX }));
             self.incoming_by_store.remove(&(from, id));
             self.greeter.handshake.note_closed(from, start);
         }

@@ -260,6 +260,12 @@ impl Outgoing {
         matches!(self.state, State::Resting(until) if until <= now)
     }
 
+    /// The age of a direct connection that the kernel has ended by a timeout.
+    pub(super) fn timed_out_after(&self, now: Micros) -> Option<u64> {
+        let State::Open(stream) = &self.state else { return None };
+        (stream.socket.has_timed_out() && self.path == Path::Direct).then(|| now.0.saturating_sub(self.opened_at.0))
+    }
+
     /// The connection has broken. Returns whether to connect again at once: if it was open, but not if it breaks again
     /// and again soon after opening.
     pub(super) fn should_reconnect(&mut self, now: Micros) -> bool {

@@ -35,6 +35,13 @@ pub enum LinkEvent {
     NodeDown(NodeId),
     /// A ping to a node was answered after this many microseconds.
     RoundTrip(NodeId, u64),
+    /// The kernel has ended a connection, because no byte was acknowledged for seconds.
+    TimedOut {
+        /// The store at its other end.
+        to: StoreLocation,
+        /// For how long it was open.
+        age_micros: u64,
+    },
 }
 
 /// The receiving half of a link: bytes become frames.

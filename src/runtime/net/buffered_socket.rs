@@ -33,6 +33,8 @@ pub(in crate::runtime) struct BufferedSocket {
     ahead_bytes: [u8; AHEAD_BYTES],
     /// Whether the last bytes that came would have fit there.
     gets_little: bool,
+    /// Whether the kernel has ended the connection with `ETIMEDOUT`.
+    has_timed_out: bool,
     tls: Option<Box<Encryption>>,
 }
 
@@ -73,6 +75,7 @@ impl BufferedSocket {
             ahead,
             ahead_bytes,
             gets_little: false,
+            has_timed_out: false,
             tls: None,
         })
     }
@@ -102,7 +105,9 @@ impl BufferedSocket {
                 decoder.space(count)[..count].copy_from_slice(&self.ahead_bytes[..count]);
                 (received, count)
             }
-            None if self.registration.has_bytes() => read(&self.stream, &self.registration, decoder.space(bytes)),
+            None if self.registration.has_bytes() => {
+                read(&self.stream, &self.registration, &mut self.has_timed_out, decoder.space(bytes))
+            }
             None => return Received::Nothing,
         };
         self.gets_little = count < AHEAD_BYTES;
@@ -113,7 +118,7 @@ impl BufferedSocket {
     /// Receives once for the next [`BufferedSocket::receive`], if little will probably come.
     pub(in crate::runtime) fn receive_ahead(&mut self) {
         if self.gets_little && self.ahead.is_none() && self.registration.has_bytes() {
-            let result = read(&self.stream, &self.registration, &mut self.ahead_bytes);
+            let result = read(&self.stream, &self.registration, &mut self.has_timed_out, &mut self.ahead_bytes);
             // If nothing came, the socket may be reported again before it is read.
             self.ahead = Some(result).filter(|(received, _)| *received != Received::Nothing);
         }
@@ -124,7 +129,7 @@ impl BufferedSocket {
         let mut received = Received::Some;
         // Bounded, because the other side may send without end.
         for _ in 0..DISCARDS_MAX {
-            received = read(&self.stream, &self.registration, &mut [0; 4_096]).0;
+            received = read(&self.stream, &self.registration, &mut self.has_timed_out, &mut [0; 4_096]).0;
             if received != Received::Some {
                 break;
             }
@@ -153,7 +158,10 @@ impl BufferedSocket {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.has_timed_out |= error.kind() == ErrorKind::TimedOut;
+                    return Err(error);
+                }
             }
         }
         self.forget_sent();
@@ -220,9 +228,19 @@ impl BufferedSocket {
     pub(in crate::runtime) fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
+
+    /// Whether the connection has ended because the other side acknowledged nothing.
+    pub(in crate::runtime) fn has_timed_out(&self) -> bool {
+        self.has_timed_out
+    }
 }
 
-fn read(mut stream: &TcpStream, registration: &EpollRegistration, space: &mut [u8]) -> (Received, usize) {
+fn read(
+    mut stream: &TcpStream,
+    registration: &EpollRegistration,
+    has_timed_out: &mut bool,
+    space: &mut [u8],
+) -> (Received, usize) {
     registration.calls().receives.update(|calls| calls + 1);
     match stream.read(space) {
         Ok(0) => (Received::End, 0),
@@ -238,7 +256,10 @@ fn read(mut stream: &TcpStream, registration: &EpollRegistration, space: &mut [u
             (Received::Nothing, 0)
         }
         Err(error) if error.kind() == ErrorKind::Interrupted => (Received::Some, 0),
-        Err(_) => (Received::Broken, 0),
+        Err(error) => {
+            *has_timed_out |= error.kind() == ErrorKind::TimedOut;
+            (Received::Broken, 0)
+        }
     }
 }
 

@@ -100,8 +100,8 @@ use old_disks::OldDisks;
 use peers::Peers;
 use raw_clients::RawClient;
 use shape::{Shape, fit_timing, hardware, has_one_node, memory_limits, store_config};
-pub use slow::slow_seed;
 use slow::{Traffic, is_slow};
+pub use slow::{sick_seed, slow_seed};
 use splits::Splits;
 pub use splits::seed_with_splits;
 use users::Admins;
@@ -211,6 +211,7 @@ pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
         _ if mutant::EVENTS.contains(mutant) => {
             (has_one_node(number) && World::new(number, Sabotage::None, None).workload.has_events()).then_some(number)
         }
+        _ if mutant::SICK_NODES.contains(mutant) => Some(sick_seed(number)),
         _ if mutant::TURN.contains(mutant) || mutant::NETWORK.contains(mutant) => Some(slow_seed(number)),
         _ => (has_one_node(number) == of_one_node && !is_slow(number)).then_some(number),
     };

@@ -212,6 +212,8 @@ impl World {
         let until = self.now.plus(micros);
         let Some(process) = &mut self.nodes[node].process else { return };
         process.suspended_until = until;
+        let now = process.clocks.monotonic(self.now);
+        process.stores.iter_mut().for_each(|core| core.store.step(now, Input::Paused(micros)));
         self.report.suspensions += 1;
         self.note(&format!("node {node} is suspended until {until}"));
     }

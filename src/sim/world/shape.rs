@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::levels::Levels;
-use super::slow::is_slow;
+use super::slow::{is_sick, is_slow};
 use super::{AMPLE_MEMORY_BYTES, CLUSTER};
 use crate::cluster::ClusterMap;
 use crate::counters::HashSecret;
@@ -62,6 +62,7 @@ impl Shape {
 pub(super) fn hardware(seed: u64, nodes: usize) -> Vec<Hardware> {
     let prng = &mut Prng::new(mix(seed ^ 0x4a2d));
     match if is_slow(seed) { 0 } else { prng.below(16) } {
+        0 if is_sick(seed) => vec![Hardware::random(prng, 16); nodes],
         0 => Hardware::of_nodes(prng, nodes, 1),
         1..=5 => Hardware::of_nodes(prng, nodes, 16),
         _ => vec![Hardware::default(); nodes],

@@ -1,15 +1,21 @@
 //! A leader's view of its followers: which keep up, and which should lead next.
 
+use crate::cluster::health::Sickness;
 use crate::mutant::mutant;
 use crate::raft::PeerView;
+use crate::raft::quorum::{self, VoteCount};
 use crate::store::health::disks::DiskHealth;
 use crate::store::health::latencies::Latencies;
+use crate::store::health::sick_nodes::NodeHealth;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::types::cluster::{MemberLoad, ShardLoad, since};
 use crate::types::ids::{Index, Micros, ReplicaId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
+
+/// A leader with stalled links steps down when it has committed nothing for this time.
+const STEP_DOWN_MICROS: u64 = 1_000_000;
 
 /// The followers of one replica at one moment. A replica that does not lead has none.
 #[derive(Clone, Copy)]
@@ -18,6 +24,7 @@ pub(in crate::store) struct Followers<'a> {
     pub(crate) leader: &'a Replica,
     pub(crate) latencies: &'a Latencies,
     pub(crate) disks: &'a DiskHealth,
+    pub(crate) health: &'a NodeHealth,
     pub(crate) cluster: &'a ClusterView,
 }
 
@@ -49,13 +56,38 @@ impl Followers<'_> {
         able.max_by_key(|peer| (self.is_fit_to_lead(peer.replica), peer.matched, peer.replica)).map(|peer| peer.replica)
     }
 
-    /// Whether a follower's disk has room, and its node is not drained.
+    /// Whether a follower's disk has room, and its node is neither drained nor sick.
     pub(crate) fn is_fit_to_lead(&self, follower: ReplicaId) -> bool {
         self.leader.locate(follower).is_some_and(|at| self.is_fit(at))
     }
 
-    fn is_fit(&self, store: StoreLocation) -> bool {
-        !self.disks.is_full_at(store) && !self.cluster.is_drained(store.node)
+    pub(crate) fn is_fit(&self, store: StoreLocation) -> bool {
+        !self.disks.is_full_at(store)
+            && !self.cluster.is_drained(store.node)
+            && self.health.marks.of(self.now, store.node).is_none()
+    }
+
+    /// Whether stalled links keep the leader from committing, and the other voters can elect a leader among themselves.
+    pub(crate) fn need_another_leader(&self) -> bool {
+        let Followers { now, leader, health, .. } = *self;
+        if leader.commits.stalled_micros(now, &leader.group) < STEP_DOWN_MICROS
+            || mutant!("heartbeats-taken-for-progress")
+        {
+            return false;
+        }
+
+        let (_, configuration) = leader.group.configuration();
+        let is_quorum = |counts: &dyn Fn(ReplicaId) -> bool| {
+            quorum::tally(configuration, |voter| Some(counts(voter))) == VoteCount::Won
+        };
+        let gets_data =
+            |voter| leader.locate(voter).is_some_and(|at| health.links.stalled().all(|node| node != at.node));
+        let is_recent = |peer: &PeerView| since(now, peer.last_contact) <= self.latencies.timing().quorum_micros();
+        let replies = |voter| leader.group.peers().any(|peer| peer.replica == voter && is_recent(&peer));
+
+        // Only other nodes notice a loss of incoming packets, and the mark tells it.
+        let is_marked = health.marks.of(now, self.cluster.here.node) == Some(Sickness::StalledLinks);
+        (is_marked || !is_quorum(&gets_data)) && is_quorum(&replies)
     }
 
     /// The follower in the preferred leader's store, if it should take over now. This spreads the leaders again after a restart.
@@ -114,7 +146,8 @@ mod tests {
         for (full, fit) in [(2, 3), (3, 2)] {
             let mut disks = DiskHealth::new(NOW);
             disks.note_full(node_at(full), true);
-            let followers = Followers { now: NOW, leader, latencies, disks: &disks, cluster };
+            let followers =
+                Followers { now: NOW, leader, latencies, disks: &disks, health: &NodeHealth::default(), cluster };
             assert_eq!(followers.successor(), Some(ReplicaId(fit)));
             assert_eq!(
                 [full, fit].map(|node| followers.preferred_successor(node_at(node))),

@@ -14,7 +14,7 @@ const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
 /// Slower log writes do not lengthen the timeouts further.
 const SYNC_MICROS_MAX: u64 = 500_000;
 /// The time of a larger log write depends on the disk's bandwidth, and says little about the fsync.
-const SMALL_WRITE_BYTES_MAX: usize = 512 << 10;
+pub(super) const SMALL_WRITE_BYTES_MAX: usize = 512 << 10;
 
 /// The latest round trips to one node.
 struct Samples {

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use crate::cluster::control::ControlMessage;
+use crate::cluster::health::Mark;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::store::Store;
 use crate::store::calls::{CallError, Handled};
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::store::replica::Replica;
-use crate::types::cluster::LoadReport;
+use crate::types::cluster::{LoadReport, NodeState};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, StoreId};
 use crate::types::location::StoreLocation;
@@ -65,9 +66,25 @@ impl Store {
         let meta = MetaLeader { term, state: state_of(&self.replicas) };
         let requests = self.clock.sample(now, &self.cluster, meta, is_due);
         self.send_all(requests);
+        self.mark_sick_nodes(is_due);
         self.run_planner();
         for (leader, message) in self.controller.placements_to_send(now, state_of(&self.replicas), self.cluster.map()) {
             self.send_control(leader, message);
+        }
+    }
+
+    /// Tells all stores the sick nodes: when they change, and with each poll.
+    fn mark_sick_nodes(&mut self, is_poll_due: bool) {
+        let state = state_of(&self.replicas);
+        let nodes = state.nodes().filter(|(_, node)| node.state != NodeState::Removed);
+        let nodes = nodes.map(|(_, node)| node.description.node).collect();
+        let present: Vec<Mark> = self.health.marks.at(self.now).collect();
+        let marks = self.controller.diagnosis.decide(self.now, &nodes, &present);
+
+        let diagnosis = |mark: &Mark| (mark.node, mark.sickness);
+        if marks.iter().map(diagnosis).ne(present.iter().map(diagnosis)) || (is_poll_due && !marks.is_empty()) {
+            let stores = state.stores();
+            self.send_all(stores.into_iter().map(|store| (store, ControlMessage::Marks(marks.clone()))));
         }
     }
 

@@ -4,6 +4,8 @@
 //! controller ── Poll ────► every store               every few seconds
 //!            ◄─ Report ─── every store               its memory, and the shards that are led there
 //!            ◄─ DiskFull ─ a store                   with each report, while it has no disk space for replicas
+//!            ◄─ Health ─── a store                   what it has observed about sick nodes
+//!            ── Marks ───► every store               while nodes are sick
 //!            ── Cluster ─► store 0 of each node      if it does not know the latest cluster state
 //!            planner ────► meta shard's log          new placements, nodes to remove
 //!            ── Place ───► the leader of the shard   until it reports that the placement is reached
@@ -18,6 +20,7 @@
 //!
 //! [`Controller`] only decides. `control` feeds it, and sends and proposes what it returns.
 
+mod diagnosis;
 mod drain;
 mod locate;
 mod progress;
@@ -39,6 +42,7 @@ use crate::types::cluster::{LoadReport, NodeDescription, NodeState, ShardLoad, s
 use crate::types::ids::{EntryId, Index, Micros, NodeId, NodeNumber, Revision, ShardId, StoreId, Term};
 use crate::types::location::StoreLocation;
 use crate::types::warning::Warning;
+use diagnosis::Diagnosis;
 use warnings::Problems;
 
 /// How often the controller asks for reports, except in simulations.
@@ -99,6 +103,7 @@ pub(crate) struct Controller {
     /// When the checks of requests to drain nodes began.
     drain_checks: BTreeMap<NodeNumber, Micros>,
     problems: Problems,
+    pub(super) diagnosis: Diagnosis,
 }
 
 /// What the controller has decided in one plan.

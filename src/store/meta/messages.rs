@@ -7,6 +7,7 @@ use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::store::Store;
+use crate::store::health::marks::Marks;
 use crate::store::meta::cluster_view::{MetaLeader, Outgoing};
 use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
@@ -37,6 +38,13 @@ impl Store {
                     self.replicas[0].note_idle_sessions(self.now, sessions);
                 }
             }
+            ControlMessage::Health(report) => self.controller.diagnosis.note_report(self.now, from, *report),
+            ControlMessage::Marks(marks) => {
+                if self.cluster.controller.is_some_and(|(_, controller)| controller == from) {
+                    self.health.marks = Marks::new(self.now, marks);
+                }
+            }
+            ControlMessage::LargeProbe => {}
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
             ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
@@ -69,6 +77,8 @@ impl Store {
             }
         }
         self.cluster.polled_at = self.now;
+        // The small report comes first, because a large one may block the connection.
+        self.report_health();
         self.report_load();
         self.report_idle_sessions(from);
         if self.cluster.state.namespaces().unsettled().is_some() && !mutant!("only-gateways-settle") {
@@ -120,6 +130,12 @@ impl Store {
         self.send_all(self.splits.report(&self.cluster));
         let report = self.load_report();
         self.send_control(controller, ControlMessage::Report(Arc::new(report)));
+    }
+
+    /// Tells the controller what this store has observed about sick nodes.
+    pub(crate) fn report_health(&mut self) {
+        let report = self.health.report(self.now, &self.cluster);
+        self.send_all(report);
     }
 
     pub(super) fn load_report(&self) -> LoadReport {

@@ -98,6 +98,8 @@ impl PeerMessage {
             },
             // A replica believes this only after the entry that takes its vote.
             PeerMessage::Removed { .. } => Lane::Data,
+            // It may block its connection, so it avoids those of heartbeats and appends.
+            PeerMessage::Control(ControlMessage::LargeProbe) => Lane::Snapshots,
             _ => control,
         }
     }

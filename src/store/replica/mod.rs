@@ -29,6 +29,7 @@ use crate::store::counting::idle_sessions::AppliedHistory;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
+use crate::store::health::commits::CommitWatch;
 use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
@@ -169,6 +170,7 @@ pub(super) struct Replica {
     reported_leader: Option<ReplicaId>,
     pub(super) namespace_proposals: NamespaceProposals,
     pub(super) checks: ReplicaChecks,
+    pub(super) commits: CommitWatch,
     pub(super) sweeper: Sweeper,
     pub(super) id_sweeper: IdSweeper,
     pub(super) split_attempts: SplitAttempts,
@@ -212,6 +214,7 @@ impl Replica {
             last_transfer_at: Micros(0),
             reported_leader: None,
             namespace_proposals: NamespaceProposals::default(),
+            commits: CommitWatch::default(),
             sweeper: Sweeper::default(),
             id_sweeper: IdSweeper::default(),
             split_attempts: SplitAttempts::default(),

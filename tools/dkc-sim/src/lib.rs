@@ -31,9 +31,12 @@ pub struct Args {
     /// With --runs or --minutes: only simulations that request splits of shards.
     #[arg(long, conflicts_with = "one_node")]
     pub splits: bool,
-    /// With --runs or --minutes: only slow simulations without faults.
+    /// With --runs or --minutes: only simulations of slow links and disks.
     #[arg(long, conflicts_with_all = ["one_node", "splits"])]
     pub slow: bool,
+    /// With --runs or --minutes: only simulations with a node that is starved, flaps, or has stalled links or a slow disk.
+    #[arg(long, conflicts_with_all = ["one_node", "splits", "slow"])]
+    pub sick: bool,
     /// With --runs or --minutes: go on after a violation.
     #[arg(long)]
     pub keep_going: bool,

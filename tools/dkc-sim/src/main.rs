@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use dkc::mutant::{self, Mutant};
-use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits, slow_seed};
+use dkc::sim::{Report, Sabotage, World, run, search, seed_with_splits, sick_seed, slow_seed};
 use dkc_sim::{Args, OtherWorld};
 
 use swarm::{SeedRange, SwarmResult, print_event_counts, swarm};
@@ -80,6 +80,7 @@ fn many(args: &Args, sabotage: Sabotage) -> ExitCode {
             (true, _) => 4 * number,
             (_, true) => seed_with_splits(number),
             _ if args.slow => slow_seed(number),
+            _ if args.sick => sick_seed(number),
             _ => number,
         };
         match sabotage {

@@ -79,7 +79,9 @@ impl BufferedSocket {
                     wire[..count].copy_from_slice(&self.ahead_bytes[..count]);
                     (received, count)
                 }
-                None if self.registration.has_bytes() => read(&self.stream, &self.registration, wire),
+                None if self.registration.has_bytes() => {
+                    read(&self.stream, &self.registration, &mut self.has_timed_out, wire)
+                }
                 None => return Received::Nothing,
             };
             self.gets_little = count < AHEAD_BYTES;

@@ -4,6 +4,7 @@
 //! also checks that all replicas apply the same committed entries.
 
 pub(super) mod pings;
+pub(super) mod stalls;
 pub(super) mod wires;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +25,7 @@ use crate::types::ids::{Index, Micros, NodeId, ReplicaId, Revision, ShardId, Sto
 use crate::types::location::StoreLocation;
 use crate::types::prng::Prng;
 use crate::wal::Record;
+use stalls::Stalls;
 use wires::{Content, Packet, Wires};
 
 /// Messages that faults delay, at most. Further ones are lost.
@@ -34,6 +36,7 @@ const OLD_MAX: usize = 64;
 /// The network between nodes.
 pub(super) struct Peers {
     wires: Wires,
+    pub(super) stalls: Stalls,
     /// Packets that have crossed their links. Faults may delay them further.
     packets: VecDeque<Packet>,
     /// Whether connections keep the order, and lose nothing while they open.
@@ -67,6 +70,7 @@ impl Peers {
         let repeated = if prng.chance(1, 2) { prng.below(20) } else { 0 };
         Peers {
             wires: Wires::default(),
+            stalls: Stalls::default(),
             packets: VecDeque::new(),
             is_fifo: false,
             old: Vec::new(),
@@ -84,6 +88,9 @@ impl Peers {
     }
 
     fn send(&mut self, now: Micros, speed: LinkSpeed, packet: Packet) {
+        if self.stalls.blocks(now, &packet) {
+            return;
+        }
         let content = &packet.content;
         if matches!(content, Content::Peer(..)) && self.packets.len() >= PACKETS_MAX {
             return;

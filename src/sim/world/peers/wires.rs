@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::control::{ControlMessage, LARGE_PROBE_BYTES};
 use crate::raft::Message;
 use crate::sim::physics::{Link, LinkSpeed};
 use crate::store::part::{PartBody, PartReply, PartRequest};
@@ -44,7 +45,7 @@ impl Content {
         matches!(self, Content::Reply(_) | Content::Pong(_))
     }
 
-    fn lane(&self) -> Lane {
+    pub(super) fn lane(&self) -> Lane {
         match self {
             Content::Peer(message, _) => message.lane(),
             Content::Ping(_) | Content::Pong(_) => Lane::Control,
@@ -52,7 +53,7 @@ impl Content {
         }
     }
 
-    fn data_bytes(&self) -> usize {
+    pub(super) fn data_bytes(&self) -> usize {
         match self {
             Content::Peer(PeerMessage::Raft(envelope), _) => match &envelope.message {
                 Message::Append { entries, .. } => entries.iter().map(|entry| ITEM_BYTES + entry.payload.len()).sum(),
@@ -60,6 +61,7 @@ impl Content {
                 _ => 0,
             },
             Content::Peer(PeerMessage::Heartbeats { beats, .. }, _) => beats.len() * ITEM_BYTES,
+            Content::Peer(PeerMessage::Control(ControlMessage::LargeProbe), _) => LARGE_PROBE_BYTES,
             Content::Part(part) if let PartBody::Increment { encoded, .. } = part.body.question() => encoded.len(),
             Content::Reply(reply) => reply.bytes(),
             _ => 0,

@@ -8,10 +8,13 @@
 //! - entries, chunks and the batches of clients are not sent again needlessly;
 //! - a core that sleeps has nothing to do. So it has reported every deadline.
 //!
-//! Time passes in even steps, and nothing is delayed but by `physics`.
+//! Time passes in even steps, and nothing is delayed but by `physics`. Some slow worlds have a `sick` node instead.
 
+mod sick;
 mod traffic;
 
+pub(super) use sick::is_sick;
+pub use sick::sick_seed;
 pub(super) use traffic::Traffic;
 
 use super::World;
@@ -71,6 +74,9 @@ impl World {
     }
 
     pub(super) fn run_slow_phases(&mut self) -> Result<(), String> {
+        if is_sick(self.seed) {
+            return self.run_sick_phases();
+        }
         self.report.slow_worlds = 1;
         let batches = if self.prng.chance(1, 2) { BATCHES_MAX >> self.prng.below(3) } else { 0 };
         self.start_slow_cluster(batches > 0)?;
@@ -78,7 +84,7 @@ impl World {
         let outcome = self.run_slow_loads(batches);
         let mut complaints: Vec<String> = self.traffic.take().iter().flat_map(Traffic::complaints).collect();
         complaints.extend(
-            [self.failed_requests().filter(|_| outcome.is_ok()), self.repeated_batches(batches), outcome.err()]
+            [self.failed_requests(0).filter(|_| outcome.is_ok()), self.repeated_batches(batches), outcome.err()]
                 .into_iter()
                 .flatten(),
         );
@@ -229,7 +235,8 @@ impl World {
         self.deliver_to_sockets()
     }
 
-    fn failed_requests(&self) -> Option<String> {
+    /// Describes the errors of the requests from the `first` on. A missing reply is an error.
+    fn failed_requests(&self, first: usize) -> Option<String> {
         let error_of = |reply: &Option<Reply>| match reply {
             Some(Reply::Increment(reply)) => {
                 (0..reply.len()).map(|key| reply.outcome(key)).find(|code| *code != ErrorCode::Ok)
@@ -238,7 +245,7 @@ impl World {
             Some(_) => None,
             None => Some(ErrorCode::Unknown),
         };
-        let mut errors = self.model.requests.iter().filter_map(|request| error_of(&request.reply));
+        let mut errors = self.model.requests[first..].iter().filter_map(|request| error_of(&request.reply));
         let first = errors.next()?;
         Some(format!(
             "requests fail: {} of {}, the first with {first:?}",
