@@ -65,7 +65,7 @@ impl Event {
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         let (result, limit) = match outcome {
             Outcome::Keys(&[result], limit) => (result, limit),
-            Outcome::Failed(Failure::Code(code)) => (KeyResult::of(*code, 0), None),
+            Outcome::Failed(Failure::Code(ErrorCode::NoPeriod)) => (KeyResult::of(ErrorCode::NoPeriod, 0), None),
             Outcome::Failed(failure) => {
                 replies.error(&failure.text(Effect::Counts));
                 return ControlFlow::Break(());
