@@ -3,16 +3,24 @@
 use super::Client;
 use crate::client::report::{NamespacesReport, described};
 use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
-#[cfg(doc)]
 use crate::types::error::ErrorCode;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
+    /// With [`CreateCalendar::accepts_changes`], it needs the right `manage` only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
     pub fn create_calendar(&mut self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        self.control(settings)
+        match self.control(settings.clone()) {
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Forbidden, .. }) if settings.accepts_changes => {
+                let found = self.report(NamespacesReport::named(&settings.name))?.pop();
+                found
+                    .filter(|info| info.calendar.as_ref().is_some_and(|calendar| calendar.unit == settings.unit))
+                    .ok_or(refusal)
+            }
+            result => result,
+        }
     }
 
     /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.

@@ -68,6 +68,7 @@ pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
 
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::process::{self, Process};
+use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{
@@ -92,6 +93,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
+/// Sockets that were not polled for longer are polled before a request is sent. A busy client saves that system call.
+const UNPOLLED_MAX: Duration = Duration::from_millis(1);
+/// How often they are polled then. The end of a connection shows only after its last bytes were read.
+const CATCH_UP_POLLS_MAX: usize = 3;
+
 /// A client of a cluster.
 #[derive(Debug)]
 pub struct Client {
@@ -102,6 +108,8 @@ pub struct Client {
     origin: Instant,
     /// When the last call ended its last loop iteration. Since then the sockets have not been read.
     called: Instant,
+    /// When the sockets were last polled.
+    polled: Instant,
     resolver: lookup::Resolver,
     dialling: BTreeMap<LinkId, Dialling>,
     sockets: BTreeMap<LinkId, Socket>,
@@ -129,6 +137,7 @@ impl Client {
             process: Process::current(),
             origin: Instant::now(),
             called: Instant::now(),
+            polled: Instant::now(),
             resolver: lookup::resolve,
             dialling: BTreeMap::new(),
             sockets: BTreeMap::new(),
@@ -345,15 +354,17 @@ impl Client {
     }
 
     /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
-    /// them. Call this when an application starts: an operator may have changed the settings.
+    /// them. Call this when an application starts: an operator may have changed the settings. It needs the right `manage`
+    /// only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
     pub fn ensure_namespace(&mut self, namespace: Namespace) -> Result<Namespace, ClientError> {
         let wanted = namespace.clone();
         match self.create_namespace(namespace) {
-            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
-                super::find_compatible(self.describe_namespaces()?, &wanted).ok_or(refusal)
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Forbidden, .. }) => {
+                let found = self.report(NamespacesReport::named(&wanted.name))?;
+                super::find_compatible(found, &wanted).ok_or(refusal)
             }
             result => result,
         }
@@ -520,6 +531,7 @@ impl Client {
     /// As for [`Client::submit`].
     pub fn submit_any(&mut self, op: AnyOp) -> Result<OpId, ClientError> {
         self.resume();
+        self.drop_closed_links();
         let timeout_micros = self.timeout().as_micros() as u64;
         // On a slow network, a bulk load would otherwise use up its timeouts in the client's own queue.
         while self.core.should_wait(self.now(), &op, timeout_micros) && !self.interactive.is_stopped() {
@@ -608,6 +620,22 @@ impl Client {
         self.interactive.resume();
     }
 
+    /// Finds the connections that servers have closed during a pause. A write that was sent on one would have an unknown
+    /// outcome, although nobody could receive it.
+    fn drop_closed_links(&mut self) {
+        if self.called.saturating_duration_since(self.polled) <= UNPOLLED_MAX {
+            return;
+        }
+
+        self.polled = self.called;
+        for _ in 0..CATCH_UP_POLLS_MAX {
+            if self.wait(false, &[], None) == Wakeup::Timeout {
+                return;
+            }
+            self.take_output();
+        }
+    }
+
     /// Starts over in a forked process: everything here belongs to the parent.
     #[cold]
     fn begin_anew(&mut self) {
@@ -643,6 +671,7 @@ impl Client {
         self.take_output();
         self.send();
         self.called = Instant::now();
+        self.polled = self.called;
         wakeup
     }
 }

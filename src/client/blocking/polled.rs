@@ -76,6 +76,7 @@ impl Polled {
         submit: impl FnOnce(&mut Core, Micros, Micros) -> Result<OpId, E>,
     ) -> Result<OpId, E> {
         let client = &mut self.0;
+        client.drop_closed_links();
         client.core.select(scope);
         // Even the shortest timeout gives a result, and not an error here.
         let now = client.now();
@@ -194,10 +195,13 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn submit_one(client: &mut Polled) -> OpId {
+    fn increment() -> Op {
         let batch = single(Update::Add, b"a", 1).expect("it fits");
-        let op = Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce };
-        client.submit(op, Scope::default(), client.deadline(Some(TIMEOUT))).expect("there is room")
+        Op::Increment { batch, want_values: true, delivery: Delivery::ExactlyOnce }
+    }
+
+    fn submit_one(client: &mut Polled) -> OpId {
+        client.submit(increment(), Scope::default(), client.deadline(Some(TIMEOUT))).expect("there is room")
     }
 
     fn is_readable(client: &mut Polled, within: Duration) -> bool {
@@ -243,6 +247,28 @@ mod tests {
         }
         client.0.descriptor.as_mut().expect("it stays").wake_by(Instant::now() + 2 * TIMEOUT, None);
         assert!(!duplicates.is_empty() && !is_readable(&mut client, Duration::ZERO));
+    }
+
+    #[test]
+    fn nothing_is_sent_on_a_connection_that_was_closed_during_a_pause() {
+        let submit_blocking = |client: &mut Polled| client.0.submit(increment()).expect("there is room");
+        for submit in [submit_one, submit_blocking] {
+            let server = Server::start();
+            let mut client = Polled::new(&Options::new(&[server.endpoint()]).timeout(TIMEOUT));
+            assert_eq!(client.0.increment("a", 1), Ok(1));
+
+            drop(server);
+            for socket in client.0.sockets.values() {
+                let closed = PollFd::new(&socket.stream, PollFlags::RDHUP);
+                assert_eq!(poll(&mut [closed], Timespec::try_from(TIMEOUT).ok().as_ref()), Ok(1));
+            }
+            client.0.polled -= Duration::from_secs(1);
+
+            let id = submit(&mut client);
+            client.cancel(id);
+            let (_, result) = client.try_done().expect("it was cancelled");
+            assert!(matches!(result, Err(ClientError::Unreachable { .. })), "{result:?}");
+        }
     }
 
     #[test]

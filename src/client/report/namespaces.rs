@@ -13,20 +13,28 @@ pub struct NamespacesReport {
     namespaces: Vec<NamespaceInfo>,
     /// The positions of the namespaces that are still to be read, ascending. Empty before the list is read.
     unread: Vec<usize>,
+    /// The only name to take from the list, if not all are wanted.
+    name: Option<String>,
 }
 
 impl NamespacesReport {
     /// All namespaces that the user may read.
     #[must_use]
     pub fn all() -> NamespacesReport {
-        NamespacesReport { namespaces: Vec::new(), unread: Vec::new() }
+        NamespacesReport { namespaces: Vec::new(), unread: Vec::new(), name: None }
+    }
+
+    /// The namespace with this name, if it exists and the user may read it.
+    #[must_use]
+    pub fn named(name: &str) -> NamespacesReport {
+        NamespacesReport { name: Some(name.to_owned()), ..NamespacesReport::all() }
     }
 
     /// Only these namespaces. `Err` is the result, if it needs no request.
     pub fn of(namespaces: Vec<Namespace>) -> Result<NamespacesReport, Vec<NamespaceInfo>> {
         let unread: Vec<_> = (0..namespaces.len()).filter(|at| namespaces[*at].may_have_calendar()).collect();
         let namespaces = namespaces.into_iter().map(NamespaceInfo::from).collect();
-        if unread.is_empty() { Err(namespaces) } else { Ok(NamespacesReport { namespaces, unread }) }
+        if unread.is_empty() { Err(namespaces) } else { Ok(NamespacesReport { namespaces, unread, name: None }) }
     }
 }
 
@@ -44,7 +52,9 @@ impl Report for NamespacesReport {
         _: &ShardStarts,
     ) -> Result<Option<Self::Output>, ClientError> {
         let Some(at) = self.unread.pop() else {
-            return Ok(NamespacesReport::of(result?.into_namespaces()?).map(|report| *self = report).err());
+            let mut listed = result?.into_namespaces()?;
+            listed.retain(|namespace| self.name.as_ref().is_none_or(|name| *name == namespace.name));
+            return Ok(NamespacesReport::of(listed).map(|report| *self = report).err());
         };
         match described(&self.namespaces[at].namespace, result.and_then(Answer::into_reply::<DescribeNamespace>)) {
             Err(error) if error.code() == Some(ErrorCode::NoNamespace) => _ = self.namespaces.remove(at),

@@ -3,16 +3,24 @@
 use super::Client;
 use crate::client::report::{NamespacesReport, described};
 use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
-#[cfg(doc)]
 use crate::types::error::ErrorCode;
 
 impl Client {
     /// Creates a namespace whose periods are days, weeks or months in a time zone. Needs a cluster of format level 7.
+    /// With [`CreateCalendar::accepts_changes`], it needs the right `manage` only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
     pub async fn create_calendar(&self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        self.control(settings).await
+        match self.control(settings.clone()).await {
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Forbidden, .. }) if settings.accepts_changes => {
+                let found = self.report(NamespacesReport::named(&settings.name)).await?.pop();
+                found
+                    .filter(|info| info.calendar.as_ref().is_some_and(|calendar| calendar.unit == settings.unit))
+                    .ok_or(refusal)
+            }
+            result => result,
+        }
     }
 
     /// Gives a calendar namespace another time zone, or the newest rules of its zone. They apply after the next period.
@@ -40,5 +48,54 @@ impl Client {
     /// See [`ClientError`].
     pub async fn describe_namespaces(&self) -> Result<Vec<NamespaceInfo>, ClientError> {
         self.report(NamespacesReport::all()).await
+    }
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use super::*;
+    use crate::client::{CalendarUnit, Options, blocking};
+    use crate::sim::host::Server;
+    use crate::types::ids::{Revision, UnixSeconds};
+    use crate::types::user::{Right, Rights, Token, User};
+    use crate::wire::calls::users::CreateUser;
+
+    #[test]
+    fn both_clients_accept_an_existing_namespace_with_only_the_right_to_count() {
+        let server = Server::start();
+        server.set_time(UnixSeconds(1_800_000_000));
+        let login = |token| Options::new(server.endpoints()).token(token);
+        let plain = |name: &str| Namespace { name: name.into(), ..Namespace::default() };
+        let usage =
+            |unit, accepts_changes| CreateCalendar { accepts_changes, ..CreateCalendar::new("usage", unit, "UTC") };
+
+        let mut admin = blocking::Client::with_options(&login(server.operator_key().into()));
+        admin.create_namespace(plain("views")).unwrap();
+        admin.create_calendar(usage(CalendarUnit::Month, false)).unwrap();
+        let mut token = Token { revision: Revision(0), secret: 7 };
+        let user = User { name: "web".into(), hash: token.hash(), rights: Rights::of(Right::Count), ..User::default() };
+        token.revision = admin.call(CreateUser { user, last_drop: Revision(0) }).unwrap().revision;
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(async { Client::with_options(&login(token)) });
+        let mut blocking = blocking::Client::with_options(&login(token));
+        let forbidden = Err(Some(ErrorCode::Forbidden));
+        for (name, expected) in [("views", Ok(())), ("usage", forbidden), ("missing", forbidden)] {
+            let results =
+                [blocking.ensure_namespace(plain(name)), runtime.block_on(client.ensure_namespace(plain(name)))];
+            assert_eq!(results.map(code), [expected; 2], "{name}");
+        }
+        for (call, expected) in [
+            (usage(CalendarUnit::Month, true), Ok(())),
+            (usage(CalendarUnit::Month, false), forbidden),
+            (usage(CalendarUnit::Week, true), forbidden),
+        ] {
+            let results = [blocking.create_calendar(call.clone()), runtime.block_on(client.create_calendar(call))];
+            assert_eq!(results.map(code), [expected; 2]);
+        }
+    }
+
+    fn code<T>(result: Result<T, ClientError>) -> Result<(), Option<ErrorCode>> {
+        result.map(drop).map_err(|error| error.code())
     }
 }
