@@ -32,6 +32,7 @@ use super::batch::Batch;
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
 use super::process::{self, Process};
+use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
 use super::{BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, first_address};
@@ -379,14 +380,16 @@ impl Client {
     }
 
     /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
-    /// them. Call this when an application starts: an operator may have changed the settings.
+    /// them. Call this when an application starts: an operator may have changed the settings. It needs the right `manage`
+    /// only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
     pub async fn ensure_namespace(&self, namespace: Namespace) -> Result<Namespace, ClientError> {
         match self.create_namespace(namespace.clone()).await {
-            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused, .. }) => {
-                super::find_compatible(self.describe_namespaces().await?, &namespace).ok_or(refusal)
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Refused | ErrorCode::Forbidden, .. }) => {
+                let found = self.report(NamespacesReport::named(&namespace.name)).await?;
+                super::find_compatible(found, &namespace).ok_or(refusal)
             }
             result => result,
         }
