@@ -32,6 +32,7 @@ func InheritBounds() Option {
 }
 
 // ExistOK accepts an existing namespace with other bounds, retention or zone, and keeps them.
+// The right manage is then needed only if the namespace is missing.
 // Use it when an application starts: an operator may have changed the settings.
 func ExistOK() Option {
 	return func(r *request) { r.flags |= flagExistOK }

@@ -6,7 +6,7 @@ use dkc::client::expiry::ExpiringIncrement;
 use dkc::client::report::{Page, Rank, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
 use dkc::client::{
-    BoundedCount, Calendar, ClientError, EventOptions, IncrementOptions, Limit, Namespace, NamespaceInfo, Periods,
+    BoundedCount, Calendar, CalendarUnit, ClientError, EventOptions, IncrementOptions, Limit, NamespaceInfo, Periods,
     resolved,
 };
 use dkc::types::error::ErrorCode;
@@ -38,12 +38,29 @@ pub(crate) enum Kind {
     Replacing,
     /// Increments with ids.
     Events { options: EventOptions },
-    /// The creation of a namespace. If it is refused, a namespace that is compatible with `or_find` will do.
-    Creating { name: String, or_find: Option<Box<Namespace>> },
+    /// The creation of a namespace. If it is refused, an existing one with the periods `or_find` will do.
+    Creating { name: String, or_find: Option<PeriodLength> },
     /// Another change of a namespace.
     Changing,
     /// A request that changes no count.
     Read,
+}
+
+/// The setting of a namespace that never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeriodLength {
+    /// 0 without periods.
+    Seconds(u32),
+    Calendar(CalendarUnit),
+}
+
+impl PeriodLength {
+    pub(crate) fn of(info: &NamespaceInfo) -> PeriodLength {
+        match &info.calendar {
+            Some(calendar) => PeriodLength::Calendar(calendar.unit),
+            None => PeriodLength::Seconds(Periods::numbers(info.namespace.periods).0),
+        }
+    }
 }
 
 /// Why a call or a request has failed.

@@ -4,7 +4,7 @@ use crate::abi::{
     EVENT_OVERHEAD_BYTES, EXIST_OK, INHERIT_BOUNDS, KEY_OVERHEAD_BYTES, LOCAL, MAXIMUM, MINIMUM, NO_COUNTS, SATURATE,
     TTL_KEY_OVERHEAD_BYTES,
 };
-use crate::outcome::{Failure, Kind};
+use crate::outcome::{Failure, Kind, PeriodLength};
 use crate::work::Work;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::core::{AnyOp, Delivery, Op};
@@ -204,7 +204,7 @@ impl<'a> Parameters<'a> {
         };
         let kind = Kind::Creating {
             name: namespace.name.clone(),
-            or_find: self.has(EXIST_OK).then(|| Box::new(namespace.clone())),
+            or_find: self.has(EXIST_OK).then_some(PeriodLength::Seconds(period_seconds)),
         };
         let op = Op::Namespaces(NamespacesRequest::Create(namespace));
         Ok(Request { namespace: None, at: None, ..self.request(op, kind, 0) })
@@ -217,8 +217,10 @@ impl<'a> Parameters<'a> {
         let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
         let mut call = CreateCalendar::new(name, unit, zone.unwrap_or("UTC"));
         (call.kept, call.bounds, call.accepts_changes) = (kept, self.bounds()?, self.has(EXIST_OK));
-        // The server accepts other settings itself.
-        let kind = Kind::Creating { name: name.to_owned(), or_find: None };
+        let kind = Kind::Creating {
+            name: name.to_owned(),
+            or_find: self.has(EXIST_OK).then_some(PeriodLength::Calendar(unit)),
+        };
         Ok(Request { namespace: None, at: None, ..self.request(call, kind, 0) })
     }
 

@@ -1,6 +1,7 @@
 //! What a request does once its namespace is known: one operation, or the operations of a report.
 
 use crate::outcome::{Failure, Outcome};
+use crate::request::At;
 use dkc::client::core::{Answer, AnyOp, Op};
 use dkc::client::report::{
     Cursor, NamespacesReport, PageReport, RankReport, Report, SeriesReport, ShardStarts, TopReport,
@@ -45,6 +46,11 @@ impl Work {
     /// Whether a cached namespace will not do. Servers take a change with an old id or revision for a retry.
     pub(crate) fn needs_lookup(&self) -> bool {
         matches!(self, Work::SetNamespace(_) | Work::ClearNamespace | Work::DropNamespace)
+    }
+
+    /// Whether the client itself has to know the namespace's time zone, if there is one.
+    pub(crate) fn needs_calendar(&self, at: Option<At>) -> bool {
+        matches!(self, Work::Series { .. }) || matches!(at, Some(At::Date(_)))
     }
 
     pub(crate) fn start(self, info: &NamespaceInfo, scope: Scope) -> Result<Start, Failure> {

@@ -16,6 +16,9 @@ import dkc
 import dkc.aio
 from dkc._native import Reply, lib
 from dkc._operations import Scope, each_key
+from dkc._types import CalendarUnit
+
+Period = int | CalendarUnit | None
 
 
 def test_counts_are_added_read_set_and_deleted(client: dkc.Client, key: str) -> None:
@@ -240,3 +243,17 @@ def test_the_enums_have_the_values_of_the_header() -> None:
 
     assert {code.name: code.value for code in dkc.Code} | {"OK": 0, "NO_KEY": 22} == constants("DKC_CODE_")
     assert {fate.name: fate.value for fate in dkc.Fate} == constants("DKC_FATE_")
+
+
+@pytest.mark.parametrize(("every", "other"), [(None, 60), (900, "day"), ("month", 900), ("month", "week")])
+def test_exist_ok_needs_only_the_right_to_count(key: str, every: Period, other: Period) -> None:
+    with TLS.client() as admin:
+        admin.create_namespace(key, every=every, maximum=5)
+        token = TLS.create_user(key, "--may", "count", "-n", key)
+        with dkc.Client(TLS.endpoints, credentials=TLS.credentials, token=token, timeout=PATIENCE) as user:
+            assert user.create_namespace(key, every=every, exist_ok=True).increment("a") == 1
+            for name, period, exist_ok in [(key, every, False), (key, other, True), (key + "2", every, True)]:
+                with pytest.raises(dkc.Refused) as refused:
+                    user.create_namespace(name, every=period, exist_ok=exist_ok)
+                assert refused.value.code is dkc.Code.FORBIDDEN
+        admin.drop_namespace(key)

@@ -12,7 +12,7 @@
 mod namespaces;
 
 use crate::abi::{DkcResult, Status};
-use crate::outcome::{Failure, Kind, Outcome};
+use crate::outcome::{Failure, Kind, Outcome, PeriodLength};
 use crate::request::Request;
 use crate::work::{AnyReport, Start};
 use dkc::client::blocking::{Polled, Wakeup};
@@ -256,10 +256,11 @@ impl Client {
             }
             Some(name) => {
                 // The cache may be stale, so only a lookup can refuse a request.
-                let is_fresh = |cached: &&Cached| {
-                    cached.expires.is_none_or(|time| self.polled.deadline(Some(Duration::ZERO)) < time)
+                let is_usable = |cached: &&Cached| {
+                    let is_fresh = |expires| self.polled.deadline(Some(Duration::ZERO)) < expires;
+                    !work.needs_calendar(at) || cached.calendar_expires.is_none_or(is_fresh)
                 };
-                let cached = self.namespaces.get(name).filter(is_fresh).filter(|_| !work.needs_lookup());
+                let cached = self.namespaces.get(name).filter(is_usable).filter(|_| !work.needs_lookup());
                 let Some((cached, Ok(scope))) = cached.map(|cached| (&cached.info, scope_in(&cached.info, at))) else {
                     self.bytes += bytes;
                     self.defer(pending, Named { work, name: name.to_owned(), at });
@@ -334,10 +335,16 @@ impl Client {
             self.defer(pending, named);
             return true;
         }
-        let Kind::Creating { or_find, .. } = &mut pending.kind else { return false };
-        let Some(wanted) = or_find.take_if(|_| *code == ErrorCode::Refused) else { return false };
-        let (Start { op, scope, report }, deadline) =
-            (find_compatible(*wanted, error.clone().into()), pending.deadline);
+        let Kind::Creating { name, or_find } = &mut pending.kind else { return false };
+        let may_exist = match or_find {
+            // The server accepts a calendar with other settings itself.
+            Some(PeriodLength::Calendar(_)) => *code == ErrorCode::Forbidden,
+            _ => matches!(code, ErrorCode::Refused | ErrorCode::Forbidden),
+        };
+        let Some(length) = or_find.take_if(|_| may_exist) else { return false };
+
+        let Start { op, scope, report } = find_compatible(name, length, error.clone().into());
+        let deadline = pending.deadline;
         let search = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
         let pending = self.in_flight.remove(&id).expect("it was found");
         self.in_flight.insert(search, Pending { report, ..pending });
@@ -362,8 +369,9 @@ pub(crate) fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{Columns, Parameters};
+    use crate::request::{At, Columns, Parameters};
     use dkc::sim::host::Server;
+    use dkc::types::ids::UnixSeconds;
     use dkc::wire::frame::FrameKind;
 
     const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
@@ -411,6 +419,35 @@ mod tests {
         let results = [(); 4].map(|()| next(&mut client));
         assert_eq!(results, [Some((4, Status::Unreachable)), Some((3, Status::Refused)), Some((1, Status::Ok)), None]);
         assert_eq!(client.bytes, 0);
+    }
+
+    #[test]
+    fn one_lookup_serves_all_namespaces_unless_a_request_needs_a_calendar() {
+        const NOW: UnixSeconds = UnixSeconds(1_800_000_000);
+        let server = Server::start();
+        server.set_time(NOW);
+        let mut client = Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None);
+        let within = |name| Parameters { namespace: Some(name), ..Parameters::default() };
+        let by_date = || Parameters { at: Some(At::Date(NOW)), ..within("days") };
+
+        // A slot of a calendar has 900 seconds, so only a further request tells that `days` has no calendar.
+        let requests = [
+            (within("a").create_namespace(0, 0), false),
+            (within("b").create_namespace(0, 0), false),
+            (within("days").create_namespace(900, 200), false),
+            (within("a").get(&KEY), true),
+            (within("b").get(&KEY), false),
+            (within("days").get(&KEY), false),
+            (by_date().get(&KEY), true),
+            (within("c").create_namespace(0, 0), false),
+            (within("c").get(&KEY), true),
+            (by_date().get(&KEY), false),
+        ];
+        for (tag, (request, looks_up)) in (0..).zip(requests) {
+            assert_eq!(submit(&mut client, request, tag), Status::Ok);
+            assert_eq!(client.lookup.is_some(), looks_up, "request {tag}");
+            assert_eq!(next(&mut client), Some((tag, Status::Ok)));
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use super::{Client, Pending};
 use crate::abi::Status;
-use crate::outcome::{Failure, Outcome};
+use crate::outcome::{Failure, Outcome, PeriodLength};
 use crate::request::At;
 use crate::work::{Start, Work};
 use dkc::client::core::{Answer, AnyOp, Op, OpId};
@@ -23,7 +23,8 @@ const CALENDAR_AGE_MAX: Duration = Duration::from_secs(3_600);
 
 pub(super) struct Cached {
     pub(super) info: NamespaceInfo,
-    pub(super) expires: Option<Micros>,
+    /// When its calendar has to be read: 0 if it never was. `None` if it is known to have none.
+    pub(super) calendar_expires: Option<Micros>,
 }
 
 /// Work in a namespace that is given by its name.
@@ -53,6 +54,8 @@ pub(super) struct Lookup {
 struct Search {
     names: BTreeSet<String>,
     calendars: Option<NamespacesReport>,
+    /// The remaining namespaces, whose calendars are not read.
+    skipped: Vec<Namespace>,
 }
 
 impl Report for Search {
@@ -73,7 +76,9 @@ impl Report for Search {
             return calendars.step(result, shards);
         }
         let mut all = if let Answer::Namespaces(all) = result? { all } else { Vec::new() };
-        all.retain(|namespace| !namespace.may_have_calendar() || self.names.contains(&namespace.name));
+        let is_skipped =
+            |namespace: &mut Namespace| namespace.may_have_calendar() && !self.names.contains(&namespace.name);
+        self.skipped = all.extract_if(.., is_skipped).collect();
         match NamespacesReport::of(all) {
             Ok(calendars) => self.calendars = Some(calendars),
             Err(found) => return Ok(Some(found)),
@@ -83,9 +88,9 @@ impl Report for Search {
 }
 
 /// The search after a refused creation. The refusal stands unless a compatible namespace exists.
-pub(super) fn find_compatible(wanted: Namespace, refusal: Failure) -> Start {
-    Start::of_report(Search { names: [wanted.name.clone()].into(), calendars: None }, move |all| {
-        let exists = all.iter().any(|info| info.calendar.is_none() && info.namespace.is_compatible_with(&wanted));
+pub(super) fn find_compatible(name: &str, length: PeriodLength, refusal: Failure) -> Start {
+    Start::of_report(NamespacesReport::named(name), move |found| {
+        let exists = found.iter().any(|info| PeriodLength::of(info) == length);
         if exists { Outcome::default() } else { refusal.clone().into() }
     })
 }
@@ -134,6 +139,10 @@ impl Client {
 
     /// Sends or ends each deferred request that the lookup's result decides.
     fn end_lookup(&mut self, lookup: &Lookup, all: &Result<Vec<NamespaceInfo>, Failure>) {
+        if let Ok(found) = all {
+            self.replace_cache(found, &lookup.search.skipped);
+        }
+
         let has_timed_out = lookup.deadline <= self.polled.deadline(Some(Duration::ZERO));
         for _ in 0..self.deferred.len() {
             let first = &self.deferred[0];
@@ -162,10 +171,24 @@ impl Client {
         self.restart_lookup();
     }
 
+    /// Caches all namespaces of a lookup, and forgets those that were dropped.
+    fn replace_cache(&mut self, found: &[NamespaceInfo], skipped: &[Namespace]) {
+        let mut earlier = std::mem::take(&mut self.namespaces);
+        for info in found {
+            let calendar_expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
+            self.namespaces.insert(info.namespace.name.clone(), Cached { info: info.clone(), calendar_expires });
+        }
+
+        // A calendar that an earlier lookup has read is still valid.
+        for namespace in skipped {
+            let known = earlier.remove(&namespace.name).filter(|cached| cached.info.namespace.id == namespace.id);
+            let unread = || Cached { info: namespace.clone().into(), calendar_expires: Some(Micros(0)) };
+            self.namespaces.insert(namespace.name.clone(), known.unwrap_or_else(unread));
+        }
+    }
+
     /// The request stays in the queue, so that a panic cannot lose it.
     fn send_first(&mut self, info: &NamespaceInfo) -> Result<OpId, Failure> {
-        let expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
-        self.namespaces.insert(info.namespace.name.clone(), Cached { info: info.clone(), expires });
         let first = &mut self.deferred[0];
         let (work, scope) = (first.work.take().expect("it is sent once"), scope_in(info, first.at)?);
         first.pending.retry =
@@ -184,7 +207,7 @@ impl Client {
         let Some(deadline) = self.deferred.iter().map(|deferred| deferred.pending.deadline).min() else { return };
         self.deferred.iter_mut().for_each(|deferred| deferred.is_looked_up = true);
         let names = self.deferred.iter().map(|deferred| deferred.name.clone()).collect();
-        self.send_lookup(Search { names, calendars: None }, deadline);
+        self.send_lookup(Search { names, calendars: None, skipped: Vec::new() }, deadline);
     }
 
     fn send_lookup(&mut self, search: Search, deadline: Micros) {

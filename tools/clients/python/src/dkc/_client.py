@@ -178,8 +178,8 @@ class Namespace:
     ) -> list[tuple[str, int]]:
         """Returns the `k` keys with the highest counts, highest first. `k` is 10,000 at most.
 
-        With `periods`, these are the exact sums over the same periods as in `series`. If too many keys have similar
-        counts to prove the result, it raises `Refused` with `Code.TOO_LARGE`.
+        With `periods`, these are the exact sums over the same periods as in `series`. With evenly spread counts, it
+        lists the periods. If their sums need more than 64 MiB, it raises `Refused` with `Code.TOO_LARGE`.
         """
         request = self._scope.request(lib.dkc_top, timeout, flags=lib.DKC_LOCAL if local else 0)
         return self._driver.run(operations.top(request, k, periods))
@@ -316,6 +316,7 @@ class Client(Namespace):
             minimum: The lowest allowed count of each key.
             maximum: The highest allowed count. With `every`, this makes a rate limiter.
             exist_ok: Whether an existing namespace may have other bounds, retention and zone. It keeps them.
+                The right `manage` is then needed only if the namespace is missing.
             timeout: How long to retry.
         """
         scope = self._scope.named(name)
