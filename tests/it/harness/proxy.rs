@@ -71,6 +71,14 @@ impl Network {
         assert!(self.speed.lock().unwrap().replace(speed).is_none(), "a link keeps its speed");
     }
 
+    /// Changes the round-trip time between two nodes on slow links, also for open connections.
+    pub(crate) fn set_round_trip(&self, one: NodeId, other: NodeId, round_trip: Duration) {
+        let speed = self.speed.lock().unwrap().expect("the links are slow");
+        for direction in [(one, other), (other, one)] {
+            self.slow_link(direction, speed).set_round_trip(round_trip);
+        }
+    }
+
     /// The bytes that were sent to a node over slow links.
     pub(crate) fn bytes_sent_to(&self, node: NodeId) -> u64 {
         let links = self.slow_links.lock().unwrap();

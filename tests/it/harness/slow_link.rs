@@ -62,7 +62,7 @@ pub(crate) fn sleep_until(time: Instant) {
 
 #[derive(Debug)]
 pub(crate) struct SlowLink {
-    delay: Duration,
+    delay: Mutex<Duration>,
     queue: Mutex<Throttle>,
     /// The bytes of 2 ms. Smaller packets would cost more CPU time.
     pub(crate) packet_bytes: usize,
@@ -73,11 +73,19 @@ impl SlowLink {
     pub(crate) fn new(speed: LinkSpeed) -> SlowLink {
         let bytes_per_second = speed.mbit_per_second * 1_000_000 / 8;
         SlowLink {
-            delay: Duration::from_millis(speed.round_trip_millis) / 2,
+            delay: Mutex::new(Duration::from_millis(speed.round_trip_millis) / 2),
             queue: Mutex::new(Throttle::new(bytes_per_second)),
             packet_bytes: (bytes_per_second as usize / 500).clamp(1_500, PACKET_BYTES_MAX),
             sent_bytes: AtomicU64::new(0),
         }
+    }
+
+    fn delay(&self) -> Duration {
+        *self.delay.lock().unwrap()
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        *self.delay.lock().unwrap() = round_trip / 2;
     }
 }
 
@@ -113,7 +121,7 @@ impl Flow {
         let departure = self.link.queue.lock().unwrap().push(Instant::now(), packet.len());
         self.link.sent_bytes.fetch_add(packet.len() as u64, Ordering::SeqCst);
         self.in_flight_bytes.fetch_add(packet.len(), Ordering::SeqCst);
-        let is_sent = self.packets.send((departure + self.link.delay, packet.to_vec())).is_ok();
+        let is_sent = self.packets.send((departure + self.link.delay(), packet.to_vec())).is_ok();
         sleep_until(departure - QUEUE);
         while self.in_flight_bytes.load(Ordering::SeqCst) > WINDOW_BYTES && !self.delivery.is_finished() {
             std::thread::sleep(QUEUE / 4);
@@ -124,7 +132,7 @@ impl Flow {
 
 impl Drop for Flow {
     fn drop(&mut self) {
-        let _ = self.packets.send((Instant::now() + self.link.delay, Vec::new()));
+        let _ = self.packets.send((Instant::now() + self.link.delay(), Vec::new()));
     }
 }
 
