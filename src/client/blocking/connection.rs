@@ -10,6 +10,7 @@
 use super::dial::dial;
 use super::fork_safe::ForkSafe;
 use crate::client::batch::Batch;
+use crate::client::core::advertised::Advertised;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::process::Process;
 use crate::client::{
@@ -119,6 +120,24 @@ impl Connection {
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
+    }
+
+    /// The addresses for further connections: those of all stores, in the order of the welcome. If a single server
+    /// advertises another place than the one where it was reached, it may be a copy; then this is only the endpoint.
+    /// To find that out takes `timeout` at most.
+    #[must_use]
+    pub fn store_addresses(&self, timeout: Duration) -> Vec<String> {
+        let given = vec![self.endpoint.clone()];
+        let stores: Vec<String> = self.welcome.stores.iter().map(|store| store.address.clone()).collect();
+        let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
+        let remote_of = |stream: &TcpStream| stream.peer_addr().ok().map(|remote| remote.to_string());
+        let reach = |address: &String| remote_of(&dial(address, deadline).ok()?);
+
+        match Advertised::judge(&self.welcome, &given, remote_of(&self.stream).as_deref()) {
+            Advertised::Trusted => stores,
+            alias @ Advertised::OnlyAt(_) if stores.iter().all(|store| alias.allows(reach(store).as_deref())) => stores,
+            Advertised::OnlyAt(_) | Advertised::Ignored => given,
+        }
     }
 
     /// Sets the timeout of later calls.

@@ -130,6 +130,9 @@ impl Client {
             self.core.lookup_ended(self.now(), link);
         } else if let Some(stream) = dialling.take() {
             self.dialling.remove(&link);
+            if let Ok(remote) = stream.peer_addr() {
+                self.core.note_remote_address(link, remote.to_string());
+            }
             self.sockets.insert(link, Socket { stream, full: false });
             let now = self.now();
             self.core.step(now, Event::Connected(link));

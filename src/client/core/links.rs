@@ -18,6 +18,7 @@
 //! gRPC call this outlier detection.
 
 use super::LinkId;
+use super::advertised::Advertised;
 use super::operation::Attempt;
 use crate::client::options::Options;
 use crate::client::pipeline::Pipeline;
@@ -53,6 +54,8 @@ enum Phase {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) endpoint: Arc<str>,
+    /// The `ip:port` that the endpoint has led to, if the caller has reported it.
+    pub(super) remote: Option<String>,
     /// The node that the link leads to, once its welcome has come.
     node: Option<NodeId>,
     phase: Phase,
@@ -208,6 +211,7 @@ pub(super) struct Links {
     prng: Prng,
     cluster: ClusterId,
     map: Option<Map>,
+    advertised: Advertised,
     endpoints: BTreeMap<Arc<str>, Endpoint>,
     /// The order in which endpoints are dialled.
     order: Vec<Arc<str>>,
@@ -230,6 +234,7 @@ impl Links {
             options,
             prng,
             map: None,
+            advertised: Advertised::Ignored,
             endpoints: BTreeMap::new(),
             order: Vec::new(),
             links: BTreeMap::new(),
@@ -277,8 +282,14 @@ impl Links {
     /// A connection is established.
     ///
     /// # Errors
-    /// Its TLS handshake cannot begin.
+    /// It may lead to another server than the seeds do, or its TLS handshake cannot begin.
     pub(super) fn connected(&mut self, now: Micros, id: LinkId) -> Result<(), ClientError> {
+        let is_astray = |link: &Link| !self.is_seed(&link.endpoint) && !self.advertised.allows(link.remote.as_deref());
+        if self.links.get(&id).is_some_and(is_astray) {
+            self.list_only_seeds();
+            return Err(ClientError::Unreachable { reason: "it is not the server that was named".to_owned() });
+        }
+
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         if let Phase::Dialling { until } = link.phase {
             link.pipeline = Pipeline::new(Transport::new(&self.options)?);
@@ -414,10 +425,31 @@ impl Links {
                 (endpoint.node, endpoint.misdirected, endpoint.rejection) = (node, false, None);
             }
         }
+        self.judge_advertised(id, &welcome);
         if self.map.as_ref().is_none_or(|map| map.epoch <= welcome.map_epoch) {
             self.take_map(welcome);
         }
         Ok(())
+    }
+
+    /// Decides whether the addresses in a welcome may be used. Trust lasts: a cluster may shrink to one node that is no seed.
+    fn judge_advertised(&mut self, id: LinkId, welcome: &Welcome) {
+        let Some(link) = self.links.get(&id).filter(|_| self.advertised != Advertised::Trusted) else { return };
+        let judged = Advertised::judge(welcome, self.options.endpoints(), link.remote.as_deref());
+
+        // Any link may report that the server has grown into a cluster. Only a seed shows where the named server is.
+        if judged == Advertised::Trusted || self.is_seed(&link.endpoint) {
+            self.advertised = judged;
+        }
+    }
+
+    fn is_seed(&self, address: &str) -> bool {
+        self.endpoints.get(address).is_some_and(|endpoint| endpoint.seed)
+    }
+
+    fn list_only_seeds(&mut self) {
+        self.order.retain(|address| self.endpoints.get(address).is_some_and(|endpoint| endpoint.seed));
+        self.endpoints.values_mut().for_each(|endpoint| endpoint.listed = endpoint.seed);
     }
 
     fn take_map(&mut self, welcome: Welcome) {
@@ -427,8 +459,8 @@ impl Links {
                 addresses.insert((store.node, store.store), store.address.into());
             }
         }
-        self.order.retain(|address| self.endpoints.get(address).is_some_and(|endpoint| endpoint.seed));
-        self.endpoints.values_mut().for_each(|endpoint| endpoint.listed = endpoint.seed);
+        addresses.retain(|_, address| self.advertised != Advertised::Ignored || self.is_seed(address));
+        self.list_only_seeds();
         for ((node, _), address) in &addresses {
             let endpoint = self.endpoints.entry(Arc::clone(address)).or_default();
             endpoint.node = Some(*node);
@@ -586,6 +618,7 @@ impl Links {
         let id = LinkId(self.last_link);
         let link = Link {
             endpoint: Arc::clone(address),
+            remote: None,
             node: None,
             phase: Phase::Dialling { until: now.plus(CLIENT_DIAL_MICROS_MAX) },
             dialled: now,

@@ -15,6 +15,7 @@
 //! | `verdict` | what an answer means for a request that was sent several times: a table |
 //! | `numbers` | which sequence numbers of a session are in use, and up to which all are answered |
 //! | `links` | which servers to connect to, and on which connection to send a request |
+//! | `advertised` | whether the addresses that a server advertises may be used |
 //! | `hedging` | when to send a hedged request |
 //! | `pacing` | how many large batches are in flight |
 //! | `operation` | how an operation is sent, and how long to wait for its answer |
@@ -42,6 +43,7 @@
 //! **Deterministic.** The same inputs in the same order give the same outputs: time and the seed of all jitter are
 //! inputs.
 
+pub(super) mod advertised;
 mod answers;
 mod any_op;
 mod call;
@@ -603,6 +605,14 @@ impl Client {
     /// Reports that the host name of a link was looked up. The timeout for connecting starts now.
     pub fn lookup_ended(&mut self, now: Micros, link: LinkId) {
         self.links.lookup_ended(now, link);
+    }
+
+    /// Reports the `ip:port` that a link has reached, before [`Event::Connected`]. Without it, the client connects to
+    /// the other stores of a single server only if an endpoint is spelled as the server advertises it.
+    pub fn note_remote_address(&mut self, link: LinkId, remote: String) {
+        if let Some(link) = self.links.get_mut(link) {
+            link.remote = Some(remote);
+        }
     }
 
     /// Reports that the host name of a link does not exist.

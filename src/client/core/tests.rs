@@ -1,5 +1,6 @@
 //! The client's core against a scripted server: sessions, routing, bounds.
 
+mod advertised;
 mod bulk;
 mod cluster;
 mod login;
@@ -416,7 +417,7 @@ fn what_never_left_whole_was_never_sent() {
 fn stores_are_connected_to_when_a_few_requests_wanted_them() {
     let mut script = Script::new(&["seed"]);
     script.submit("first", LONG).expect("room");
-    let seed = script.connect(&welcome(2));
+    let seed = script.connect(&Welcome { node: NodeId(2), ..welcome(2) });
     let said = script.read(seed);
     script.open(seed, said[0].0);
     // Some of these keys belong to each of the two shards.

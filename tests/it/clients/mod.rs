@@ -3,6 +3,7 @@
 pub(crate) mod bench;
 pub(crate) mod bounds;
 pub(crate) mod calendars;
+pub(crate) mod copies;
 pub(crate) mod count;
 pub(crate) mod deadlines;
 pub(crate) mod events;

@@ -33,8 +33,3 @@ pub(crate) fn reconnect(plan: &Plan) -> Result<Connection, ClientError> {
         }
     }
 }
-
-/// The addresses of all stores, as the server sent them.
-pub(crate) fn store_addresses(control: &Connection) -> Vec<String> {
-    control.welcome().stores.iter().map(|store| store.address.clone()).collect()
-}

@@ -157,13 +157,8 @@ fn gather(plan: &Plan, start: Instant, driven: Vec<ThreadResults>) -> Measured {
 
 /// The addresses for the connections, in turn.
 pub(crate) fn addresses(plan: &Plan, control: &Connection) -> Vec<String> {
-    let mut addresses: Vec<String> = Vec::new();
-    if plan.spread {
-        addresses = control::store_addresses(control);
-    }
-    if addresses.is_empty() {
-        addresses.push(control.endpoint().to_owned());
-    }
+    let mut addresses =
+        if plan.spread { control.store_addresses(plan.dial_timeout) } else { vec![control.endpoint().to_owned()] };
     addresses.truncate(plan.connections);
     addresses
 }

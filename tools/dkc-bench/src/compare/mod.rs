@@ -135,7 +135,7 @@ struct Server {
 
 impl Server {
     fn of_dkc(plan: &Plan, control: &Connection) -> Server {
-        Server { addresses: addresses(plan, control), processes: processes_of(control) }
+        Server { addresses: addresses(plan, control), processes: processes_of(plan, control) }
     }
 
     /// Its processor time so far, if that is known.
@@ -211,8 +211,8 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
 }
 
 /// The processes of all nodes, if they run on this machine.
-fn processes_of(control: &Connection) -> Vec<u32> {
-    listening_at(&control::store_addresses(control))
+fn processes_of(plan: &Plan, control: &Connection) -> Vec<u32> {
+    listening_at(&control.store_addresses(plan.dial_timeout))
 }
 
 /// How to connect to the server of a contestant. Each gets only its own credentials.
