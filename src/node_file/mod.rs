@@ -66,7 +66,7 @@ pub struct Node {
     pub copies: u8,
     /// The nodes that the cluster was created with; empty if this is the only one.
     pub nodes: Vec<ClusterMember>,
-    /// The addresses of this node, if `nodes` does not have them, and other nodes can connect to it.
+    /// The addresses of this node, if other nodes can connect to it. A founder has those in `nodes` until it moves.
     pub own: Option<ClusterMember>,
     /// How it has joined the cluster, unless that was created with it.
     pub join: Option<JoinRecord>,
@@ -99,7 +99,7 @@ impl Node {
     /// The addresses of this node; `None` if no other node can connect to it.
     #[must_use]
     pub fn member(&self) -> Option<&ClusterMember> {
-        self.nodes.iter().chain(&self.own).find(|member| member.node == self.node)
+        self.own.iter().chain(&self.nodes).find(|member| member.node == self.node)
     }
 
     /// The nodes that the cluster was created with, as a new node lists them. A single server is the only founder.

@@ -20,6 +20,6 @@ pub use crate::node_file::Shape;
 pub use invocation::{Invocation, command};
 pub use monitoring::MonitoringSettings;
 pub use security::{SecuritySettings, TlsMode};
-pub use settings::{ClientLimits, Config, JoinSettings, LogFormat, RequestedShape};
+pub use settings::{ClientLimits, Config, JoinSettings, LogFormat, RequestedShape, SettingSource};
 pub(super) use values::resolve;
 pub use values::{Advertise, Listen};

@@ -17,6 +17,7 @@ mod admission;
 pub mod checks;
 mod join;
 mod network_wait;
+mod own_address;
 mod ports;
 pub(crate) mod rebuild;
 mod save_attempts;
@@ -53,7 +54,7 @@ use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::tasks;
+use crate::runtime::os::{memory, tasks};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
@@ -66,7 +67,8 @@ use crate::types::location::{StoreAddress, StoreLocation};
 use admission::pause_until_signal;
 use checks::BackEnds;
 use network_wait::NetworkWait;
-use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address, own_addresses};
+use own_address::own_addresses;
+use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
 use small_files::SmallFiles;
@@ -225,11 +227,18 @@ impl Prepared {
             tracing::info!(%why, "using threads for disk I/O, which are as durable as io_uring");
         }
         let limits = ClientLimits { connections, ..config.clients };
+        let stores = node.shape.stores;
+        if let Some(warning) = checks::memory_warning(memory::process_limit(), config.memory_bytes_for(stores), stores)
+        {
+            tracing::warn!("{warning}");
+        }
+
         let network = NetworkWait { micros_max: config.network_wait_micros, events, manager };
         let Some(ports) = network.retry(|| Ports::bind(config, &node))? else { return Ok(None) };
+        ports.warn_of_loopback_names(config);
         let bound = bound_addresses(&ports.clients)?;
-        let told = advertised_addresses(config.advertise.as_ref(), &node, &bound)?;
-        let own = own_addresses(config, &node, &told, &ports)?;
+        let told = advertised_addresses(config.advertise.as_ref(), config.listen.as_ref(), &node, &bound)?;
+        let own = own_addresses(config, &node, &nodes, first_address(node.node, &told), &ports)?;
         if own != node.own {
             node.own = own;
             if let Err(error) = node.save(data_dir) {
@@ -238,6 +247,10 @@ impl Prepared {
             }
         }
         let description = node.description(config, first_address(node.node, &told));
+        if config.peer_listen.is_some() {
+            tracing::info!(address = description.peers, "other nodes are told to connect to this address");
+        }
+
         if node.awaits_admission() {
             match join::await_admission(&mut node, data_dir, &description, &mut |time| {
                 pause_until_signal(events, manager, time)
@@ -305,6 +318,9 @@ fn open_node(config: &Config) -> Result<(Node, bool), ServeError> {
     if let Some(listen) = config.unknown_address() {
         return match Node::open(&config.data_dir, config.shape) {
             Ok(node) if !node.nodes.is_empty() => Ok((node, false)),
+            Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
+                Err(ServeError::NoMember(directory))
+            }
             Ok(_) | Err(NodeError::NoDataDirectory { .. }) => Err(ServeError::UnknownAddress("--listen", listen)),
             Err(error) => Err(error.into()),
         };
@@ -717,10 +733,36 @@ mod tests {
         let flags = ["dkc-server", &data_dir, "--listen=0.0.0.0:7400", "--insecure"];
         let Ok(Invocation::Serve(config)) = Config::parse(flags, |_| None) else { panic!("valid flags") };
         assert!(matches!(open_node(&config), Err(ServeError::UnknownAddress(..))));
+        let member = Config { member: true, ..(*config).clone() };
+        assert!(matches!(open_node(&member), Err(ServeError::NoMember(_))), "it has lost its volume");
         assert!(!folder.path().join("node.toml").exists(), "nothing was formatted");
         let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
         let cluster = ClusterFile::new(&addresses, 1, 1, 1).expect("possible");
         cluster.node(1, 64 << 20).expect("there").format(folder.path()).expect("formatted");
         assert!(open_node(&config).is_ok());
+    }
+
+    #[test]
+    fn a_wrong_number_of_stores_names_its_source() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let data_dir = format!("--data-dir={}", folder.path().join("data").display());
+        let file = folder.path().join("dkc.toml");
+        std::fs::create_dir(folder.path().join("data")).expect("created");
+        std::fs::write(&file, "stores = 4").expect("written");
+        let open = |flag: &str, variable: &str| {
+            let parsed = Config::parse(["dkc-server", &data_dir, flag], |name| (name == variable).then(|| "1".into()));
+            let Ok(Invocation::Serve(config)) = parsed else { panic!("valid flags") };
+            open_node(&config).map_err(|error| error.to_string())
+        };
+
+        open("--stores=2", "").expect("formatted");
+        for (flag, variable, expected) in [
+            ("--member", "DKC_STORES", "DKC_STORES=1 in the environment does not"),
+            ("--stores=3", "DKC_STORES", "--stores 3 does not"),
+            (&format!("--config={}", file.display()), "", "stores = 4 in the configuration file does not"),
+        ] {
+            let error = open(flag, variable).expect_err("another shape");
+            assert!(error.starts_with(expected) && error.contains("set it to 2"), "{error}");
+        }
     }
 }

@@ -41,7 +41,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     report("locked memory", machine::locked_memory(config.io, shape.stores));
     report("open files", machine::open_files(shape.stores, others, config.clients.connections));
     report("disk I/O", machine::disk_io(config.io, shape.stores));
-    report("memory", machine::memory(config.memory_bytes_for(shape.stores)));
+    report("memory", machine::memory(config.memory_bytes_for(shape.stores), shape.stores));
     report("huge pages", machine::huge_pages(config.huge_pages));
     report("clock", machine::clock());
     report("clock source", machine::clock_source());

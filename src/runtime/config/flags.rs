@@ -92,7 +92,7 @@ pub(super) struct Flags {
     network_wait: u64,
 
     /// Host (and port of store 0) at which clients are told to reach this node. With --peer-listen, other nodes are told
-    /// the same host [default: the address listened on, or the one in cluster.toml]
+    /// the same host, so a new one moves the node [default: the address listened on, or the one in cluster.toml]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_advertise)]
     advertise: Option<Advertise>,
 
@@ -263,7 +263,12 @@ impl From<Flags> for Config {
             advertise: flags.advertise,
             zone: flags.zone.unwrap_or_default(),
             join: None,
-            shape: RequestedShape { stores: flags.stores, shards: flags.shards, segment_bytes: flags.wal_segment },
+            shape: RequestedShape {
+                stores: flags.stores,
+                shards: flags.shards,
+                segment_bytes: flags.wal_segment,
+                ..RequestedShape::default()
+            },
             memory_bytes_max: flags.memory_max,
             huge_pages: flags.huge_pages,
             io: flags.io,

@@ -112,7 +112,8 @@ impl Config {
         let flags = Flags::from_arg_matches(&matches)?;
         flags.security.check().map_err(refused)?;
         let (print, verify) = (flags.print_config, flags.verify);
-        let config = Config::from(flags);
+        let mut config = Config::from(flags);
+        config.shape.sources = ["stores", "shards", "wal_segment"].map(|setting| layers.source_of(&matches, setting));
         Ok(match (print, verify) {
             (true, _) => Invocation::Print(layers.print(&definition, &matches, &config.chosen())),
             (false, true) => Invocation::Verify(Box::new(config)),

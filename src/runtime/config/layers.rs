@@ -16,6 +16,8 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
 use toml::{Spanned, Value};
 
+use super::settings::SettingSource;
+
 /// The environment variable that names the configuration file.
 pub(super) const FILE_VARIABLE: &str = "DKC_CONFIG";
 /// Flags that are no settings.
@@ -71,6 +73,15 @@ impl Layers {
             command.mut_arg(setting, |arg| arg.default_value(value.clone()))
         };
         self.configured.iter().fold(command, lay)
+    }
+
+    /// Where the value of a setting comes from, if it has one.
+    pub(super) fn source_of(&self, matches: &ArgMatches, setting: &str) -> SettingSource {
+        match (matches.value_source(setting), self.configured.get(setting)) {
+            (Some(ValueSource::CommandLine), _) | (_, None) => SettingSource::Flag,
+            (_, Some((_, Origin::Environment(_)))) => SettingSource::Environment,
+            (_, Some((_, Origin::File(..)))) => SettingSource::File,
+        }
     }
 
     /// The effective configuration as a file, with the source of each value. `chosen` has the settings without a fixed
@@ -316,7 +327,9 @@ mod tests {
         let first = configured("", &[], &flags);
         let printed = first.printed();
         let again = configured(&printed, &[], &[]).config();
-        let first = configured("", &[], &flags[1..]).config();
+        let mut first = configured("", &[], &flags[1..]).config();
+        // Only the source of `shards` differs.
+        first.shape.sources[1] = crate::runtime::config::SettingSource::File;
         assert_eq!(again, first);
         // To change a value that was chosen, a user removes the `# ` before it.
         let uncommented = printed.lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line));

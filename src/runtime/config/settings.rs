@@ -135,6 +135,31 @@ pub struct RequestedShape {
     pub shards: Option<u32>,
     /// Size of a log segment.
     pub segment_bytes: Option<u64>,
+    /// Where the three were set, for error messages.
+    pub sources: [SettingSource; 3],
+}
+
+/// Where a setting has its value from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SettingSource {
+    /// The command line.
+    #[default]
+    Flag,
+    /// An environment variable.
+    Environment,
+    /// The configuration file.
+    File,
+}
+
+impl SettingSource {
+    /// A setting and its value, as they are written there.
+    pub(crate) fn show(self, setting: &str, value: u64) -> String {
+        match self {
+            SettingSource::Flag => format!("--{} {value}", setting.replace('_', "-")),
+            SettingSource::Environment => format!("DKC_{}={value} in the environment", setting.to_uppercase()),
+            SettingSource::File => format!("{setting} = {value} in the configuration file"),
+        }
+    }
 }
 
 impl RequestedShape {

@@ -25,9 +25,9 @@ pub struct Advertise {
 /// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listen {
-    /// It is known.
+    /// An IP address and a port.
     Address(SocketAddr),
-    /// A `host:port` whose host did not resolve when the settings were read. At boot it may a little later.
+    /// A `host:port` with a host name. Each attempt to listen resolves it, because at boot its address may be missing or old.
     Name(String),
 }
 
@@ -40,15 +40,29 @@ impl Listen {
             Listen::Name(_) => None,
         }
     }
+
+    /// The host name, if it has one.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Listen::Address(_) => None,
+            Listen::Name(name) => name.rsplit_once(':').map(|(host, _)| host),
+        }
+    }
+
+    /// Whether its port is 0, which picks free ports.
+    pub(crate) fn has_any_port(&self) -> bool {
+        match self {
+            Listen::Address(address) => address.port() == 0,
+            Listen::Name(name) => name.ends_with(":0"),
+        }
+    }
 }
 
 pub(super) fn parse_listen(text: &str) -> Result<Listen, String> {
-    let is_host = |host: &str| !host.is_empty() && !host.contains([':', '[', ' ']);
+    let is_numeric = |host: &str| host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_host = |host: &str| !is_numeric(host) && !host.contains([':', '[', ' ']);
     let is_name = text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok());
-    match parse_socket_address(text) {
-        Err(_) if is_name => Ok(Listen::Name(text.into())),
-        address => address.map(Listen::Address),
-    }
+    if is_name { Ok(Listen::Name(text.into())) } else { parse_socket_address(text).map(Listen::Address) }
 }
 
 pub(super) fn parse_socket_address(text: &str) -> Result<SocketAddr, String> {
@@ -227,5 +241,12 @@ mod tests {
             assert!(parsed(text).is_err(), "{text}");
         }
         assert_eq!(parsed("101d"), Err("expected a time from 1ms to 100d".into()));
+    }
+
+    #[test]
+    fn a_name_to_listen_on_stays_a_name() {
+        assert_eq!(parse_listen("localhost:7"), Ok(Listen::Name("localhost:7".into())));
+        assert_eq!(parse_listen("0.0.0.0:7"), Ok(Listen::Address(([0, 0, 0, 0], 7).into())));
+        assert!(parse_listen("localhost:0").is_ok_and(|listen| listen.has_any_port()));
     }
 }

@@ -108,9 +108,9 @@ pub enum NodeError {
     #[error("{path}, the log of a store, is missing, although this node has used it; is its disk mounted? If the log is lost, \
         run `dkc-server rebuild` on a node of a cluster, and `dkc-server salvage` on a single server", path = .path.display())]
     MissingStore { path: PathBuf },
-    #[error("{flag} {requested} does not match {directory}, which was formatted with {found}; leave out the flag, or \
+    #[error("{requested} does not match {directory}, which was formatted with {found}; set it to {found}, or \
         choose another --data-dir", directory = .directory.display())]
-    OtherShape { directory: PathBuf, flag: &'static str, requested: u64, found: u64 },
+    OtherShape { directory: PathBuf, requested: String, found: u64 },
 }
 
 impl From<FileError> for NodeError {
@@ -322,13 +322,17 @@ impl Node {
     /// Checks that the node has the requested shape.
     pub(crate) fn check_shape(&self, directory: &Path, requested: RequestedShape) -> Result<(), NodeError> {
         let shape = self.shape;
-        for (flag, requested, found) in [
-            ("--stores", requested.stores.map(u64::from), u64::from(shape.stores)),
-            ("--shards", requested.shards.map(u64::from), u64::from(shape.shards)),
-            ("--wal-segment", requested.segment_bytes, shape.segment_bytes),
+        for (setting, source, requested, found) in [
+            ("stores", requested.sources[0], requested.stores.map(u64::from), u64::from(shape.stores)),
+            ("shards", requested.sources[1], requested.shards.map(u64::from), u64::from(shape.shards)),
+            ("wal_segment", requested.sources[2], requested.segment_bytes, shape.segment_bytes),
         ] {
             if let Some(requested) = requested.filter(|&requested| requested != found) {
-                return Err(NodeError::OtherShape { directory: directory.into(), flag, requested, found });
+                return Err(NodeError::OtherShape {
+                    directory: directory.into(),
+                    requested: source.show(setting, requested),
+                    found,
+                });
             }
         }
         Ok(())
@@ -439,13 +443,15 @@ fn refuse_foreign_entries(directory: &Path) -> Result<(), NodeError> {
 #[cfg(test)]
 mod tests {
     use crate::node_file::checksum::with_checksum;
+    use crate::runtime::config::SettingSource;
     use crate::runtime::data_dir::node::*;
     use tempfile::{TempDir, tempdir};
 
     const SHAPE: Shape = Shape { stores: 2, shards: 4, segment_bytes: 64 << 20 };
     const REQUESTED: RequestedShape =
-        RequestedShape { stores: Some(2), shards: Some(4), segment_bytes: Some(64 << 20) };
-    const ANY: RequestedShape = RequestedShape { stores: None, shards: None, segment_bytes: None };
+        RequestedShape { stores: Some(2), shards: Some(4), segment_bytes: Some(64 << 20), ..ANY };
+    const ANY: RequestedShape =
+        RequestedShape { stores: None, shards: None, segment_bytes: None, sources: [SettingSource::Flag; 3] };
 
     fn formatted() -> (TempDir, Node) {
         let directory = tempdir().expect("a temporary directory");
@@ -478,7 +484,7 @@ mod tests {
             text.lines().find_map(|line| line.strip_prefix("format = ")).expect("there is one").to_owned()
         };
         let newest = FormatLevel::NEWEST;
-        assert_eq!((format(&directory), node.level, node.founding_level), ("11".into(), newest, newest));
+        assert_eq!((format(&directory), node.level, node.founding_level), ("12".into(), newest, newest));
         // The file of an upgraded node keeps its format until the cluster's level rises, and the cluster
         // did not start with that level.
         (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST);

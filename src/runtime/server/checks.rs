@@ -10,7 +10,9 @@ use thiserror::Error;
 use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::os::executors::IoMode;
 use crate::types::disk_io::DiskIo;
-use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX};
+use crate::types::limits::{
+    EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX, STORE_CACHE_BYTES_MAX,
+};
 
 /// Maximum number of connections between two stores: each side opens one for each lane.
 const LINK_FILES: usize = 6;
@@ -21,6 +23,8 @@ const STORE_FILES: usize = 64;
 const JOINING_STORES_MIN: usize = 64;
 /// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and panics if that fails.
 const SPARE_LOCKED_BYTES: u64 = 256 << 10;
+/// Memory that a server needs under moderate load, besides its counters and the caches of its stores.
+const BASE_MEMORY_BYTES: u64 = 80 << 20;
 
 /// Why this machine or this process cannot run a server.
 #[derive(Debug, Error)]
@@ -179,6 +183,22 @@ fn refusal(error: io::Error, release: &str) -> CheckError {
     }
 }
 
+/// A warning if the memory limit of the process leaves too little beside the counters.
+pub(crate) fn memory_warning(limit_bytes: u64, counter_bytes: u64, stores: u16) -> Option<String> {
+    let other_bytes = BASE_MEMORY_BYTES + u64::from(stores) * STORE_CACHE_BYTES_MAX as u64;
+    let remedy =
+        if other_bytes < limit_bytes { "lower --memory-max, or give it more memory" } else { "give it more memory" };
+    (counter_bytes.saturating_add(other_bytes) > limit_bytes).then(|| {
+        format!(
+            "counters may use {} MiB of {} MiB, and caches and buffers need {} MiB more, so the kernel may kill the \
+             server; {remedy}",
+            counter_bytes >> 20,
+            limit_bytes >> 20,
+            other_bytes >> 20
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use crate::runtime::server::checks::*;
@@ -215,5 +235,15 @@ mod tests {
         let before = getrlimit(Resource::Nofile);
         assert_eq!(raise(Resource::Nofile, 1), before.current.unwrap_or(u64::MAX));
         assert_eq!(getrlimit(Resource::Nofile), before);
+    }
+
+    #[test]
+    fn a_memory_limit_without_room_for_the_caches_is_a_warning() {
+        let warns = |limit, stores| {
+            memory_warning(limit, crate::runtime::os::memory::default_for_counters(limit, stores), stores).is_some()
+        };
+        assert!(warns(128 << 20, 1) && warns(256 << 20, 4));
+        assert!(!warns(256 << 20, 1) && !warns(4 << 30, 16));
+        assert!(memory_warning(1 << 30, u64::MAX, 1).is_some_and(|text| text.contains("lower --memory-max")));
     }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use super::admission::{Admission, Applicant, Pause, Request};
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
-use crate::runtime::config::{Config, JoinSettings, Listen};
+use crate::runtime::config::{Config, JoinSettings, Listen, resolve};
 use crate::runtime::data_dir::invitation_file::InvitationFile;
 use crate::runtime::data_dir::node::{Node, NodeError, random_proof};
 use crate::runtime::data_dir::{nodes_file, secret_file};
@@ -34,7 +34,13 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node,
         ))
     })?;
     match Node::open(&config.data_dir, config.shape) {
-        Ok(node) => Ok((update(&node, &config.data_dir, wanted, peers)?, false)),
+        Ok(node) => {
+            // Other nodes that know the IP address may be unable to resolve the name of `--peer-listen`.
+            let is_named = wanted.peers.is_none() && matches!(config.peer_listen, Some(Listen::Name(_)));
+            let is_same = |saved: &String| is_named && resolve(&peers).is_ok_and(|new| saved.parse() == Ok(new));
+            let kept = node.member().map(|own| own.peers.clone()).filter(is_same);
+            Ok((update(&node, &config.data_dir, wanted, kept.unwrap_or(peers))?, false))
+        }
         Err(NodeError::NoDataDirectory { .. }) => Ok((format(config, wanted, peers)?, true)),
         Err(error) => Err(error.into()),
     }

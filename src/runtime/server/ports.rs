@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 
 use crate::node_file::members::ClusterMember;
 use crate::runtime::config::{Advertise, Config, Listen, resolve};
-use crate::runtime::data_dir::node::{Node, NodeError};
+use crate::runtime::data_dir::node::Node;
 use crate::runtime::net::{self, ListenError};
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::address_of;
@@ -52,6 +52,36 @@ impl Ports {
         };
         Ok(Ports { clients, peers })
     }
+
+    /// Warns of host names that have led to loopback. To listen on all addresses instead would expose the server.
+    pub(crate) fn warn_of_loopback_names(&self, config: &Config) {
+        for (setting, listen, listener) in [
+            ("--listen", &config.listen, self.clients.first()),
+            ("--peer-listen", &config.peer_listen, self.peers.iter().flatten().next()),
+        ] {
+            let bound = listener.and_then(|listener| listener.local_addr().ok());
+            if let Some(warning) =
+                listen.as_ref().zip(bound).and_then(|(listen, bound)| loopback_warning(setting, listen, bound))
+            {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+}
+
+fn loopback_warning(setting: &str, listen: &Listen, bound: SocketAddr) -> Option<String> {
+    let name = listen.name().filter(|name| *name != "localhost" && bound.ip().is_loopback())?;
+    Some(format!(
+        "{name} resolves to {} here, so other machines cannot connect; to serve them, set {setting} 0.0.0.0:{} \
+         --advertise {name}",
+        bound.ip(),
+        bound.port()
+    ))
+}
+
+/// A bound address, with the host name of its setting if that has one. The name stays right when the machine moves.
+pub(super) fn as_configured(listen: Option<&Listen>, bound: SocketAddr) -> String {
+    listen.and_then(Listen::name).map_or_else(|| bound.to_string(), |name| format!("{name}:{}", bound.port()))
 }
 
 fn resolve_name(name: &str) -> Result<SocketAddr, ServeError> {
@@ -93,7 +123,7 @@ pub(crate) fn bind_admin(config: &Config, first: SocketAddr) -> Result<Option<Tc
     if let Some(listen) = &config.admin_listen {
         return Ok(net::bind(ADMIN_SETTING, resolve_setting(listen)?, 1, LISTEN_WAIT_MICROS_MAX)?.pop());
     }
-    let is_any = config.listen.as_ref().and_then(Listen::address).is_some_and(|listen| listen.port() == 0);
+    let is_any = config.listen.as_ref().is_some_and(Listen::has_any_port);
     let port = if is_any { Some(0) } else { first.port().checked_add(ADMIN_PORTS_ABOVE) };
     let Some(port) = port else { return Ok(None) };
     match net::bind(ADMIN_SETTING, (Ipv4Addr::LOCALHOST, port).into(), 1, ADMIN_LISTEN_MICROS_MAX) {
@@ -123,11 +153,12 @@ pub(crate) fn bound_addresses(listeners: &[TcpListener]) -> Result<Vec<SocketAdd
 /// with.
 pub(crate) fn advertised_addresses(
     advertise: Option<&Advertise>,
+    listen: Option<&Listen>,
     node: &Node,
     bound: &[SocketAddr],
 ) -> Result<Vec<StoreAddress>, ServeError> {
     let address = |store: u16, bound: &SocketAddr| match advertise {
-        None => Ok(bound.to_string()),
+        None => Ok(as_configured(listen, *bound)),
         Some(Advertise { host, port: None }) => Ok(format!("{host}:{}", bound.port())),
         Some(Advertise { host, port: Some(first) }) => match first.checked_add(store) {
             Some(port) => Ok(format!("{host}:{port}")),
@@ -163,36 +194,6 @@ pub(crate) fn first_address(node: NodeId, told: &[StoreAddress]) -> String {
     let first = own.clone().next().map_or("", |one| &one.address);
     let follow = own.all(|one| address_of(first, one.store).as_ref() == Some(&one.address));
     if follow { first.into() } else { String::new() }
-}
-
-/// The addresses by which other nodes know this one, if the file of the cluster does not have them: for a node that was
-/// created alone they follow from the settings. `None` if no other node can connect to it.
-pub(crate) fn own_addresses(
-    config: &Config,
-    node: &Node,
-    told: &[StoreAddress],
-    ports: &Ports,
-) -> Result<Option<ClusterMember>, ServeError> {
-    let listeners: Vec<&TcpListener> = ports.peers.iter().flatten().collect();
-    if !node.nodes.is_empty() || listeners.is_empty() {
-        return Ok(node.own.clone());
-    }
-    let clients = first_address(node.node, told);
-    let bound = listeners.iter().map(|listener| listener.local_addr()).collect::<io::Result<Vec<SocketAddr>>>();
-    let bound = bound.map_err(|error| ServeError::Process("read the address of a listening socket", error))?;
-    let first = bound[0];
-    let peers = match (&node.own, &config.advertise) {
-        (Some(own), _) if config.peer_listen.is_none() => own.peers.clone(),
-        (_, Some(Advertise { host, .. })) => format!("{host}:{}", first.port()),
-        _ if first.ip().is_unspecified() => return Err(ServeError::UnknownAddress("--peer-listen", first)),
-        _ => first.to_string(),
-    };
-    let follow = (0..).zip(&bound).all(|(store, address)| first.port().checked_add(store) == Some(address.port()));
-    if !follow || clients.is_empty() {
-        let what = "other nodes find the stores of this node at consecutive ports; choose other ports than 0";
-        return Err(NodeError::Impossible(what.into()).into());
-    }
-    Ok(Some(ClusterMember { node: node.node, stores: node.shape.stores, clients, peers, met: None }))
 }
 
 #[cfg(test)]
@@ -242,7 +243,7 @@ mod tests {
         };
         let bound: Vec<SocketAddr> = ["[::1]:7400", "[::1]:7401"].map(|a| a.parse().expect("an address")).into();
         let told = |advertise: Option<Advertise>| {
-            let addresses = advertised_addresses(advertise.as_ref(), &node, &bound).expect("ports that exist");
+            let addresses = advertised_addresses(advertise.as_ref(), None, &node, &bound).expect("ports that exist");
             assert!(addresses.iter().all(|address| address.node == NodeId(9)));
             assert_eq!(addresses.iter().map(|address| address.store.0).collect::<Vec<_>>(), [0, 1]);
             addresses.into_iter().map(|address| address.address).collect::<Vec<_>>()
@@ -250,8 +251,21 @@ mod tests {
         assert_eq!(told(None), ["[::1]:7400", "[::1]:7401"]);
         assert_eq!(told(Some(Advertise { host: "db1".into(), port: None })), ["db1:7400", "db1:7401"]);
         assert_eq!(told(Some(Advertise { host: "db1".into(), port: Some(80) })), ["db1:80", "db1:81"]);
+        let named = advertised_addresses(None, Some(&Listen::Name("db1:0".into())), &node, &bound);
+        assert_eq!(named.expect("ports that exist")[1].address, "db1:7401");
         let last = Advertise { host: "db1".into(), port: Some(u16::MAX) };
-        let error = advertised_addresses(Some(&last), &node, &bound).expect_err("there is no port 65536").to_string();
+        let error =
+            advertised_addresses(Some(&last), None, &node, &bound).expect_err("there is no port 65536").to_string();
         assert!(error.contains("65536") && error.contains("--advertise"), "{error}");
+    }
+
+    #[test]
+    fn a_host_name_that_leads_to_loopback_is_a_warning() {
+        let warning =
+            |name: &str, ip: [u8; 4]| loopback_warning("--listen", &Listen::Name(name.into()), (ip, 7).into());
+        assert!(
+            warning("db1:7", [127, 0, 1, 1]).is_some_and(|text| text.ends_with("--listen 0.0.0.0:7 --advertise db1"))
+        );
+        assert_eq!([warning("db1:7", [10, 0, 0, 1]), warning("localhost:7", [127, 0, 0, 1])], [None, None]);
     }
 }

@@ -1,5 +1,6 @@
 //! Nodes that join, drain and leave.
 
+mod addresses;
 pub(crate) mod drain;
 pub(crate) mod grow;
 pub(crate) mod idle;

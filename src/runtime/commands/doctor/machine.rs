@@ -58,13 +58,10 @@ pub(super) fn open_files(stores: u16, others: Option<usize>, wanted: usize) -> F
     }
 }
 
-pub(super) fn memory(counter_bytes: u64) -> Finding {
+pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
     let limit = process_limit();
     let text = format!("counters may use {} of {}", show_bytes(counter_bytes), show_bytes(limit));
-    match counter_bytes < limit {
-        true => Finding::Passed(text),
-        false => Finding::Warning(format!("{text}, so the kernel may kill the server; lower --memory-max")),
-    }
+    checks::memory_warning(limit, counter_bytes, stores).map_or(Finding::Passed(text), Finding::Warning)
 }
 
 pub(super) fn huge_pages(is_wanted: bool) -> Finding {
