@@ -133,6 +133,8 @@ impl Generator {
         let argument = |word: &String| match word.parse::<i64>() {
             _ if word == "KEYS[1]" => word.clone(),
             Ok(1) => "ARGV[1]".into(),
+            // Lua has one constant for 0 and -0. After `0 * -4`, Redis 7.0 would store a literal 0 as the text "-0".
+            Ok(0) if !self.has_increx => "'0'".into(),
             Ok(-8..=12) => word.clone(),
             _ => format!("'{word}'"),
         };
