@@ -25,8 +25,8 @@ const WITHOUT_SERVER: &[&[&str]] = &[
 /// The library as applications use it.
 const CLIENT: &[&str] = &["--package", "distributed-key-counter", "--no-default-features"];
 
-/// The features that clients may turn on in their dependencies. Cargo turns them on for all crates of an application, so
-/// they must only add to an API. `rustix/linux_5_11`, for example, makes other crates fail on older kernels.
+/// The features that clients may turn on in their dependencies. Cargo turns them on for all crates of an application,
+/// so they must only add to an API. For example, `rustix/linux_5_11` makes other crates fail on older kernels.
 const CLIENT_FEATURES: &[(&str, &[&str])] = &[
     ("hashbrown", &["inline-more"]),
     ("rustix", &["event", "fs", "mm", "net", "param", "process", "rand", "system", "thread", "time"]),

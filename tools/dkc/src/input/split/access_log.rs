@@ -156,7 +156,8 @@ impl<'a> Head<'a> {
         let (client, ident, user) = if has_host { (second, third, more) } else { (first, second, after_second) };
 
         // Container engines put a time or a name before each line. Before a dash, a client may also be a hash.
-        if ident != b"-" && !is_address(client) && !(is_name(client) && is_name(ident)) {
+        let is_client = ident == b"-" || is_address(client) || (is_name(client) && is_name(ident));
+        if !is_client {
             return None;
         }
         let is_time = memchr::memchr_iter(b':', first).count() > 1 && first.contains(&b'T');
