@@ -9,7 +9,7 @@ mod lanes;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::Receiver;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::cluster::state::ClusterCommand;
 use crate::mutant;
@@ -24,6 +24,9 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::limits::{LINK_BACK_OFF_MICROS_MAX, LINK_BACK_OFF_MICROS_MIN};
 
+/// Every loop that waits for a peer runs its turns, so this bounds them all.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// A node with one store.
 struct Peer {
     at: StoreLocation,
@@ -33,6 +36,7 @@ struct Peer {
     arrived: VecDeque<LinkEvent>,
     round_trips: Vec<(NodeId, u64)>,
     listener: Listener,
+    started: Instant,
 }
 
 impl Peer {
@@ -52,11 +56,21 @@ impl Peer {
         let mut links = Links::new(greeter, description, addresses, Rc::clone(&inbox));
         links.cluster_changed(nodes);
         let listener = Listener::new(listener, &inbox, Source::PeerListener).expect("room");
-        Peer { at, links, inbox, events, arrived: VecDeque::new(), round_trips: Vec::new(), listener }
+        Peer {
+            at,
+            links,
+            inbox,
+            events,
+            arrived: VecDeque::new(),
+            round_trips: Vec::new(),
+            listener,
+            started: Instant::now(),
+        }
     }
 
     /// Handles everything that is ready, as a driver does.
     fn turn(&mut self, now: Micros) {
+        assert!(self.started.elapsed() < TEST_TIMEOUT, "the test has timed out");
         self.inbox.wait(Duration::ZERO);
         while let Some(source) = self.inbox.next_link().or_else(|| self.inbox.next()) {
             let mut budget = TurnBudget::of_a_turn();
