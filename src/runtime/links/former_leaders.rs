@@ -10,47 +10,17 @@
 //! - The gateway follows an outdated redirect, or tries the next replica because a redirect names no leader. That also
 //!   happens during a leadership transfer that fails, so no new leader may ever be reported.
 
-use std::collections::BTreeMap;
-
+use super::leaders::Misdirected;
 use super::outgoing::Outgoing;
 use super::{LinkEvent, Links};
 use crate::runtime::reactor::source::{Purpose, Route};
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Target, Ticket};
+use crate::store::part::{PartRequest, Ticket};
 use crate::store::peer::Lane;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::location::StoreLocation;
 
 /// The time between two checks.
 pub(super) const FORMER_LEADER_CHECK_MICROS: u64 = 20_000;
-
-/// The last known leader of each shard.
-#[derive(Default)]
-pub(super) struct Leaders {
-    known: BTreeMap<ShardId, StoreLocation>,
-}
-
-/// Parts that were sent to other stores than the leader of their shard.
-pub(super) struct Misdirected {
-    shard: ShardId,
-    parts: Vec<(Ticket, StoreLocation)>,
-    since: Micros,
-    /// Whether the leader was reported after they were sent. Otherwise the gateway may know a newer one.
-    is_superseded: bool,
-}
-
-impl Leaders {
-    /// Only new leaders are announced to a node without a replica. It learns the first one from a reply.
-    pub(super) fn note_reply(&mut self, from: StoreLocation, reply: &PartReply) {
-        if matches!(reply.body, PartAnswer::Incremented { .. }) {
-            self.known.entry(reply.shard).or_insert(from);
-        }
-    }
-
-    /// Whether a part is for a shard that another store is known to lead.
-    pub(super) fn is_misdirected(&self, part: &PartRequest, to: StoreLocation) -> bool {
-        self.known.get(&part.shard).is_some_and(|leader| *leader != to) && part.body.spec().target != Target::Store
-    }
-}
 
 impl Links {
     /// A shard, or a child of it, has a new leader. Limits the wait for the parts that other stores have.
