@@ -43,12 +43,10 @@ pub(super) fn hang_on_loopback(report: &mut Report) {
 pub(super) fn distant_controller(report: &mut Report) {
     let site = Site::start_balanced(report, with_round_trip(0));
     let cluster = &site.cluster;
-    let mut controller = None;
-    await_that("there is a controller", || {
-        controller = ALL.into_iter().find(|&node| cluster.led_by(node).contains(&ShardId::META));
-        controller.is_some()
-    });
-    let controller = controller.expect("it was waited for");
+
+    // The first node is the preferred leader of the meta shard. Any other would hand it over.
+    let controller = 0;
+    await_that("the first node is the controller", || cluster.led_by(controller).contains(&ShardId::META));
     for near in others(controller) {
         cluster.network.set_round_trip(cluster.id(controller), cluster.id(near), Duration::from_millis(150));
     }
