@@ -6,7 +6,7 @@ use crate::types::ids::Micros;
 use crate::types::warning::{Warning, WarningKind};
 
 /// Elections within this time are one incident: a node that hangs loses all its leaders at once.
-const INCIDENT_MICROS: u64 = 5_000_000;
+pub(super) const INCIDENT_MICROS: u64 = 5_000_000;
 /// This many incidents within [`WARNING_MINUTES`] give a warning.
 const INCIDENTS_MAX: usize = 5;
 const WARNING_MINUTES: u64 = 5;

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::elections::INCIDENT_MICROS;
 use crate::types::ids::{Micros, NodeId};
 use crate::types::location::StoreLocation;
 
@@ -70,7 +71,9 @@ impl LinkHealth {
     pub(crate) fn note_silence(&mut self, now: Micros, at: StoreLocation, micros: u64) {
         // If other replicas of that store reply, the follower has only ended, or not begun.
         let Some(peer) = self.peers.get_mut(&at).filter(|peer| peer.heard_at.plus(micros) < now) else { return };
-        if std::mem::replace(&mut peer.is_down, true) {
+        // One burst of load may cause several silences.
+        let is_same_incident = peer.outages.back().is_some_and(|began| now < began.plus(INCIDENT_MICROS));
+        if std::mem::replace(&mut peer.is_down, true) || is_same_incident {
             return;
         }
 
@@ -85,6 +88,14 @@ impl LinkHealth {
     /// A node's process has ended. Restarts are no flapping: their failover needs no timeout.
     pub(crate) fn note_process_end(&mut self, node: NodeId) {
         self.peers.retain(|at, _| at.node != node);
+    }
+
+    /// The outages of these nodes have another explanation.
+    pub(crate) fn forget_outages(&mut self, is_explained: impl Fn(NodeId) -> bool) {
+        for (_, peer) in self.peers.iter_mut().filter(|(at, _)| is_explained(at.node)) {
+            peer.outages.clear();
+            peer.flaps_until = Micros(0);
+        }
     }
 
     /// Forgets the stalls that have ended, and the stores that are gone.
@@ -145,6 +156,18 @@ mod tests {
         assert_eq!(links.to_probe(now, NodeId(1), |node| node == NodeId(1)), [2, 3].map(node_at));
         links.note_timeout(now, node_at(3), SECOND);
         assert_eq!(links.to_probe(now, NodeId(1), |_| false), [3, 2, 4].map(node_at));
+    }
+
+    #[test]
+    fn a_burst_of_silences_is_flapping_only_if_it_goes_on() {
+        let mut links = LinkHealth::default();
+        let flaps_after = (0..60).step_by(2).find(|seconds| {
+            let now = Micros(seconds * SECOND);
+            links.note_heartbeats(now, node_at(2));
+            links.note_silence(now.plus(2 * SECOND), node_at(2), SECOND);
+            !links.flapping(now).is_empty()
+        });
+        assert_eq!(flaps_after, Some(12));
     }
 
     #[test]

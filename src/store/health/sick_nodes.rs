@@ -26,7 +26,8 @@ pub(crate) struct NodeHealth {
 impl NodeHealth {
     /// Notes the followers that have been silent for so long that they would have lost a leadership.
     pub(in crate::store) fn watch_followers(&mut self, now: Micros, timing: Timing, leader: &Replica) {
-        let timeout_micros = timing.election_micros + leader.group.idle_slack_micros(now);
+        // The longest election timeout. Under overload, shorter silences are common.
+        let timeout_micros = 2 * timing.election_micros + leader.group.idle_slack_micros(now);
         // Compared with the quorum's last reply, so a leader that was paused or cut off blames nobody.
         let quorum_at = leader.group.last_contact(now);
         let silent = leader.group.peers().filter(|peer| peer.last_contact.plus(timeout_micros) < quorum_at);
@@ -55,6 +56,11 @@ impl NodeHealth {
     pub(crate) fn report(&mut self, now: Micros, cluster: &ClusterView) -> Option<Outgoing> {
         self.speed.sample(now);
         self.links.expire(now);
+
+        // Heartbeats may get stuck on a stalled link too. That is no flapping, at either end of the link.
+        let is_marked = |node| self.marks.of(now, node) == Some(Sickness::StalledLinks);
+        self.links.forget_outages(|node| is_marked(node) || is_marked(cluster.here.node));
+
         let report = HealthReport {
             stalled: self.links.stalled().collect(),
             flapping: self.links.flapping(now).into_iter().collect(),

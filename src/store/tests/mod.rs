@@ -16,6 +16,7 @@ mod moved_node;
 mod scan;
 mod scrub;
 mod session;
+mod sick_nodes;
 mod split;
 mod store;
 mod top;

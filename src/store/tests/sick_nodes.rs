@@ -1,0 +1,148 @@
+//! Leaders whose heartbeats arrive and whose entries do not, and nodes that are marked as sick.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use super::store::{SHARD, increments};
+use crate::sim::host::{ClusterHost, SentMessage, location};
+use crate::store::StoreConfig;
+use crate::store::input::Input;
+use crate::store::part::PartAnswer;
+use crate::store::peer::Lane;
+use crate::types::clock::WallClock;
+use crate::types::ids::{FormatLevel, Micros, ShardId};
+use crate::types::warning::WarningKind;
+
+const SECOND: u64 = 1_000_000;
+
+/// Three nodes: the leader of the counting shard, and then its followers.
+fn start(level: FormatLevel) -> (ClusterHost, [usize; 3]) {
+    let addresses = ["a:1", "b:1", "c:1"].map(String::from);
+    let tune = |config| StoreConfig { level, adopted_level: level, ..config };
+    let cluster = ClusterHost::found(&addresses, 1, WallClock::showing(Micros(0), 1 << 50), tune);
+    let leader = cluster.leader(SHARD).expect("a leader");
+    (cluster, [0, 1, 2].map(|offset| (leader + offset) % 3))
+}
+
+fn is_data(sent: &SentMessage) -> bool {
+    sent.message.lane() != Lane::Control
+}
+
+fn send_increment(cluster: &mut ClusterHost) {
+    cluster.replies.clear();
+    cluster.ask_shard(cluster.leader(SHARD).expect("a leader"), SHARD, increments(&[("a", 1)], None));
+}
+
+fn count(cluster: &mut ClusterHost) -> i64 {
+    send_increment(cluster);
+    match cluster.next_reply() {
+        PartAnswer::Incremented { values, .. } => values[0],
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Lets 3 s pass, after which a node's connections to these peers time out.
+fn time_out(cluster: &mut ClusterHost, site: usize, peers: &[usize]) {
+    cluster.advance(3 * SECOND);
+    for &peer in peers {
+        cluster.input(site, Input::LinkTimedOut { to: location(peer), age_micros: 3 * SECOND });
+    }
+}
+
+fn warning(cluster: &ClusterHost, kind: WarningKind) -> Option<String> {
+    let mut warnings = cluster.stores().flat_map(|(_, store)| store.warnings());
+    warnings.find(|warning| warning.kind == kind).map(|warning| warning.text)
+}
+
+#[test]
+fn a_leader_with_stalled_links_steps_down_and_sends_only_messages_of_the_format_level() {
+    for level in [FormatLevel(7), FormatLevel::SICK_NODES] {
+        let (mut cluster, [sick, followers @ ..]) = start(level);
+        let level_sent = Rc::new(Cell::new(FormatLevel::FIRST));
+        let highest = Rc::clone(&level_sent);
+        cluster.lose(move |sent| {
+            highest.set(highest.get().max(sent.message.level()));
+            sent.from == sick && is_data(sent)
+        });
+
+        send_increment(&mut cluster);
+        time_out(&mut cluster, sick, &followers);
+        time_out(&mut cluster, sick, &followers);
+        assert_eq!(cluster.leader(SHARD), Some(sick), "the first timeout was no stall");
+        let micros = cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != sick));
+        assert!(micros < 3 * SECOND, "{micros}");
+
+        cluster.advance(2 * SECOND);
+        assert_eq!(count(&mut cluster), 1);
+        let has_marks = level >= FormatLevel::SICK_NODES;
+        assert_eq!(level_sent.get() >= FormatLevel::SICK_NODES, has_marks);
+        assert_eq!(warning(&cluster, WarningKind::SickNode).is_some(), has_marks);
+    }
+}
+
+#[test]
+fn a_leader_with_one_stalled_follower_stays() {
+    let (mut cluster, [leader, sick, _]) = start(FormatLevel::SICK_NODES);
+    cluster.lose(move |sent| sent.to == sick && is_data(sent));
+    for round in 1..=4 {
+        time_out(&mut cluster, leader, &[sick]);
+        assert_eq!(cluster.leader(SHARD), Some(leader));
+        assert_eq!(count(&mut cluster), round);
+    }
+}
+
+#[test]
+fn a_marked_node_leads_only_while_no_other_node_can() {
+    let (mut cluster, [sick, followers @ ..]) = start(FormatLevel::SICK_NODES);
+    time_out(&mut cluster, sick, &followers);
+    time_out(&mut cluster, sick, &followers);
+    cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|leader| leader != sick));
+
+    // The third node misses an entry, so it cannot win an election.
+    let leader = cluster.leader(SHARD).expect("a leader");
+    let third = 3 - sick - leader;
+    cluster.lose(move |sent| sent.from == leader && sent.to == third && is_data(sent));
+    assert_eq!(count(&mut cluster), 1);
+    cluster.down.insert(leader);
+    cluster.run_until(|cluster| cluster.leader(SHARD) == Some(sick));
+    assert!(cluster.hosts[sick].store.health.marks.of(cluster.now, location(sick).node).is_some());
+
+    cluster.run_until(|cluster| cluster.leader(SHARD) == Some(third));
+    assert_eq!(count(&mut cluster), 2);
+}
+
+#[test]
+fn outages_are_flapping_unless_stalled_links_explain_them() {
+    for has_stalls in [false, true] {
+        let (mut cluster, _) = start(FormatLevel::SICK_NODES);
+        let controller = cluster.leader(ShardId::META).expect("a leader");
+        let [sick, third] = [1, 2].map(|offset| (controller + offset) % 3);
+        let peers: &[usize] = if has_stalls { &[controller, third] } else { &[] };
+        for _ in 0..3 {
+            cluster.hosts[sick].is_cut_off = true;
+            cluster.advance(3 * SECOND);
+            cluster.heal();
+            time_out(&mut cluster, sick, peers);
+        }
+
+        cluster.advance(50 * SECOND);
+        assert_eq!(warning(&cluster, WarningKind::SickNode).is_none(), has_stalls);
+    }
+}
+
+#[test]
+fn a_shard_warns_while_entries_wait_and_none_commits() {
+    let (mut cluster, _) = start(FormatLevel::SICK_NODES);
+    let stalled = |cluster: &ClusterHost| warning(cluster, WarningKind::CommitsStalled);
+    cluster.advance(6 * SECOND);
+    assert_eq!(stalled(&cluster), None, "no entry waits");
+
+    cluster.lose(is_data);
+    send_increment(&mut cluster);
+    let micros = cluster.run_until(|cluster| stalled(cluster).is_some());
+    assert!((5 * SECOND..7 * SECOND).contains(&micros), "{micros}");
+
+    cluster.heal();
+    cluster.run_until(|cluster| stalled(cluster).is_none());
+    assert_eq!(count(&mut cluster), 2);
+}
