@@ -303,10 +303,27 @@ impl Findings<'_> {
                 &format!("Stop it, and replace it: `dkc-server invite --replaces {first}{secret}`"),
             );
         }
+        self.cut_off(shards);
         let lacking = self.survey.shards_under_replicated();
         if lacking > 0 {
             let text = format!("{lacking} of {} shards {} under-replicated.", shards.len(), is(lacking));
             self.add(Severity::Warning, text, "Stop no other node. `dkc node list` shows the repair.");
+        }
+    }
+
+    /// Nodes that reply to this client, and to no leader. With a wrong MTU, even a TLS handshake may be too large.
+    fn cut_off(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>) {
+        let peers = shards.values().flatten().flat_map(|(_, leader)| &leader.peers);
+        let mut silent: BTreeSet<NodeId> = peers.clone().map(|peer| peer.place.node).collect();
+        for peer in peers.filter(|peer| peer.is_present() || peer.is_lost) {
+            silent.remove(&peer.place.node);
+        }
+
+        let nodes = self.survey.nodes.iter().filter(|node| node.status.is_ok() && silent.contains(&node.node));
+        let numbers: BTreeSet<NodeNumber> = nodes.map(|node| node.number).collect();
+        if !numbers.is_empty() {
+            let text = format!("{} can be reached from here, but by no leader.", name_nodes("Node", &numbers));
+            self.add(Severity::Warning, text, "Stop no other node. Check the MTU and the firewall between the nodes.");
         }
     }
 
@@ -470,6 +487,26 @@ mod tests {
             (Severity::Critical, "Nodes 2 and 3 are unreachable.")
         );
         assert!(stopped.findings.iter().all(|finding| !finding.remedy.contains("--replaces")), "that needs a majority");
+    }
+
+    #[test]
+    fn a_sick_node_is_a_warning_and_stalled_commits_are_critical() {
+        let severity =
+            |kind| health(&[], |store| store.warnings.push(Warning { kind, text: String::new() })).findings[0].severity;
+        assert_eq!(severity(WarningKind::SickNode), Severity::Warning);
+        assert_eq!(severity(WarningKind::CommitsStalled), Severity::Critical);
+    }
+
+    #[test]
+    fn a_running_node_is_named_if_no_leader_reaches_it() {
+        let is_named = |unreachable: &[u32], silent_shards: usize| {
+            let health = health(unreachable, |store| {
+                store.shards.iter_mut().for_each(|shard| shard.peers[1].place.node = NodeId(3));
+                store.shards[..silent_shards].iter_mut().for_each(|shard| shard.peers[1].silent_micros = u64::MAX);
+            });
+            texts(&health)[0] == "Node 3 can be reached from here, but by no leader."
+        };
+        assert_eq!([is_named(&[], 2), is_named(&[], 1), is_named(&[3], 2)], [true, false, false]);
     }
 
     #[test]

@@ -521,7 +521,8 @@ fn why_ended(socket: &BufferedSocket, end: Received, failures: u32, own_port: Po
         Some(error) => LinkError::Broken(error.to_string()),
         None if socket.is_handshaking() && own_port == PortSecurity::Secure && failures > HANG_UPS_UNLOGGED_MAX => {
             refused(
-                "it closes the connection during the TLS handshake; if it runs a version without TLS, upgrade it"
+                "it closes the connection during the TLS handshake; if it runs a version without TLS, upgrade it; \
+                 otherwise check the MTU"
                     .into(),
             )
         }
