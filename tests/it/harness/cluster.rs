@@ -1,6 +1,7 @@
 //! A cluster of real server processes on free ports of the loopback interface.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::core::Config;
+use dkc::client::{Credentials, Options};
 use dkc::node_file::members::ClusterMember;
 use dkc::runtime::config::RequestedShape;
 use dkc::runtime::data_dir::cluster_file::ClusterFile;
@@ -49,6 +51,8 @@ pub(crate) struct Setup {
     pub(crate) older: bool,
     /// The path of libfaketime. With it, the clock of each node is 100 ms ahead of that of the node before it.
     pub(crate) faketime: Option<&'static str>,
+    /// The group id of the first node. The others get the next ones, so a firewall can tell their sockets apart.
+    pub(crate) first_group: Option<u32>,
     /// More flags for each node. [`SECURE`](super::operator::SECURE) turns on TLS and logins.
     pub(crate) flags: &'static [&'static str],
 }
@@ -66,6 +70,7 @@ impl Default for Setup {
             checkpoints: false,
             older: false,
             faketime: None,
+            first_group: None,
             flags: &[],
         }
     }
@@ -76,6 +81,9 @@ pub(crate) struct Cluster {
     checkpoints: bool,
     default_sizes: bool,
     faketime: Option<&'static str>,
+    first_group: Option<u32>,
+    /// With these, [`Cluster::client`] and [`Cluster::connect`] use TLS and log in.
+    pub(crate) login: Option<Credentials>,
     /// Declared before `folder`, so that the processes end before their data is removed.
     nodes: Vec<Option<Server>>,
     /// The program of an older version, if one is tested, and the nodes that run it.
@@ -146,6 +154,8 @@ impl Cluster {
             checkpoints,
             default_sizes,
             faketime: setup.faketime,
+            first_group: setup.first_group,
+            login: None,
             flags: setup.flags,
             nodes: Vec::new(),
             runs_older: (0..nodes).filter(|_| older.is_some()).collect(),
@@ -200,6 +210,8 @@ impl Cluster {
             checkpoints: true,
             default_sizes: false,
             faketime: None,
+            first_group: None,
+            login: None,
             flags: &[],
             nodes: vec![None],
             older: older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder")),
@@ -316,6 +328,9 @@ impl Cluster {
             command.env("DKC_KEEP_LOG", "true");
         }
         command.envs(super::server::io_mode(number)).envs(self.variables.iter().copied());
+        if let Some(first) = self.first_group {
+            command.gid(first + number as u32);
+        }
         let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
         if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
             assert!(Path::new(library).is_file(), "there is no {library}");
@@ -532,7 +547,19 @@ impl Cluster {
 
     /// A client that knows all nodes.
     pub(crate) fn client(&self, timeout: Duration) -> Client {
-        Client::new(Config::new(&self.endpoints()), timeout)
+        match self.login {
+            Some(_) => Client::with_options(&self.options(&self.endpoints(), timeout)),
+            None => Client::new(Config::new(&self.endpoints()), timeout),
+        }
+    }
+
+    /// The options of a client of these nodes.
+    pub(crate) fn options(&self, endpoints: &[String], timeout: Duration) -> Options {
+        let options = Options::new(endpoints).timeout(timeout);
+        match &self.login {
+            Some(credentials) => options.credentials(credentials).expect("valid credentials"),
+            None => options,
+        }
     }
 
     /// Waits until more entries have been written and all replicas have nearly caught up. Then another node may be
@@ -624,7 +651,7 @@ impl Cluster {
 
     /// A connection to a running node.
     pub(crate) fn connect(&self, number: usize) -> Connection {
-        Connection::connect(&[self.file.nodes[number].clients.clone()], TEST_TIMEOUT).expect("it answers")
+        Connection::open(&self.options(&self.endpoints()[number..=number], TEST_TIMEOUT)).expect("it answers")
     }
 
     /// Waits until all replicas have the same logs on disk, and have applied them.

@@ -2,19 +2,16 @@
 //! share one queue, which drops packets. The bytes sent include headers and retransmissions.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use dkc::types::prng::Prng;
 
 use super::light_clients::{self, LightClients};
+use super::namespace::Namespace;
 use super::report::{Report, figure};
 use super::site::{ALL, Site};
 use crate::harness::cluster::Setup;
 use crate::harness::server::dkc;
-
-/// This variable is set for the process in the namespace.
-const IN_NAMESPACE: &str = "DKC_NETWORK_IN_NAMESPACE";
 
 /// Distinct keys that hardly compress. All begin with `k`.
 pub(super) fn random_keys(total_bytes: usize, key_bytes: usize) -> Vec<String> {
@@ -22,23 +19,6 @@ pub(super) fn random_keys(total_bytes: usize, key_bytes: usize) -> Vec<String> {
     let mut prng = Prng::new(1);
     let mut letter = |position| if position == 0 { 'k' } else { char::from(LETTERS[prng.below(64) as usize]) };
     (0..total_bytes / key_bytes).map(|_| (0..key_bytes).map(&mut letter).collect()).collect()
-}
-
-/// Runs this case again in a namespace of its own, and prints its figures.
-fn run_in_namespace(report: &mut Report, mbit: u32) {
-    let shape = format!("tc qdisc add dev lo root tbf rate {mbit}mbit burst 256k latency 20ms");
-    let output = Command::new("unshare")
-        .args(["--net", "sh", "-c", &format!("ip link set lo up && {shape} && exec \"$@\""), "sh"])
-        .arg(std::env::current_exe().expect("this program has a path"))
-        .args(["--ignored", "--nocapture", "--exact", &format!("network::{}", report.case)])
-        .env(IN_NAMESPACE, "1")
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("this case needs root, unshare, ip and tc");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let figures = printed.lines().skip_while(|line| !line.starts_with("  "));
-    figures.take_while(|line| !line.starts_with("  after")).for_each(|line| println!("{line}"));
-    report.check("the run in a network namespace", output.status, printed.contains("ok. 1 passed"));
 }
 
 fn loopback_bytes() -> u64 {
@@ -49,9 +29,9 @@ fn loopback_bytes() -> u64 {
 
 /// `dkc count` of a file, beside a Redis client on each node.
 pub(super) fn count(report: &mut Report, mbit: u32, input_bytes: usize, key_bytes: usize) {
-    if std::env::var_os(IN_NAMESPACE).is_none() {
-        return run_in_namespace(report, mbit);
-    }
+    let Some(namespace) = Namespace::enter(report) else { return };
+    namespace.run(&format!("tc qdisc add dev lo root tbf rate {mbit}mbit burst 256k latency 20ms"));
+
     let (keys, input) =
         (random_keys(input_bytes, key_bytes), tempfile::NamedTempFile::new().expect("a temporary file"));
     std::fs::write(&input, keys.join("\n") + "\n").expect("written");

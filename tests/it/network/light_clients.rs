@@ -1,15 +1,13 @@
 //! Redis clients with one command in flight each. Unlike native clients, they hide no error by a retry.
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::report::{Report, figure};
-use super::site::Site;
-use crate::harness::redis_client::RedisClient;
+use super::site::{Redis, Site};
 
 const CLIENTS: usize = 12;
 /// Each client takes this many keys in turn, so that it meets all leaders.
@@ -55,7 +53,8 @@ impl LightClients {
     pub(super) fn start_with(site: &Site, nodes: &[usize], command: Command, clients: usize) -> LightClients {
         let running = Arc::new(());
         let start = |&node: &usize| {
-            let (redis, running) = (RedisClient::connect(&site.node(node).address), Arc::downgrade(&running));
+            let redis = site.redis(node);
+            let running = Arc::downgrade(&running);
             std::thread::spawn(move || send(redis, command, &running))
         };
         LightClients { threads: nodes.iter().cycle().take(clients).map(start).collect(), running }
@@ -74,12 +73,12 @@ impl LightClients {
 }
 
 /// After an error the client stays with its key, so its wait is as long as the outage of that shard.
-fn send(mut redis: RedisClient<TcpStream>, command: Command, running: &Weak<()>) -> Replies {
+fn send(mut redis: Redis, command: Command, running: &Weak<()>) -> Replies {
     let (client, mut replies) = (NEXT_CLIENT.fetch_add(1, Ordering::SeqCst), Replies::default());
     let (mut counted, mut unknown, mut first_attempt) = ([0; KEYS], [0; KEYS], None);
     while running.strong_count() > 0 {
         let (key, since) = (replies.waits.len() % KEYS, *first_attempt.get_or_insert_with(Instant::now));
-        let reply = redis.ask(&match command {
+        let reply = redis(&match command {
             Command::Incr => format!("INCR light-{client}-{key}"),
             Command::Get => format!("GET light-{client}-{key}"),
             Command::Top => "DKC.TOP 10".to_owned(),

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::light_clients::LightClients;
 use super::report::{Report, figure};
 use super::seconds;
+use super::sick::SLOW_MARK_SECONDS;
 use super::site::{ALL, Site};
 use crate::harness::cluster::Setup;
 use crate::harness::server::dkc_bench;
@@ -21,8 +22,12 @@ struct Run(Value);
 
 impl Run {
     fn new(site: &Site, lasts: Duration, flags: &str) -> Run {
+        Run::with_keys(site, 100_000, lasts, flags)
+    }
+
+    fn with_keys(site: &Site, keys: u64, lasts: Duration, flags: &str) -> Run {
         let line =
-            format!("run --json --yes --keys 100000 --prefix heavy --seconds {:.3} {flags}", lasts.as_secs_f64());
+            format!("run --json --yes --keys {keys} --prefix heavy --seconds {:.3} {flags}", lasts.as_secs_f64());
         let output = site.tool(dkc_bench()).args(line.split(' ')).output().expect("dkc-bench runs");
         Run(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("dkc-bench has no result: {output:?}")))
     }
@@ -52,6 +57,7 @@ fn check_backpressure(report: &mut Report, site: &Site, clients: LightClients) {
     replies.check_no_error(report);
     report.at_most("Redis clients: longest wait", replies.longest_wait, LIGHT_WAIT_MAX);
     site.check_no_election(report);
+    site.check_no_mark(report);
     let peak = ALL.into_iter().map(|node| site.node(node).peak_resident_bytes() >> 20).max();
     report.at_most("peak memory of a node, MiB", peak.expect("there are nodes"), RESIDENT_MIB_MAX);
 }
@@ -74,6 +80,13 @@ pub(super) fn overload(report: &mut Report) {
         figure("share of the capacity that is counted", format!("{share:.2} (aim: 0.9) until {:.0?}", began.elapsed()));
     }
     check_backpressure(report, &site, clients);
+}
+
+/// A closed loop on one key, which keeps one leader much busier than the other nodes.
+pub(super) fn hot_key(report: &mut Report) {
+    let site = Site::start_balanced(report, Setup::default());
+    Run::with_keys(&site, 1, seconds(SLOW_MARK_SECONDS), "--warmup 0").check(report);
+    site.check_no_mark(report);
 }
 
 /// A closed loop on disks of 20 MB/s.

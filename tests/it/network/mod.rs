@@ -1,22 +1,27 @@
 //! Three nodes with default settings on slow links and disks, with pauses, and under overload.
 //!
-//! The conditions depend on time, so only `cargo xtask network` runs these cases. Each prints all its figures before it
-//! fails. The variable `DKC_NETWORK_PERCENT` scales durations and repetitions. The nodes' logs stay in
+//! The conditions depend on time, so only `cargo xtask network` and `long` run these cases. Each prints all its figures
+//! before it fails. The variable `DKC_NETWORK_PERCENT` scales durations and repetitions. The nodes' logs stay in
 //! `target/tmp/network`.
 
 mod bulk;
+mod catch_up;
 mod light_clients;
 mod links;
 mod load;
+mod namespace;
 mod outages;
 mod report;
+mod sick;
 mod site;
+mod splits;
 
 use std::time::Duration;
 
 use crate::harness::server::variable;
 use crate::harness::slow_link::LinkSpeed;
 use report::Report;
+use sick::{Direction, Role, Transport};
 
 /// A number of repetitions, scaled.
 fn times(full: u64) -> usize {
@@ -54,5 +59,20 @@ cases! {
     disk_slow_election: outages::election_on_slow_disks,
     pauses: outages::pauses,
     hang_during_splits: outages::hang_during_splits,
+    splits_hang_on_loopback: splits::hang_on_loopback,
+    splits_distant_controller: splits::distant_controller,
+    catch_up_500mb: |report| catch_up::restart(report, 500),
+    catch_up_3gb: |report| catch_up::restart(report, 3_000),
+    sick_mtu_out: |report| sick::wrong_mtu(report, Direction::Out, Role::Other, Transport::Plain),
+    sick_mtu_in: |report| sick::wrong_mtu(report, Direction::In, Role::Controller, Transport::Plain),
+    sick_mtu_tls_out: |report| sick::wrong_mtu(report, Direction::Out, Role::Controller, Transport::Tls),
+    sick_mtu_tls_in: |report| sick::wrong_mtu(report, Direction::In, Role::Other, Transport::Tls),
+    sick_mtu_handshake: |report| sick::wrong_mtu(report, Direction::Out, Role::Other, Transport::TlsWithoutHandshakes),
+    sick_starved: sick::starved,
+    sick_disk: sick::slow_disk,
+    sick_flapping: sick::flapping,
+    sick_none_all_slow: sick::all_slow,
+    sick_none_distant: sick::distant,
+    sick_none_hot_key: load::hot_key,
     failover: outages::failover,
 }

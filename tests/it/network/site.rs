@@ -5,15 +5,18 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dkc::types::cluster::{ClusterChange, ClusterStatus};
+use dkc::types::ids::ShardId;
 use rustix::process::Signal;
 
 use super::report::Report;
 use crate::admin::{get, metric};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::FaultyDisk;
+use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, bare_command_of};
 use crate::resizing::grow::is_settled;
+use crate::security::harness::{self as secure, Keys};
 
 pub(super) const ALL: [usize; 3] = [0, 1, 2];
 /// The default of `dkc-server new-cluster`.
@@ -26,8 +29,15 @@ const ELECTIONS: &str = "dkc_timeout_elections_total";
 /// Version 0.1.0 has only this. It also counts transfers of leadership, and the first leaders after a split.
 const LEADERSHIPS: &str = "dkc_elections_won_total";
 
+const CREDENTIALS: &str = "admin.pem";
+
+/// A Redis connection, with or without TLS. It takes a command, and returns the reply.
+pub(super) type Redis = Box<dyn FnMut(&str) -> String + Send>;
+
 pub(super) struct Site {
     pub(super) cluster: Cluster,
+    /// Only if the nodes need TLS and logins.
+    keys: Option<Keys>,
     case: &'static str,
     elections_before: u64,
 }
@@ -38,10 +48,15 @@ pub(super) fn others(node: usize) -> [usize; 2] {
 }
 
 /// How long it takes until something is true. `None` after [`CHANGE_TIMEOUT`].
-fn time_until(mut is_true: impl FnMut() -> bool) -> Option<Duration> {
+fn time_until(is_true: impl FnMut() -> bool) -> Option<Duration> {
+    time_within(CHANGE_TIMEOUT, is_true)
+}
+
+/// The same with another timeout.
+pub(super) fn time_within(timeout: Duration, mut is_true: impl FnMut() -> bool) -> Option<Duration> {
     let began = Instant::now();
     while !is_true() {
-        if began.elapsed() > CHANGE_TIMEOUT {
+        if began.elapsed() > timeout {
             return None;
         }
         std::thread::sleep(Duration::from_millis(100));
@@ -52,10 +67,17 @@ fn time_until(mut is_true: impl FnMut() -> bool) -> Option<Duration> {
 impl Site {
     /// Starts three nodes, and waits for the first reply of each shard. Elections count from then on.
     pub(super) fn start(report: &Report, setup: Setup) -> Site {
-        let cluster = Cluster::start(Setup { shards: SHARDS, checkpoints: true, default_sizes: true, ..setup });
-        let mut site = Site { cluster, case: report.case, elections_before: 0 };
-        let mut redis = RedisClient::connect(&site.node(0).address);
-        time_until(|| redis.ask("DKC.TOP 1").starts_with('*')).expect("the cluster serves");
+        let mut cluster = Cluster::start(Setup { shards: SHARDS, checkpoints: true, default_sizes: true, ..setup });
+        let keys = (setup.flags == SECURE).then(|| Keys::of(&cluster.data_dir(0)));
+        if let Some(keys) = &keys {
+            cluster.servers().into_iter().for_each(|node| drop(keys.log_in(&node.address)));
+            cluster.save(CREDENTIALS, &cluster.run(0, &["credentials"]));
+            cluster.login = Some(cluster.credentials(CREDENTIALS));
+        }
+
+        let mut site = Site { cluster, keys, case: report.case, elections_before: 0 };
+        let mut redis = site.redis(0);
+        time_until(|| redis("DKC.TOP 1").starts_with('*')).expect("the cluster serves");
         site.await_status(|_| true).expect("the meta shard serves");
         site.elections_before = site.elections().1;
         site
@@ -71,6 +93,26 @@ impl Site {
 
     pub(super) fn node(&self, node: usize) -> &Server {
         self.cluster.node(node).expect("it runs")
+    }
+
+    pub(super) fn redis(&self, node: usize) -> Redis {
+        let address = &self.node(node).address;
+        if let Some(keys) = &self.keys {
+            let mut client = keys.log_in(address);
+            return Box::new(move |command| client.ask(command));
+        }
+        let mut client = RedisClient::connect(address);
+        Box::new(move |command| client.ask(command))
+    }
+
+    /// The node that leads the meta shard.
+    pub(super) fn controller(&self) -> usize {
+        let mut controller = None;
+        time_until(|| {
+            controller = ALL.into_iter().find(|&node| self.cluster.led_by(node).contains(&ShardId::META));
+            controller.is_some()
+        });
+        controller.expect("there is a controller")
     }
 
     pub(super) fn disk(&self, node: usize) -> &FaultyDisk {
@@ -89,6 +131,7 @@ impl Site {
     pub(super) fn tool(&self, program: &Path) -> Command {
         let mut command = bare_command_of(program);
         command.env("DKC_ENDPOINTS", self.cluster.endpoints().join(","));
+        command.envs(self.keys.as_ref().map(|_| ("DKC_CREDENTIALS", self.cluster.path(CREDENTIALS))));
         command
     }
 
@@ -98,7 +141,10 @@ impl Site {
         let of_node = |node| {
             let mut metrics = String::new();
             let scraped = time_until(|| {
-                metrics = get(self.admin(node), "/metrics").1;
+                metrics = match &self.keys {
+                    Some(keys) => secure::metrics(self.node(node), keys),
+                    None => get(self.admin(node), "/metrics").1,
+                };
                 metrics.lines().any(|line| line.starts_with(LEADERSHIPS))
             });
             scraped.expect("the store reports its metrics");
@@ -116,6 +162,15 @@ impl Site {
     pub(super) fn check_no_election(&self, report: &mut Report) {
         let (what, count) = self.elections();
         report.at_most(what, count - self.elections_before, 0);
+    }
+
+    /// How often a controller has logged that a node is sick.
+    pub(super) fn marks_logged(&self) -> usize {
+        self.cluster.servers().into_iter().map(|node| node.log().matches("sick_node").count()).sum()
+    }
+
+    pub(super) fn check_no_mark(&self, report: &mut Report) {
+        report.at_most("warnings about a sick node", self.marks_logged(), 0);
     }
 
     pub(super) fn print_elections(&self) {

@@ -9,10 +9,11 @@ use anyhow::{Error, Result};
 use std::collections::BTreeMap;
 
 /// Programs that tests call, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 8] = [
+const DEBIAN: [(&str, &str); 9] = [
     ("curl", "curl"),
     ("faketime", "faketime"),
     ("mkfs.ext4", "e2fsprogs"),
+    ("nft", "nftables"),
     ("strace", "strace"),
     ("tc", "iproute2"),
     ("tcpdump", "tcpdump"),

@@ -1,0 +1,288 @@
+//! Cases with a node that runs badly, and cases that only look so. Clients use the healthy nodes.
+
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dkc::client::blocking::Client;
+use dkc::types::cluster::ClusterChange;
+use dkc::types::ids::NodeNumber;
+
+use super::bulk::random_keys;
+use super::light_clients::{Command, LightClients, Replies};
+use super::links::with_round_trip;
+use super::namespace::Namespace;
+use super::report::{Report, figure};
+use super::site::{ALL, Site, others, time_within};
+use super::{seconds, times};
+use crate::harness::cluster::Setup;
+use crate::harness::operator::SECURE;
+use crate::harness::server::dkc;
+
+/// A slow node is marked well within this time.
+pub(super) const SLOW_MARK_SECONDS: u64 = 30;
+const SECOND: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(2);
+const FAILOVER_ERRORS: &[&str] = &["UNKNOWN", "UNAVAILABLE"];
+const DISK_BYTES_PER_SECOND: u64 = 125_000_000;
+const SLOW_SYNC: Duration = Duration::from_millis(200);
+const FIRST_GROUP: u32 = 101;
+
+/// The packets that a node loses.
+#[derive(Clone, Copy)]
+pub(super) enum Direction {
+    Out,
+    In,
+}
+
+/// Which node is sick.
+#[derive(Clone, Copy)]
+pub(super) enum Role {
+    Controller,
+    Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transport {
+    Plain,
+    /// The packets of a handshake are small enough.
+    Tls,
+    /// They are lost too, so no new connection opens.
+    TlsWithoutHandshakes,
+}
+
+impl Role {
+    fn node(self, site: &Site) -> usize {
+        match self {
+            Role::Controller => site.controller(),
+            Role::Other => others(site.controller())[0],
+        }
+    }
+}
+
+/// Drops packets between nodes. It drops them on arrival, because the kernel would tell the sender otherwise.
+struct Firewall {
+    namespace: Namespace,
+    peer_ports: [String; 3],
+}
+
+impl Firewall {
+    /// Starts a cluster in which each connection is tagged with the group of the node that has opened it.
+    fn with_site(report: &Report, namespace: Namespace, flags: &'static [&'static str]) -> (Firewall, Site) {
+        namespace.run("nft add table ip dkc");
+        namespace.run("nft add chain ip dkc tags { type filter hook output priority 0 ; }");
+        namespace.run("nft add chain ip dkc drops { type filter hook input priority 0 ; }");
+        for group in ALL.map(|node| FIRST_GROUP + node as u32) {
+            namespace.run(&format!("nft add rule ip dkc tags ct state new skgid {group} ct mark set {group}"));
+        }
+
+        let mut site =
+            Site::start_balanced(report, Setup { first_group: Some(FIRST_GROUP), flags, ..Setup::default() });
+        let port = |node| site.cluster.addresses(node)[1].rsplit(':').next().expect("a port").to_owned();
+        (Firewall { namespace, peer_ports: ALL.map(port) }, site)
+    }
+
+    /// Drops a node's larger packets, on the connections that it has accepted and on those that it has opened.
+    fn limit(&self, node: usize, direction: Direction, bytes_max: u32) {
+        let port = &self.peer_ports[node];
+        let group = FIRST_GROUP + node as u32;
+        let rules = match direction {
+            Direction::Out => [format!("tcp sport {port}"), format!("ct mark {group} ct direction original")],
+            Direction::In => [format!("tcp dport {port}"), format!("ct mark {group} ct direction reply")],
+        };
+        for rule in rules {
+            self.namespace.run(&format!("nft add rule ip dkc drops {rule} meta length > {bytes_max} drop"));
+        }
+    }
+
+    fn heal(&self) {
+        self.namespace.run("nft flush chain ip dkc drops");
+    }
+}
+
+/// Repeats a step in another thread while something happens.
+fn repeat<T>(mut step: impl FnMut() + Send, meanwhile: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        // A panic drops it too.
+        let running = Arc::new(());
+        let watched = Arc::downgrade(&running);
+        scope.spawn(move || {
+            while watched.strong_count() > 0 {
+                step();
+            }
+        });
+        meanwhile()
+    })
+}
+
+/// Lets nodes run a fifth of the time while something happens.
+fn starve<T>(site: &Site, nodes: &[usize], meanwhile: impl FnOnce() -> T) -> T {
+    let step = || {
+        site.suspend(nodes, || sleep(Duration::from_millis(200)));
+        sleep(Duration::from_millis(50));
+    };
+    repeat(step, meanwhile)
+}
+
+fn healthy_endpoints(site: &Site, sick: usize) -> [String; 2] {
+    others(sick).map(|node| site.node(node).address.clone())
+}
+
+/// One client on each healthy node. Each meets all leaders several times a second.
+fn start_clients(site: &Site, sick: usize) -> LightClients {
+    LightClients::start_with(site, &others(sick), Command::Incr, 2)
+}
+
+fn check_status(report: &mut Report, site: &Site, sick: usize, reason: &str) {
+    let endpoints = healthy_endpoints(site, sick).join(",");
+    let output = site.tool(dkc()).env("DKC_ENDPOINTS", endpoints).arg("status").output().expect("dkc runs");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let wanted = format!("node {} {reason}", sick + 1);
+    let line = printed.lines().find(|line| line.to_lowercase().contains(&wanted));
+    report.check("dkc status names it", line.unwrap_or(&printed).trim(), line.is_some() && !output.status.success());
+}
+
+fn check_within(report: &mut Report, what: &str, limit: Duration, is_true: impl FnMut() -> bool) {
+    match time_within(limit, is_true) {
+        Some(took) => report.at_most(what, took, limit),
+        None => report.check(what, format!("more than {limit:?}"), false),
+    }
+}
+
+/// Watches for this long that a node leads nothing.
+fn check_stays_follower(report: &mut Report, site: &Site, sick: usize, time: Duration) {
+    let led = time_within(time, || !site.cluster.led_by(sick).is_empty());
+    let text = led.map_or_else(|| format!("for {time:?}"), |led| format!("only for {led:.1?}"));
+    report.check("it goes on leading nothing", text, led.is_none());
+}
+
+/// A node loses its large packets, while each shard gets a large entry every second.
+pub(super) fn wrong_mtu(report: &mut Report, direction: Direction, role: Role, transport: Transport) {
+    let Some(namespace) = Namespace::enter(report) else { return };
+    let mtu = if transport == Transport::Tls { 4_500 } else { 1_500 };
+    namespace.run(&format!("ip link set lo mtu {mtu}"));
+    let flags = if transport == Transport::Plain { &[] } else { SECURE };
+    let (firewall, site) = Firewall::with_site(report, namespace, flags);
+    let sick = role.node(&site);
+
+    let batch: Vec<(String, i64)> = random_keys(120_000, 1_000).into_iter().map(|key| (key, 1)).collect();
+    let mut client = Client::with_options(&site.cluster.options(&healthy_endpoints(&site, sick), WAIT_MAX));
+    client.increment_many(&batch).expect("counted");
+
+    firewall.limit(sick, direction, mtu - 100);
+    let began = Instant::now();
+    let failover_max = 15 * SECOND;
+    let mut last_failure = Duration::ZERO;
+    let send_batch = || {
+        let sent_after = began.elapsed();
+        if client.increment_many(&batch).is_err() {
+            last_failure = sent_after;
+        }
+        sleep(SECOND);
+    };
+    repeat(send_batch, || {
+        let early = start_clients(&site, sick);
+        check_within(report, "it leads nothing after", failover_max, || site.cluster.led_by(sick).is_empty());
+        sleep(failover_max.saturating_sub(began.elapsed()));
+        let late = start_clients(&site, sick);
+        early.stop().check_errors(report, FAILOVER_ERRORS);
+
+        // A mark that is not renewed ends 40 s after the last timeout.
+        check_stays_follower(report, &site, sick, seconds(40));
+        let replies = late.stop();
+        replies.check_no_error(report);
+        report.at_most("longest wait after the first 15 s", replies.longest_wait, WAIT_MAX);
+    });
+    report.at_most("the last batch that failed was sent after", last_failure, failover_max);
+
+    let reason = match transport {
+        Transport::TlsWithoutHandshakes => "can be reached from here, but by no leader",
+        Transport::Plain | Transport::Tls => "has connections that deliver no data",
+    };
+    check_status(report, &site, sick, reason);
+    let drain = ClusterChange::Drain { node: NodeNumber(sick as u32 + 1), micros: 60_000_000 };
+    let mut operator = Client::with_options(&site.cluster.options(&healthy_endpoints(&site, sick), 10 * SECOND));
+    let drained = operator.change_cluster(site.cluster.operator_key(), drain).map(drop);
+    report.check("it can be drained", format!("{drained:?}"), drained.is_ok());
+}
+
+fn check_leaders_leave(report: &mut Report, site: &Site, sick: usize, reason: &str) {
+    // On a busy machine, it may also lose its shards by timeouts before it is marked.
+    let has_left = || site.marks_logged() > 0 && site.cluster.led_by(sick).is_empty();
+    check_within(report, "it is marked and leads nothing after", 60 * SECOND, has_left);
+    check_stays_follower(report, site, sick, seconds(5));
+    check_status(report, site, sick, reason);
+}
+
+fn check_leaders_return(report: &mut Report, site: &Site, sick: usize) {
+    check_within(report, "it has recovered, and leads after", 600 * SECOND, || site.cluster.led_by(sick).len() >= 3);
+}
+
+/// The controller runs a fifth of the time, and recovers.
+pub(super) fn starved(report: &mut Report) {
+    let site = Site::start_balanced(report, Setup::default());
+    let sick = Role::Controller.node(&site);
+    let clients = start_clients(&site, sick);
+    starve(&site, &[sick], || check_leaders_leave(report, &site, sick, "gets too little cpu time"));
+    check_leaders_return(report, &site, sick);
+    clients.stop().check_no_error(report);
+}
+
+/// An fsync takes 200 ms on one node, which then recovers.
+pub(super) fn slow_disk(report: &mut Report) {
+    let site = Site::start_balanced(report, Setup { faulty_disks: 3, ..Setup::default() });
+    let sick = Role::Other.node(&site);
+    let clients = start_clients(&site, sick);
+    site.disk(sick).slow_down(DISK_BYTES_PER_SECOND, SLOW_SYNC);
+    check_leaders_leave(report, &site, sick, "has a much slower disk");
+
+    site.disk(sick).slow_down(DISK_BYTES_PER_SECOND, Duration::ZERO);
+    check_leaders_return(report, &site, sick);
+    clients.stop().check_no_error(report);
+}
+
+/// The controller is cut off for 3 s, eight times. In the 8 s after each cut, a node without a mark gets its shards back.
+pub(super) fn flapping(report: &mut Report) {
+    let Some(namespace) = Namespace::enter(report) else { return };
+    let (firewall, site) = Firewall::with_site(report, namespace, &[]);
+    let sick = Role::Controller.node(&site);
+
+    let cut = |number: usize| {
+        let led = site.cluster.led_by(sick).len();
+        let clients = start_clients(&site, sick);
+        firewall.limit(sick, Direction::Out, 0);
+        firewall.limit(sick, Direction::In, 0);
+        sleep(3 * SECOND);
+        firewall.heal();
+
+        let replies = clients.stop_after(8 * SECOND);
+        figure(&format!("cut {number}"), format!("it led {led} shards; errors: {:?}", replies.errors));
+        replies
+    };
+    (1..=3).map(cut).collect::<Replies>().check_errors(report, FAILOVER_ERRORS);
+    (4..).take(times(5)).map(cut).collect::<Replies>().check_no_error(report);
+    check_status(report, &site, sick, "was unreachable several times");
+}
+
+/// All nodes run a fifth of the time, and each fsync takes 200 ms.
+pub(super) fn all_slow(report: &mut Report) {
+    let site = Site::start_balanced(report, Setup { faulty_disks: 3, ..Setup::default() });
+    ALL.into_iter().for_each(|node| site.disk(node).slow_down(DISK_BYTES_PER_SECOND, SLOW_SYNC));
+    let clients = LightClients::start(&site, &ALL);
+    starve(&site, &ALL, || sleep(seconds(SLOW_MARK_SECONDS)));
+    clients.stop().check_no_error(report);
+    site.check_no_mark(report);
+}
+
+/// One node is 100 ms from the other two, which are next to each other.
+pub(super) fn distant(report: &mut Report) {
+    let site = Site::start_balanced(report, with_round_trip(0));
+    let cluster = &site.cluster;
+    let distant = Role::Other.node(&site);
+    for near in others(distant) {
+        cluster.network.set_round_trip(cluster.id(distant), cluster.id(near), Duration::from_millis(100));
+    }
+
+    start_clients(&site, distant).stop_after(seconds(SLOW_MARK_SECONDS)).check_no_error(report);
+    site.check_no_mark(report);
+}
