@@ -4,6 +4,7 @@
 //! The same happens if a server sends what no correct server would: a session id that was given out before, or a
 //! sequence number close to overflow.
 
+use super::links::ReplyKind;
 use super::numbers::SequenceNumbers;
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::verdict::Verdict;
@@ -24,6 +25,7 @@ impl Client {
     pub(super) fn receive(&mut self, now: Micros, id: LinkId, count: usize) {
         let Some(link) = self.links.get_mut(id) else { return };
         link.note_bytes(now);
+        link.health.note_transfer(now);
         let mut result = link.pipeline.note_read(count);
         let map_changed = link.pipeline.take_map_changed();
         while let Some((request_id, reply)) = self.links.get_mut(id).and_then(|link| link.pipeline.take_reply(None)) {
@@ -53,7 +55,14 @@ impl Client {
         let Some(link) = self.links.get_mut(link_id) else { return Ok(()) };
         if link.greeting == Some(request_id) {
             return match reply {
-                Reply::Welcome(welcome) => self.links.welcomed(link_id, welcome).map_err(violation),
+                Reply::Welcome(welcome) => {
+                    let is_new = link.node.is_none();
+                    self.links.welcomed(now, link_id, welcome).map_err(violation)?;
+                    if is_new {
+                        self.retry_stalled_operation();
+                    }
+                    Ok(())
+                }
                 Reply::Error { code, text } => {
                     if code == ErrorCode::Unsupported {
                         self.links.note_misdirection(link_id);
@@ -67,10 +76,19 @@ impl Client {
             self.probed(now, probe, &reply);
             return Ok(());
         }
-        // The operation may have ended.
-        let Some(id) = link.operations.remove(&request_id) else { return Ok(()) };
+
+        // The operation may have ended. The reply still tells about the link.
+        let id = link.operations.remove(&request_id);
         let is_cut_off = is_cut_off(&reply);
         let is_refused = matches!(reply, Reply::Error { .. });
+        let kind = match (is_cut_off, is_refused) {
+            (true, _) => ReplyKind::CutOff,
+            (false, true) => ReplyKind::Refusal,
+            (false, false) => ReplyKind::Result,
+        };
+        self.links.note_reply(now, link_id, request_id, kind);
+
+        let Some(id) = id else { return Ok(()) };
         if is_cut_off {
             self.links.avoid(now, link_id);
         } else {

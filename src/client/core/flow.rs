@@ -1,5 +1,6 @@
 //! Sending, retries, timers, broken links, and how operations end.
 
+use super::links::Link;
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::verdict::Verdict;
 use super::{Answer, Client, Delivery, LinkId, NO_ROOM, OpId, SessionKey};
@@ -14,7 +15,7 @@ use crate::types::limits::{
 };
 use crate::types::session::Credentials;
 use crate::wire::client::SessionStamp;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is
 /// closed.
@@ -177,7 +178,7 @@ impl Client {
         let shard_position = self.shard_position_of(id);
         let pending = self.operations.get(&id)?;
         if pending.is_local() {
-            return self.links.choose_any(shard_position, &pending.unanswered);
+            return self.links.choose_any(now, shard_position, &pending.unanswered);
         }
         self.links.choose(now, shard_position, &pending.unanswered)
     }
@@ -224,6 +225,7 @@ impl Client {
         link.note_request(now);
         let request_id = pending.write(&mut link.pipeline, stamp.as_ref());
         link.operations.insert(request_id, id);
+        link.health.note_request(now, request_id, pending);
         pending.unanswered.push(Attempt { link: link_id, request_id, sent: now });
         pending.history.sent();
         pending.stage = Stage::InFlight;
@@ -251,6 +253,7 @@ impl Client {
 
     /// Handles all timers that are due, and closes links that have timed out.
     pub(super) fn handle_timers(&mut self, now: Micros) {
+        self.replace_stalled_links(now);
         while let Some(&(at, id)) = self.timers.first()
             && at <= now
         {
@@ -273,8 +276,36 @@ impl Client {
         }
     }
 
+    fn replace_stalled_links(&mut self, now: Micros) {
+        self.links.find_stalls(now);
+        let can_move = |link: &Link| {
+            link.operations.values().filter_map(|id| self.operations.get(id)).all(Pending::is_cheap_to_repeat)
+        };
+        for link in self.links.replaced(now, can_move) {
+            self.break_link(now, link, TOO_LATE, true);
+        }
+
+        while !self.operations.is_empty()
+            && let Some(link) = self.links.redial(now)
+        {
+            self.break_link(now, link, TOO_LATE, true);
+        }
+    }
+
+    /// A new link is up. One operation that waits only on stalled links is retried now: its timer may be far away.
+    pub(super) fn retry_stalled_operation(&mut self) {
+        let is_stuck = |pending: &Pending| {
+            pending.stage == Stage::InFlight
+                && pending.is_cheap_to_repeat()
+                && pending.unanswered.iter().all(|attempt| self.links.is_stalled(attempt.link))
+        };
+        if let Some((&id, _)) = self.operations.iter().find(|(_, pending)| is_stuck(pending)) {
+            self.queue_to_send(id);
+        }
+    }
+
     /// The last attempt of an operation was not answered in time: sends a hedged request to another server, or retries.
-    /// Closes links on which nothing came for long, and that of the oldest attempt if there are many.
+    /// Closes the link of the oldest attempt if there are many.
     fn handle_late_answer(&mut self, now: Micros, id: OpId) {
         let Some(pending) = self.operations.get(&id) else { return };
         let Some(last) = pending.unanswered.last() else { return self.queue_to_send(id) };
@@ -304,27 +335,10 @@ impl Client {
             }
             return self.queue_to_send(id);
         }
-        let is_silent = |attempt: &&Attempt| self.is_link_dead(now, pending, attempt);
-        let oldest = pending.unanswered.first().filter(|_| pending.unanswered.len() >= CLIENT_ATTEMPTS_MAX);
-        let dead: BTreeSet<LinkId> =
-            pending.unanswered.iter().filter(is_silent).chain(oldest).map(|attempt| attempt.link).collect();
-        self.hedging.dead_links = self.hedging.dead_links.saturating_add(u32::from(!dead.is_empty()));
-        dead.into_iter().for_each(|link| self.break_link(now, link, TOO_LATE, true));
+        if pending.unanswered.len() >= CLIENT_ATTEMPTS_MAX {
+            self.break_link(now, pending.unanswered[0].link, TOO_LATE, true);
+        }
         self.queue_to_send(id);
-    }
-
-    /// Whether nothing has come on the link of an attempt for too long. Bulk transfers on the link extend that time: the
-    /// attempt may wait behind them, and they would all be sent again.
-    fn is_link_dead(&self, now: Micros, pending: &Pending, attempt: &Attempt) -> bool {
-        let Some(link) = self.links.get(attempt.link) else { return false };
-        let is_overdue = |pending: &Pending| {
-            let timeout = pending.silence_timeout(self.hedging.dead_links).max(2 * self.hedging.hedge_delay_micros());
-            attempt.sent.plus(timeout) <= now
-        };
-        let others = link.operations.values().filter_map(|id| self.operations.get(id));
-        link.last_progress <= attempt.sent
-            && is_overdue(pending)
-            && others.filter(|other| other.is_bulk()).all(is_overdue)
     }
 
     /// Queues an operation that is to be sent.

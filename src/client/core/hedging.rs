@@ -22,15 +22,13 @@ pub(super) struct HedgePolicy {
     /// The budget, in answers.
     budget: u32,
     budget_bytes: usize,
-    /// Links that were closed as dead since the last answer. If there are many, the servers are slow rather than dead.
-    pub(super) dead_links: u32,
 }
 
 impl HedgePolicy {
     /// Starts without measurements, and with a full budget.
     pub(super) fn new() -> HedgePolicy {
         let budget = CLIENT_HEDGES_MAX * CLIENT_ANSWERS_PER_HEDGE;
-        HedgePolicy { mean_micros: 0, deviation_micros: 0, budget, budget_bytes: BUDGET_BYTES_FIRST, dead_links: 0 }
+        HedgePolicy { mean_micros: 0, deviation_micros: 0, budget, budget_bytes: BUDGET_BYTES_FIRST }
     }
 
     /// Records the latency of an answer.
@@ -39,7 +37,6 @@ impl HedgePolicy {
         self.deviation_micros = self.deviation_micros - self.deviation_micros / 4 + off / 4;
         self.mean_micros = self.mean_micros - self.mean_micros / 8 + micros / 8;
         self.budget = (self.budget + 1).min(CLIENT_HEDGES_MAX * CLIENT_ANSWERS_PER_HEDGE);
-        self.dead_links = 0;
     }
 
     /// Records the size of an operation that has got its reply.

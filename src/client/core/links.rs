@@ -15,7 +15,10 @@
 //! another one. The client connects to a store only after several requests were meant for it.
 //!
 //! A server that is slow, or cut off from the others, is *avoided* for a while, and for longer each time. Envoy and
-//! gRPC call this outlier detection.
+//! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`.
+
+mod health;
+mod replacement;
 
 use super::LinkId;
 use super::advertised::Advertised;
@@ -31,6 +34,8 @@ use crate::types::limits::{
 };
 use crate::types::prng::Prng;
 use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
+use health::Health;
+pub(super) use health::ReplyKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -38,6 +43,8 @@ use std::sync::Arc;
 const CLIENT_LINK_BYTES_MAX: usize = 4 << 20;
 /// Timeout for looking up a host name. glibc asks three name servers twice, and waits 5 s for each.
 const LOOKUP_MICROS_MAX: u64 = 30_000_000;
+/// How long a connection may take to be established before the same endpoint is dialled in parallel.
+const REDIAL_MICROS_MIN: u64 = CLIENT_DIAL_BACK_OFF_MICROS_MAX / 2;
 /// Maximum size of a server's address, bytes. A client ignores longer ones.
 const CLIENT_ADDRESS_BYTES_MAX: usize = 300;
 
@@ -57,7 +64,7 @@ pub(super) struct Link {
     /// The `ip:port` that the endpoint has led to, if the caller has reported it.
     pub(super) remote: Option<String>,
     /// The node that the link leads to, once its welcome has come.
-    node: Option<NodeId>,
+    pub(super) node: Option<NodeId>,
     phase: Phase,
     /// When the connection was asked for.
     dialled: Micros,
@@ -76,6 +83,9 @@ pub(super) struct Link {
     /// showed that it reaches the other nodes.
     avoided_until: Micros,
     times_avoided: u32,
+    pub(super) health: Health,
+    /// Its endpoint uses another link.
+    is_spare: bool,
 }
 
 impl Link {
@@ -86,7 +96,7 @@ impl Link {
     }
 
     fn is_avoided(&self, now: Micros) -> bool {
-        now < self.avoided_until
+        now < self.avoided_until || self.health.is_stalled || self.is_spare
     }
 
     /// Avoids this link for a while, and for longer the next time.
@@ -105,8 +115,9 @@ impl Link {
         (self.phase != Phase::Up).then(|| self.dialled.plus(CLIENT_DIAL_STAGGER_MICROS))
     }
 
+    /// Nothing waits for a replacement: the old link may just be slow.
     fn is_worth_waiting_for(&self, now: Micros) -> bool {
-        self.worth_waiting_until().is_some_and(|until| now < until)
+        !self.is_spare && self.worth_waiting_until().is_some_and(|until| now < until)
     }
 
     /// Call this before a request is queued.
@@ -121,6 +132,7 @@ impl Link {
         self.pipeline.note_sent(count);
         if !self.pipeline.unsent().is_empty() {
             self.note_bytes(now);
+            self.health.note_transfer(now);
         }
     }
 
@@ -163,6 +175,8 @@ struct Endpoint {
     /// Connections in a row that have answered no request.
     failures: u32,
     not_before: Micros,
+    /// No replacement for its link is dialled before.
+    redial_at: Micros,
     /// Requests that were meant for this store and went to another one, since it was last dialled.
     wanted: u32,
     /// Why the last connection ended.
@@ -219,6 +233,10 @@ pub(super) struct Links {
     /// The number of the newest link.
     pub(super) last_link: u64,
     last_dial: Option<Micros>,
+    /// No replacement for any link is dialled before.
+    redial_at: Micros,
+    /// A replacement that gets the next request, to show whether it serves.
+    on_trial: Option<LinkId>,
     /// Connections that the caller has to establish.
     pub(super) dials: Vec<(LinkId, Arc<str>)>,
     /// Connections that the caller has to close.
@@ -240,6 +258,8 @@ impl Links {
             links: BTreeMap::new(),
             last_link: 0,
             last_dial: None,
+            redial_at: Micros(0),
+            on_trial: None,
             dials: Vec::new(),
             closes: Vec::new(),
         };
@@ -293,7 +313,8 @@ impl Links {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         if let Phase::Dialling { until } = link.phase {
             link.pipeline = Pipeline::new(Transport::new(&self.options)?);
-            link.phase = Phase::Greeting { until };
+            // If the time is over, the connection has waited for a caller that has paused.
+            link.phase = Phase::Greeting { until: if until <= now { now.plus(CLIENT_DIAL_MICROS_MAX) } else { until } };
             link.note_bytes(now);
             link.greet(&self.options, self.cluster);
         }
@@ -303,6 +324,10 @@ impl Links {
     /// Removes a link. Its endpoint is dialled again only after a back-off.
     pub(super) fn remove(&mut self, now: Micros, id: LinkId, reason: &str) -> Option<Link> {
         let link = self.links.remove(&id)?;
+        if link.is_spare {
+            return Some(link);
+        }
+
         let back_off = CLIENT_DIAL_BACK_OFF_MICROS_MIN;
         if let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) {
             endpoint.link = None;
@@ -312,6 +337,11 @@ impl Links {
             endpoint.failures += 1;
             endpoint.rejection.clone_from(&link.rejection);
             endpoint.error = Some(reason.chars().take(super::REASON_CHARACTERS_MAX).collect());
+        }
+
+        let spares = self.links.iter().filter(|(_, spare)| spare.endpoint == link.endpoint);
+        if let Some((&spare, _)) = spares.max_by_key(|(_, spare)| spare.phase == Phase::Up) {
+            self.promote(spare);
         }
         self.drop_unlisted_endpoints();
         Some(link)
@@ -404,7 +434,7 @@ impl Links {
     ///
     /// # Errors
     /// Why the server cannot be used.
-    pub(super) fn welcomed(&mut self, id: LinkId, welcome: Welcome) -> Result<(), String> {
+    pub(super) fn welcomed(&mut self, now: Micros, id: LinkId, welcome: Welcome) -> Result<(), String> {
         if welcome.protocol != PROTOCOL_VERSION {
             return Err("the server chose a protocol that was not offered".to_owned());
         }
@@ -412,6 +442,10 @@ impl Links {
             return Err(format!("the server belongs to another cluster, {:032x}", welcome.cluster_id.0));
         }
         self.cluster = welcome.cluster_id;
+        if self.links.get(&id).is_some_and(|link| link.is_spare && link.phase != Phase::Up) {
+            self.spare_welcomed(now, id);
+        }
+
         let node = Some(welcome.node);
         let of_node = self.links.iter().filter(|(other, link)| **other != id && link.node == node);
         let avoided = of_node.map(|(_, link)| (link.avoided_until, link.times_avoided)).max();
@@ -519,7 +553,9 @@ impl Links {
         self.map.as_ref().map(|map| (map.shards.len(), map.epoch))
     }
 
-    /// Chooses the link for a request: that of its shard's owner if possible, otherwise the one with the least load.
+    /// Chooses the link for a request: that of its shard's owner if possible, otherwise the one with the least load
+    /// among those that are not slow.
+    ///
     /// Links that already carry the request come last, and so do those that are avoided, which are used only if no
     /// other link is about to be up.
     pub(super) fn choose(
@@ -528,6 +564,10 @@ impl Links {
         shard_position: Option<usize>,
         attempts: &[Attempt],
     ) -> Option<LinkId> {
+        if let Some(id) = self.take_trial(attempts) {
+            return Some(id);
+        }
+
         if let Some(owner) = shard_position.and_then(|shard_position| self.owner(shard_position)) {
             let id = self.endpoints.get(&owner).and_then(|endpoint| endpoint.link);
             let serves = |id: &LinkId| self.links.get(id).is_some_and(|link| link.has_room() && !link.is_avoided(now));
@@ -536,15 +576,33 @@ impl Links {
             }
             self.dial_when_wanted(now, &owner);
         }
+
+        let fastest_micros = self.fastest_micros(now);
         let able = self.links.iter().filter(|(_, link)| link.has_room());
         let rank = |(id, link): &(&LinkId, &Link)| {
-            (is_tried(attempts, **id), link.is_avoided(now), link.times_avoided > 0, link.load(), **id)
+            let faults = (link.health.is_stalled, link.is_spare, link.is_avoided(now));
+            let is_slow = link.health.is_slow(now, fastest_micros);
+            (is_tried(attempts, **id), faults, is_slow, link.times_avoided > 0, link.load(), **id)
         };
         let (&id, best) = able.min_by_key(rank)?;
         if best.is_avoided(now) {
-            return (!self.links.values().any(|link| link.is_worth_waiting_for(now))).then_some(id);
+            // Behind a load balancer, one dial of an advertised address follows another, and none succeeds.
+            let waits = self.links.values().any(|link| link.is_worth_waiting_for(now))
+                && !self.links.values().any(|link| link.is_overdue(now));
+            return (!waits).then_some(id);
         }
         Some(self.probe_if_avoided(now, id))
+    }
+
+    fn take_trial(&mut self, attempts: &[Attempt]) -> Option<LinkId> {
+        let id = self.on_trial.take().filter(|id| !is_tried(attempts, *id))?;
+        self.links.get(&id).is_some_and(|link| link.has_room() && !link.is_spare).then_some(id)
+    }
+
+    /// The lowest latency of a link that is not avoided.
+    fn fastest_micros(&self, now: Micros) -> Option<u64> {
+        let usable = self.links.values().filter(|link| link.has_room() && !link.is_avoided(now));
+        usable.map(|link| link.health.latency_micros).min()
     }
 
     /// Uses a link. If it was avoided before, this request is a probe, as in a circuit breaker that is half open: the
@@ -557,13 +615,28 @@ impl Links {
     }
 
     /// Chooses the link for a request that any server can answer by itself. Each attempt goes to another server.
-    pub(super) fn choose_any(&self, shard_position: Option<usize>, attempts: &[Attempt]) -> Option<LinkId> {
+    pub(super) fn choose_any(
+        &mut self,
+        now: Micros,
+        shard_position: Option<usize>,
+        attempts: &[Attempt],
+    ) -> Option<LinkId> {
+        if let Some(id) = self.take_trial(attempts) {
+            return Some(id);
+        }
+
+        let fastest_micros = self.fastest_micros(now);
         let owner = shard_position
             .and_then(|shard_position| self.owner(shard_position))
             .and_then(|owner| self.endpoints.get(&owner)?.link);
         let able = self.links.iter().filter(|(_, link)| link.has_room());
-        able.min_by_key(|(id, link)| (is_tried(attempts, **id), Some(**id) != owner, link.load(), **id))
-            .map(|(id, _)| *id)
+        let rank = |(id, link): &(&LinkId, &Link)| {
+            // A server that is cut off can still answer.
+            let faults = (link.is_spare, link.health.is_stalled && !link.health.is_cut_off);
+            let is_slow = link.health.is_slow(now, fastest_micros);
+            (is_tried(attempts, **id), faults, Some(**id) != owner, is_slow, link.load(), **id)
+        };
+        able.min_by_key(rank).map(|(id, _)| *id)
     }
 
     /// Chooses the link for a message that may get lost.
@@ -587,7 +660,7 @@ impl Links {
     pub(super) fn dial_if_needed(&mut self, now: Micros) -> Option<Micros> {
         let next = self.dial_next(now);
         let coming = self.links.values().filter_map(Link::worth_waiting_until).filter(|until| *until > now);
-        coming.chain(next).min()
+        coming.chain(next).chain(self.replacement_deadline(now)).min()
     }
 
     fn dial_next(&mut self, now: Micros) -> Option<Micros> {
@@ -631,10 +704,13 @@ impl Links {
             silent_since: now,
             avoided_until: Micros(0),
             times_avoided: 0,
+            health: Health::default(),
+            is_spare: self.endpoints.get(address).is_some_and(|endpoint| endpoint.link.is_some()),
         };
         self.links.insert(id, link);
         if let Some(endpoint) = self.endpoints.get_mut(address) {
-            endpoint.link = Some(id);
+            endpoint.link.get_or_insert(id);
+            endpoint.redial_at = endpoint.redial_at.max(now.plus(REDIAL_MICROS_MIN));
             endpoint.wanted = 0;
         }
         self.last_dial = Some(now);

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `verdict` | what an answer means for a request that was sent several times: a table |
 //! | `numbers` | which sequence numbers of a session are in use, and up to which all are answered |
-//! | `links` | which servers to connect to, and on which connection to send a request |
+//! | `links` | which servers to connect to, on which connection to send a request, and when to replace one |
 //! | `advertised` | whether the addresses that a server advertises may be used |
 //! | `hedging` | when to send a hedged request |
 //! | `pacing` | how many large batches are in flight |

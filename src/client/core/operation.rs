@@ -214,10 +214,9 @@ impl Pending {
         timeout + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }
 
-    /// How long nothing may come on a link that carries this operation before the link is closed as dead. It grows with
-    /// the number of links that were closed so since the last answer.
-    pub(super) fn silence_timeout(&self, dead_links: u32) -> u64 {
-        self.first_answer_timeout() << (1 + dead_links).min(CLIENT_RETRY_DOUBLINGS_MAX + 1)
+    /// Whether another attempt adds little load, and the loss of one leaves nothing in doubt.
+    pub(super) fn is_cheap_to_repeat(&self) -> bool {
+        !self.is_bulk() && (self.may_be_hedged() || self.is_local() || matches!(self.request, Request::OpenSession))
     }
 
     /// Whether any server can do it by itself, even if it is cut off from the others.

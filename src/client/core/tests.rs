@@ -5,6 +5,7 @@ mod bulk;
 mod cluster;
 mod login;
 mod periods;
+mod replacement;
 
 use crate::client::core::*;
 use crate::mutant;

@@ -76,7 +76,7 @@ fn a_client_follows_a_server_that_grows_into_a_cluster_and_shrinks_again() {
     grown.stores[1].node = NodeId(2);
 
     for welcome in [grown, single("db2")] {
-        script.client.links.welcomed(link, welcome).expect("the same cluster");
+        script.client.links.welcomed(script.now, link, welcome).expect("the same cluster");
     }
     assert!(failover(&mut script, link).contains("db2:7400"));
 }

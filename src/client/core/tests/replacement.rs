@@ -1,0 +1,228 @@
+//! Connections that are lost, cut off or only slow, as a client sees them that runs only during its calls.
+
+use super::*;
+use crate::types::limits::{CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
+
+const MILLI: u64 = 1_000;
+const SECOND: u64 = 1_000_000;
+const STEP: u64 = 5 * MILLI;
+const TIMEOUTS: [u64; 4] = [20 * MILLI, 100 * MILLI, SECOND, 15 * SECOND];
+
+/// What a connection does with requests.
+#[derive(Clone, Copy, PartialEq)]
+enum Path {
+    ServesAfter(u64),
+    RefusesAfter(u64, ErrorCode),
+    Lost,
+}
+
+const FAST: Path = Path::ServesAfter(0);
+
+/// Three nodes. Behind the seed `balancer`, their own addresses are unreachable.
+struct Site {
+    script: Script,
+    map: Welcome,
+    paths: BTreeMap<LinkId, Path>,
+    new_path: Path,
+    replies: Vec<(Micros, LinkId, u64, Said)>,
+    calls: u64,
+}
+
+impl Site {
+    fn warm(seed: &str, stores: u16) -> Site {
+        let mut map = welcome(stores);
+        for (store, shard) in map.stores.iter_mut().zip(&mut map.shards) {
+            store.node = NodeId(1 + u64::from(store.store.0) % 3);
+            shard.node = store.node;
+        }
+        let script = Script::new(&[seed]);
+        let mut site = Site { script, map, paths: BTreeMap::new(), new_path: FAST, replies: Vec::new(), calls: 0 };
+        assert!((0..8 * stores).all(|_| site.call(SECOND)));
+        site
+    }
+
+    fn set_paths(&mut self, path: Path) {
+        self.paths.values_mut().for_each(|old| *old = path);
+        self.new_path = path;
+    }
+
+    fn step(&mut self) {
+        for (link, address) in std::mem::take(&mut self.script.dials) {
+            if self.script.client.endpoints() != ["balancer"] || &*address == "balancer" {
+                self.paths.insert(link, self.new_path);
+                self.script.step(Event::Connected(link));
+            }
+        }
+
+        let client = &self.script.client;
+        for link in client.links().filter(|link| !client.unsent(*link).is_empty()).collect::<Vec<_>>() {
+            for (id, said) in self.script.read(link) {
+                if let Path::ServesAfter(micros) | Path::RefusesAfter(micros, _) = self.paths[&link] {
+                    let at = self.script.now.plus(if said == Said::Hello { 0 } else { micros });
+                    self.replies.push((at, link, id, said));
+                }
+            }
+        }
+
+        let now = self.script.now;
+        for (_, link, id, said) in self.replies.extract_if(.., |reply| reply.0 <= now).collect::<Vec<_>>() {
+            self.reply(link, id, said);
+        }
+
+        // It gets a tick only if it has asked for one.
+        self.script.now = now.plus(STEP);
+        if self.script.client.take_output().deadline.is_some_and(|at| at <= self.script.now) {
+            self.script.step(Event::Tick);
+        }
+    }
+
+    fn reply(&mut self, link: LinkId, id: u64, said: Said) {
+        let Some(open) = self.script.client.links.get(link) else { return };
+        match (said, self.paths[&link]) {
+            (Said::Hello, _) => {
+                let store = self.map.stores.iter().find(|store| store.address == *open.endpoint);
+                let welcome = Welcome { node: store.map_or(NodeId(1), |store| store.node), ..self.map.clone() };
+                self.script.write(link, |encoder, out| encoder.welcome(out, id, &welcome));
+            }
+            (_, Path::RefusesAfter(_, code)) => {
+                self.script.write(link, |encoder, out| encoder.error(out, id, code, ""))
+            }
+            (Said::Open, _) => self.script.open(link, id),
+            (Said::Increment(..), _) => self.script.acknowledge(link, id),
+            _ => {}
+        }
+    }
+
+    /// Returns whether the call has counted.
+    fn call(&mut self, timeout: u64) -> bool {
+        self.calls += 1;
+        self.script.submit(&format!("key {}", self.calls), timeout).expect("room");
+        self.finish()
+    }
+
+    fn finish(&mut self) -> bool {
+        while self.script.done.is_empty() {
+            self.step();
+            assert!(self.links() <= CLIENT_LINKS_MAX);
+        }
+        self.script.done.remove(0).1.is_ok()
+    }
+
+    /// The last call may still be in flight afterwards.
+    fn call_for(&mut self, micros: u64, timeout: u64) {
+        let until = self.script.now.plus(micros);
+        while self.script.now < until {
+            if self.script.client.in_flight() == 0 {
+                self.script.now = self.script.now.plus(50 * MILLI);
+                self.calls += 1;
+                self.script.submit(&format!("key {}", self.calls), timeout).expect("room");
+            }
+            self.step();
+        }
+        self.script.done.clear();
+    }
+
+    fn assert_recovers(&mut self, timeout: u64) {
+        self.new_path = FAST;
+        self.call_for(3 * SECOND, timeout);
+        self.step();
+        assert_eq!(self.script.client.in_flight(), 0, "timeout {timeout}");
+        self.script.done.clear();
+        assert!((0..50).all(|_| self.call(TIMEOUTS[0])), "timeout {timeout}");
+    }
+
+    fn links(&self) -> usize {
+        self.script.client.links().count()
+    }
+}
+
+#[test]
+fn lost_connections_are_replaced_whatever_the_timeout() {
+    fn recovers(stores: u16, timeout: u64) {
+        let mut site = Site::warm("s0", stores);
+        site.set_paths(Path::Lost);
+        site.assert_recovers(timeout);
+    }
+    for timeout in TIMEOUTS {
+        [1, 12].into_iter().for_each(|stores| recovers(stores, timeout));
+    }
+    recovers(CLIENT_LINKS_MAX as u16 + 2, TIMEOUTS[1]);
+    mutant::assert_caught("silent-connections-kept", || recovers(1, TIMEOUTS[1]));
+}
+
+#[test]
+fn a_balancer_is_dialled_until_it_leads_to_a_node_that_serves() {
+    let cut_off = |micros| Path::RefusesAfter(micros, ErrorCode::Unavailable);
+    for path in [cut_off(0), cut_off(LEADER_WAIT_MICROS_MAX), Path::Lost] {
+        for (timeout, seconds) in TIMEOUTS.into_iter().flat_map(|timeout| [0, 4, 14].map(|at| (timeout, at))) {
+            let mut site = Site::warm("balancer", 12);
+            site.set_paths(path);
+            site.call_for(seconds * SECOND, timeout);
+            assert!(site.paths.len() as u64 <= 2 + seconds, "at most a dial a second");
+            site.assert_recovers(timeout);
+        }
+    }
+}
+
+#[test]
+fn a_rare_caller_loses_one_call_with_its_connection() {
+    let mut site = Site::warm("s0", 1);
+    site.set_paths(Path::Lost);
+    site.new_path = FAST;
+    assert!(!site.call(TIMEOUTS[1]));
+    site.script.now = site.script.now.plus(5 * SECOND);
+    assert!(site.call(TIMEOUTS[1]));
+}
+
+#[test]
+fn a_reply_that_has_waited_for_the_caller_is_no_stall() {
+    let mut site = Site::warm("s0", 1);
+    site.set_paths(Path::ServesAfter(200 * MILLI));
+    for _ in 0..5 {
+        assert!(!site.call(TIMEOUTS[1]));
+        site.script.now = site.script.now.plus(5 * SECOND);
+    }
+    assert_eq!(site.paths.len(), 1);
+}
+
+#[test]
+fn a_slow_or_overloaded_server_keeps_its_connection_and_gets_few_others() {
+    let overloaded = Path::RefusesAfter(300 * MILLI, ErrorCode::Overloaded);
+    for (path, dials_max) in [(overloaded, 0), (Path::ServesAfter(400 * MILLI), 0), (Path::ServesAfter(2 * SECOND), 5)]
+    {
+        for timeout in TIMEOUTS {
+            let mut site = Site::warm("s0", 1);
+            site.set_paths(path);
+            site.call_for(30 * SECOND, timeout);
+            assert!(site.paths.len() <= 1 + dials_max, "{} connections, timeout {timeout}", site.paths.len());
+            assert_eq!(site.script.client.links().collect::<Vec<_>>(), [LinkId(1)], "timeout {timeout}");
+        }
+    }
+}
+
+#[test]
+fn a_replaced_connection_stays_for_a_request_that_cannot_be_repeated() {
+    let mut site = Site::warm("s0", 1);
+    site.set_paths(Path::ServesAfter(5 * SECOND));
+    site.new_path = FAST;
+    let op = Op::Increment { batch: one(), want_values: false, delivery: Delivery::AtMostOnce };
+    site.script.client.submit(site.script.now, op, site.script.now.plus(LONG)).expect("room");
+    assert!(site.call(SECOND));
+    assert!(site.finish());
+
+    site.script.wait(0);
+    assert_eq!(site.links(), 1);
+}
+
+#[test]
+fn requests_without_an_owner_leave_only_a_much_slower_node() {
+    for (micros, is_left) in [(80 * MILLI, true), (STEP, false)] {
+        let mut site = Site::warm("s0", 3);
+        site.paths.insert(LinkId(1), Path::ServesAfter(micros));
+        assert!((0..20).all(|_| site.call(SECOND)));
+
+        let op = Op::TopK { k: 1, reading: ReadConsistency::default() };
+        site.script.client.submit(site.script.now, op, site.script.now.plus(SECOND)).expect("room");
+        assert_eq!(site.script.read(LinkId(1)).is_empty(), is_left);
+    }
+}
