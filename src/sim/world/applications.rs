@@ -47,6 +47,8 @@ pub(super) struct Application {
     unknown: Vec<(RequestId, usize)>,
     /// The answer to its awaited operation.
     answer: Option<Answer>,
+    /// Replaces the usual timeout of a slow world, until it restarts.
+    pub(super) timeout_micros: Option<u64>,
 }
 
 impl Application {
@@ -64,12 +66,17 @@ impl Application {
             opened: None,
             unknown: Vec::new(),
             answer: None,
+            timeout_micros: None,
         }
     }
 
     /// Whether no operation is under way and no outcome is unknown.
     pub(super) fn is_done(&self) -> bool {
         self.waiting.is_empty() && self.unknown.is_empty()
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
     }
 
     /// What it waits for, for people.
@@ -154,7 +161,7 @@ impl World {
     /// Gives an application a client, unless it has one.
     fn start_client(&mut self, position: usize) {
         if self.applications[position].client.is_none() {
-            let endpoints: Vec<String> = (1..=self.sites()).map(|port| format!("store:{port}")).collect();
+            let endpoints = self.network.seeds(self.sites());
             let client = Client::new(Config::new(&endpoints), self.prng.bits());
             let application = &mut self.applications[position];
             application.client = Some(client);
@@ -231,7 +238,7 @@ impl World {
     fn submit(&mut self, position: usize, op: impl Into<AnyOp>, asked: OpPurpose) -> Result<(), String> {
         let now = self.now;
         let timeout_micros = match self.is_slow() {
-            true => super::slow::timeout_micros(position),
+            true => self.applications[position].timeout_micros.unwrap_or(super::slow::timeout_micros(position)),
             false => DEADLINES_MICROS[self.prng.below(DEADLINES_MICROS.len() as u64) as usize],
         };
         let counters = match asked {
@@ -406,11 +413,12 @@ impl World {
         Ok(())
     }
 
-    fn application_restarts(&mut self, position: usize) {
+    pub(super) fn application_restarts(&mut self, position: usize) {
         self.report.client_deaths += 1;
         self.network.application_crashed(position);
         let application = &mut self.applications[position];
         application.client = None;
+        application.timeout_micros = None;
         application.waiting.clear();
         application.unknown.clear();
         (application.opening, application.opened) = (false, None);

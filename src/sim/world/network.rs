@@ -19,6 +19,7 @@ use crate::wire::frame::Decoder;
 
 /// Requests that are kept to be delivered again, at most.
 const DELAYED_DUPLICATES_MAX: usize = 32;
+const BALANCER: &str = "balancer:1";
 
 /// A connection, or an attempt to connect.
 struct SimSocket {
@@ -36,6 +37,8 @@ struct SimSocket {
     decoder: Decoder,
     is_client_open: bool,
     is_server_open: bool,
+    /// A firewall drops its packets, and tells nobody.
+    is_dropped: bool,
 }
 
 /// All client connections.
@@ -43,9 +46,24 @@ struct SimSocket {
 pub(super) struct Network {
     sockets: Vec<SimSocket>,
     delayed_duplicates: VecDeque<(usize, OwnedFrame)>,
+    /// If set, clients reach only a load balancer, which sends new connections to this store.
+    pub(super) balanced_to: Option<usize>,
 }
 
 impl Network {
+    /// The addresses that a new client is given.
+    pub(super) fn seeds(&self, stores: usize) -> Vec<String> {
+        match self.balanced_to {
+            Some(_) => vec![BALANCER.to_owned()],
+            None => (1..=stores).map(|port| format!("store:{port}")).collect(),
+        }
+    }
+
+    /// The present connections carry nothing any more.
+    pub(super) fn drop_silently(&mut self) {
+        self.sockets.iter_mut().for_each(|socket| socket.is_dropped = true);
+    }
+
     /// A client connects to the address `store:N`.
     pub(super) fn dial(&mut self, application: usize, life: u64, link: LinkId, address: &Arc<str>, stores: usize) {
         // The number in it is a port, so the first one is 1.
@@ -55,13 +73,14 @@ impl Network {
             application,
             life,
             link,
-            store,
+            store: self.balanced_to.or(store),
             connection: None,
             to_server: VecDeque::new(),
             to_client: VecDeque::new(),
             decoder: Decoder::new(REQUEST_BYTES_MAX),
             is_client_open: true,
             is_server_open: true,
+            is_dropped: self.balanced_to.is_some() && &**address != BALANCER,
         });
     }
 
@@ -153,6 +172,10 @@ impl World {
         for position in (0..self.network.sockets.len()).rev() {
             match &self.network.sockets[position] {
                 SimSocket { is_client_open: false, .. } => self.client_closed(position)?,
+                SimSocket { is_dropped: true, .. } => {
+                    self.client_sends(position)?;
+                    self.network.sockets[position].to_server.clear();
+                }
                 SimSocket { connection: None, .. } => self.accept_or_refuse(position)?,
                 _ => {
                     self.client_sends(position)?;

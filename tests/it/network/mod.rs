@@ -12,6 +12,7 @@ mod load;
 mod namespace;
 mod outages;
 mod report;
+mod short_timeouts;
 mod sick;
 mod site;
 mod splits;
@@ -74,5 +75,7 @@ cases! {
     sick_none_all_slow: sick::all_slow,
     sick_none_distant: sick::distant,
     sick_none_hot_key: load::hot_key,
+    client_lost_connections: short_timeouts::lost_connections,
+    client_lost_node: short_timeouts::lost_node,
     failover: outages::failover,
 }

@@ -10,6 +10,7 @@
 //!
 //! Time passes in even steps, and nothing is delayed but by `physics`. Some slow worlds have a `sick` node instead.
 
+mod short_timeouts;
 mod sick;
 mod traffic;
 

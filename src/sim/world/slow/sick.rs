@@ -78,6 +78,8 @@ impl World {
             self.time_out_connections();
             self.timed_step(2 * STEP_MICROS)?;
         }
+
+        self.run_short_timeouts()?;
         self.check_at_end()
     }
 
