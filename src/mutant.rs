@@ -497,6 +497,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "closed-before-all-is-known",
         what: "a client closes a session with a request whose outcome is unknown",
     },
+    Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
     Mutant {
         name: "stale-sessions-used",
         what: "a client keeps using a session that servers may have ended to make room",

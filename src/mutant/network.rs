@@ -21,5 +21,4 @@ pub const SICK_NODES: &[Mutant] = &[
     Mutant { name: "sick-nodes-lead", what: "the controller marks no node" },
     Mutant { name: "silent-connections-kept", what: "a client with a short timeout keeps a dead connection" },
     Mutant { name: "errors-taken-for-service", what: "a client behind a balancer stays with a node that is cut off" },
-    Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
 ];

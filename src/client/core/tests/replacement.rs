@@ -148,6 +148,7 @@ fn lost_connections_are_replaced_whatever_the_timeout() {
     }
     recovers(CLIENT_LINKS_MAX as u16 + 2, TIMEOUTS[1]);
     mutant::assert_caught("silent-connections-kept", || recovers(1, TIMEOUTS[1]));
+    mutant::assert_caught("lost-connections-found-one-by-one", || recovers(24, TIMEOUTS[1]));
 }
 
 #[test]
