@@ -42,6 +42,15 @@ pub(crate) struct ShardWindows<'a> {
     pub(crate) idle_up_to: Option<Index>,
 }
 
+/// Which sessions a store keeps.
+#[derive(Clone, Copy)]
+pub(crate) struct SessionBudget {
+    /// No session is evicted while all of them fit into this.
+    pub(crate) total_bytes: u64,
+    /// Smaller sessions are not evicted.
+    pub(crate) spared_bytes: u64,
+}
+
 /// A store's search for large idle sessions.
 #[derive(Debug, Default)]
 pub(crate) struct IdleSessions {
@@ -61,8 +70,8 @@ struct SessionUsage {
 
 impl IdleSessions {
     /// Runs one slice of a pass, and returns the sessions to evict. A report may be lost: the next pass repeats it.
-    pub(crate) fn search(&mut self, shards: &[ShardWindows<'_>], budget_bytes: u64) -> Vec<SessionId> {
-        if shards.iter().map(|shard| shard.windows.memory_bytes()).sum::<u64>() <= budget_bytes {
+    pub(crate) fn search(&mut self, shards: &[ShardWindows<'_>], budget: SessionBudget) -> Vec<SessionId> {
+        if shards.iter().map(|shard| shard.windows.memory_bytes()).sum::<u64>() <= budget.total_bytes {
             *self = IdleSessions::default();
             return Vec::new();
         }
@@ -84,14 +93,17 @@ impl IdleSessions {
         for (session, SessionUsage { bytes, is_active }) in sessions {
             let class = bytes.max(1).ilog2();
             *self.class_bytes.entry(class).or_default() += bytes;
-            if !is_active && self.evicted_class.is_some_and(|smallest| smallest <= class) {
+            if !is_active
+                && bytes >= budget.spared_bytes
+                && self.evicted_class.is_some_and(|smallest| smallest <= class)
+            {
                 evicted.push(session);
             }
         }
 
         match last.0.checked_add(1) {
             Some(next) => self.next = SessionId(next),
-            None => self.end_pass(budget_bytes),
+            None => self.end_pass(budget.total_bytes),
         }
         evicted
     }
@@ -110,6 +122,7 @@ impl IdleSessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::SessionLimits;
     use crate::types::ids::{Sequence, SessionEpoch};
     use crate::types::session::RequestSeq;
 
@@ -124,15 +137,32 @@ mod tests {
         table
     }
 
+    fn budget(total_bytes: u64) -> SessionBudget {
+        SessionBudget { total_bytes, spared_bytes: 0 }
+    }
+
+    #[test]
+    fn many_small_sessions_end_only_if_counts_need_their_memory() {
+        let windows = table(1..=30_000);
+        let shards = [ShardWindows { windows: &windows, idle_up_to: Some(Index(u64::MAX)) }];
+        let limits = SessionLimits::default();
+        assert!(windows.memory_bytes() > limits.idle_bytes_max);
+        for (room_bytes, evicted) in [(1 << 30, 0), (16 << 20, 30_000)] {
+            let mut search = IdleSessions::default();
+            let budget = limits.budget(windows.memory_bytes(), room_bytes);
+            assert_eq!((0..8).flat_map(|_| search.search(&shards, budget)).count(), evicted);
+        }
+    }
+
     #[test]
     fn a_pass_has_bounded_slices_and_reports_each_idle_session_once() {
         let windows = table(1..=20_000);
         let shards = [ShardWindows { windows: &windows, idle_up_to: Some(Index(19_000)) }];
         let mut search = IdleSessions::default();
-        let slices: Vec<_> = (0..6).map(|_| search.search(&shards, 1_000)).collect();
+        let slices: Vec<_> = (0..6).map(|_| search.search(&shards, budget(1_000))).collect();
         assert!(slices.iter().all(|slice| slice.len() <= SLICE_WINDOWS + 1));
         assert!(slices.concat().into_iter().eq((1..=19_000).map(SessionId)));
-        assert_eq!(search.search(&shards, windows.memory_bytes()), [], "they fit the budget");
+        assert_eq!(search.search(&shards, budget(windows.memory_bytes())), [], "they fit the budget");
     }
 
     #[test]
@@ -140,7 +170,7 @@ mod tests {
         let windows = table([1, 2]);
         let shards = [1, 2].map(|index| ShardWindows { windows: &windows, idle_up_to: Some(Index(index)) });
         let mut search = IdleSessions::default();
-        assert_eq!([search.search(&shards, 0), search.search(&shards, 0)].concat(), [SessionId(1)]);
+        assert_eq!([search.search(&shards, budget(0)), search.search(&shards, budget(0))].concat(), [SessionId(1)]);
     }
 
     #[test]

@@ -112,8 +112,10 @@ impl Store {
     pub(super) fn report_idle_sessions(&mut self, controller: StoreLocation) {
         let counter_bytes = self.memory.used_bytes().saturating_sub(self.memory.session_bytes());
         let room_bytes = self.config.memory_bytes_max.saturating_sub(counter_bytes);
+        let budget = self.config.session_limits.budget(self.memory.session_bytes(), room_bytes);
+
         let shards: Vec<_> = self.replicas.iter_mut().filter_map(|replica| replica.sample_windows(self.now)).collect();
-        let idle = self.idle_sessions.search(&shards, self.config.session_limits.budget_bytes(room_bytes));
+        let idle = self.idle_sessions.search(&shards, budget);
         if !idle.is_empty() && self.cluster.level() >= FormatLevel::IDLE_SESSIONS {
             self.send_control(controller, ControlMessage::IdleSessions(idle));
         }

@@ -12,7 +12,7 @@ use crate::raft::Effects;
 use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::SessionRegistry;
 use crate::store::command;
-use crate::store::counting::idle_sessions::ShardWindows;
+use crate::store::counting::idle_sessions::{SessionBudget, ShardWindows};
 use crate::store::meta::sessions::reachable_from;
 use crate::types::ids::{FormatLevel, Index, Micros, SessionId, Term};
 use crate::types::limits::{
@@ -31,6 +31,8 @@ const SESSION_SLOTS_FREE: usize = 4_096;
 const EVICTED_AT_ONCE: usize = 1_024;
 /// Idle sessions that wait for their eviction, at most. Stores report the others again.
 const IDLE_WAITING_MAX: usize = 64 * EVICTED_AT_ONCE;
+/// A smaller session may belong to a Redis client that is only quiet. It stays unless counts need its memory.
+const SMALL_SESSION_BYTES: u64 = 32 << 10;
 /// One entry expires or ends this fraction of the sessions that a shard may have, at most. Clients wait while it is
 /// applied.
 const DROPPED_AT_ONCE_DIVISOR: usize = 512;
@@ -64,8 +66,12 @@ impl SessionLimits {
 
     /// The budget of sessions, if counters leave `room_bytes` of a store's memory. Half of the room stays free for new keys.
     /// Below the minimum, evictions would free too little to help.
-    pub(crate) fn budget_bytes(&self, room_bytes: u64) -> u64 {
-        (room_bytes / 2).clamp(self.idle_bytes_max / 8, self.idle_bytes_max)
+    pub(crate) fn budget(&self, session_bytes: u64, room_bytes: u64) -> SessionBudget {
+        let is_memory_short = session_bytes > room_bytes / 2;
+        SessionBudget {
+            total_bytes: (room_bytes / 2).clamp(self.idle_bytes_max / 8, self.idle_bytes_max),
+            spared_bytes: if is_memory_short { 0 } else { SMALL_SESSION_BYTES.min(self.idle_bytes_max) },
+        }
     }
 }
 
