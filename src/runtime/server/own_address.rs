@@ -83,7 +83,9 @@ impl PeerPort {
     fn after_move(&self, saved: &str, is_advertise_new: bool, leads_here: impl Fn(&str) -> bool) -> Option<&str> {
         let advertised = self.advertised.as_deref()?;
         if advertised == self.listened {
-            return Some(advertised);
+            // With unchanged settings, the saved address may be this host's name. A port on loopback is behind a proxy.
+            let stays = (!is_advertise_new && leads_here(saved)) || (is_loopback(advertised) && !is_loopback(saved));
+            return (!stays).then_some(advertised);
         }
         if !is_advertise_new {
             return None;
@@ -152,6 +154,12 @@ mod tests {
         ] {
             assert_eq!(moved("0.0.0.0:8", advertised, is_new, here), None, "{case}");
         }
+    }
+
+    #[test]
+    fn an_upgrade_alone_moves_no_node() {
+        assert_eq!(moved("10.0.0.2:8", Some("10.0.0.2:8"), false, &["old:8"]), None, "it keeps its name");
+        assert_eq!(moved("127.0.0.1:8", Some("127.0.0.1:8"), false, &[]), None, "it is behind a proxy");
     }
 
     #[test]
