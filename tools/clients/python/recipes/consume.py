@@ -25,8 +25,8 @@ with dkc.Client() as client:
                 for offset, entry in entries.items():
                     # An offset begins with the entry's time in milliseconds.
                     if time.time() - int(offset.split(b"-")[0]) / 1000 > AGE_SECONDS_MAX:
-                        print("too old", partition, offset.decode())
-                    elif 0 < len(page := entry.get(b"page", b"")) <= 1024:
+                        sys.exit(f"{partition} {offset.decode()} is too old: it may have counted, and lost its id")
+                    if 0 < len(page := entry.get(b"page", b"")) <= 1024:
                         events.append(dkc.Event(page, 1, f"{partition}:{offset.decode()}"))
                     else:  # An error would block the partition for ever.
                         print("skipped", partition, offset.decode())

@@ -34,10 +34,10 @@ def meter(usage: dkc.Namespace, event: str, time: datetime, customer: str, units
 
 with dkc.Client() as client:
     usage = client.create_namespace("usage", every="month", zone="Europe/Berlin", keep=12, maximum=700, exist_ok=True)
-    has_early_events = False
+    is_complete = True
     for event, time, customer, units in csv.reader(sys.stdin):
         outcome = meter(usage, event, datetime.fromisoformat(time), customer, int(units))
-        has_early_events |= outcome == "too early"
+        is_complete &= outcome not in ("too early", "too old")
         print(event, outcome)
-    if has_early_events:
-        sys.exit("some events were too early to count: run the job again later")
+    if not is_complete:
+        sys.exit("some events were not sent: run early ones again later, and check old ones against your records")

@@ -61,14 +61,15 @@ def test_the_consumer_counts_pending_and_repeated_entries_once(client: dkc.Clien
         # The same entries come again when their ids are gone.
         client.clear_namespace("page-views")
         streams.redis.xgroup_setid(PARTITIONS[1], GROUP, 0)
-        code, output = run_at(datetime.now() + timedelta(days=4), "consume.py", *streams.arguments)
-        assert (code, output.count("too old"), client.namespace("page-views").top()) == (0, 25, [])
+        code, _ = run_at(datetime.now() + timedelta(days=4), "consume.py", *streams.arguments)
+        pending = streams.redis.xpending(PARTITIONS[1], GROUP)["pending"]
+        assert (code, pending, client.namespace("page-views").top()) == (1, 25, [])
 
 
 def test_a_copy_is_not_sent_when_its_id_may_have_expired(client: dkc.Client, key: str) -> None:
     then = datetime.now(timezone.utc) - timedelta(days=1)
     event = f"e1,{then.isoformat()},{key},300"
-    assert run_at(then + timedelta(days=3, seconds=1), "meter.py", lines=event) == (0, "e1 too old\n")
+    assert run_at(then + timedelta(days=3, seconds=1), "meter.py", lines=event) == (1, "e1 too old\n")
     assert run_at(then + timedelta(days=3, seconds=-1), "meter.py", lines=event) == (0, "e1 counted 300\n")
     client.drop_namespace("usage")
 
