@@ -674,6 +674,9 @@ impl Driver {
                     continue;
                 }
                 Ok(Dialled::Connected(stream)) => {
+                    if let Ok(remote) = stream.peer_addr() {
+                        self.core.note_remote_address(link, remote.to_string());
+                    }
                     self.sockets.insert(link, stream);
                     Event::Connected(link)
                 }

@@ -79,7 +79,7 @@ impl Event {
                 return ControlFlow::Continue(());
             }
             (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) if self.was_early(result.time) => {
-                replies.error(TOO_EARLY)
+                replies.error(TOO_EARLY);
             }
             (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) => {
                 replies.error(&Failure::Code(ErrorCode::NoPeriod).text(Effect::Counts));

@@ -20,7 +20,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`Client::series`]. [`ErrorCode::TooLarge`]: the highest counts of each period do not prove a result,
-    /// because too many keys have similar counts. [`ErrorCode::Overflow`]: a sum does not fit.
+    /// and the sums of all keys need over 64 MiB. [`ErrorCode::Overflow`]: a sum does not fit.
     pub fn top_of_periods(&mut self, k: u32, periods: u32) -> Result<TopOfPeriods, ClientError> {
         self.report(TopReport::new(self.scope(), k, periods)?)
     }

@@ -51,7 +51,7 @@ impl Client {
     }
 }
 
-#[cfg(all(test, feature = "sim"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::client::{CalendarUnit, Options, blocking};

@@ -95,6 +95,10 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
         };
         plan.owners = Some(Arc::new(owners));
         addresses = self::addresses(plan, &control);
+        anyhow::ensure!(
+            addresses.len() >= control.welcome().stores.len().min(plan.connections) || !plan.spread,
+            "--route needs the address of each store, but the server advertises another address than the one given"
+        );
     }
     let measured = measure::<DkcProtocol>(plan, &addresses)?;
     Ok(Outcome { addresses, measured, control })
