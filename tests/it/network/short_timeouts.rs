@@ -49,14 +49,14 @@ impl Balancer {
             dropped: AtomicUsize::new(0),
         });
         let shared = Arc::clone(&balancer);
-        spawn(move || listener.incoming().flatten().for_each(|client| shared.accept(client)));
+        spawn(move || listener.incoming().flatten().for_each(|client| shared.accept(&client)));
         balancer
     }
 
-    fn accept(self: &Arc<Self>, client: TcpStream) {
+    fn accept(self: &Arc<Self>, client: &TcpStream) {
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         let node = TcpStream::connect(&*self.node.lock().expect("no panic")).expect("the node runs");
-        for (from, to, is_reply) in [(&client, &node, false), (&node, &client, true)] {
+        for (from, to, is_reply) in [(client, &node, false), (&node, client, true)] {
             let [from, to] = [from, to].map(|stream| stream.try_clone().expect("a free descriptor"));
             let balancer = Arc::clone(self);
             spawn(move || balancer.forward(number, from, to, is_reply));
