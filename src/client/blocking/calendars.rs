@@ -12,12 +12,11 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with other settings, the zone is unknown, or a limit was reached.
     pub fn create_calendar(&mut self, settings: CreateCalendar) -> Result<NamespaceInfo, ClientError> {
-        match self.control(settings.clone()) {
-            Err(refusal @ ClientError::Refused { code: ErrorCode::Forbidden, .. }) if settings.accepts_changes => {
-                let found = self.report(NamespacesReport::named(&settings.name))?.pop();
-                found
-                    .filter(|info| info.calendar.as_ref().is_some_and(|calendar| calendar.unit == settings.unit))
-                    .ok_or(refusal)
+        let CreateCalendar { name, unit, accepts_changes, .. } = settings.clone();
+        match self.control(settings) {
+            Err(refusal @ ClientError::Refused { code: ErrorCode::Forbidden, .. }) if accepts_changes => {
+                let found = self.report(NamespacesReport::named(&name))?.pop();
+                found.filter(|info| info.calendar.as_ref().is_some_and(|calendar| calendar.unit == unit)).ok_or(refusal)
             }
             result => result,
         }

@@ -21,7 +21,7 @@ const STORE_FILES: usize = 64;
 /// The limit of open files is only raised when the server starts. So there is room for links to as many stores again as
 /// the other nodes have now, and to no fewer than these.
 const JOINING_STORES_MIN: usize = 64;
-/// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and panics if that fails.
+/// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and never starts if that fails.
 const SPARE_LOCKED_BYTES: u64 = 256 << 10;
 /// Memory that a server needs under moderate load, besides its counters and the caches of its stores.
 const BASE_MEMORY_BYTES: u64 = 80 << 20;

@@ -85,7 +85,7 @@ impl Site {
                 self.script.write(link, |encoder, out| encoder.welcome(out, id, &welcome));
             }
             (_, Path::RefusesAfter(_, code)) => {
-                self.script.write(link, |encoder, out| encoder.error(out, id, code, ""))
+                self.script.write(link, |encoder, out| encoder.error(out, id, code, ""));
             }
             (Said::Open, _) => self.script.open(link, id),
             (Said::Increment(..), _) => self.script.acknowledge(link, id),
