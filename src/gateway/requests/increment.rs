@@ -1,5 +1,5 @@
-//! Writes of keys: increments, events, other updates, and conditional operations. Each part is encoded as it goes into its shard's
-//! log (`store/command.rs`). Shards decide independently, so the reply has an outcome for each key.
+//! Writes of keys: increments, events, other updates, and conditional operations. Each part is encoded as it goes into
+//! its shard's log (`store/command/mod.rs`). Shards decide independently, so the reply has an outcome for each key.
 
 use super::refusals::{Refusals, error_of};
 use super::sessions::part_stamp;

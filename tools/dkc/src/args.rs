@@ -342,7 +342,7 @@ pub enum Command {
     /// are refused for the same --session.
     #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
-    /// Write all namespaces, periods, settings and session names to one checksummed, compressed file
+    /// Write all namespaces, periods, settings, session names and event ids to one checksummed, compressed file
     ///
     /// Counting goes on meanwhile. Each key gets a count that it had at some moment during the backup, so the file has
     /// everything that was acknowledged before. A named session that was open or ran meanwhile is in doubt: its name is
