@@ -51,6 +51,9 @@ Keys:
 with --escaped, keys given as arguments are read the same way. CSV output escapes only keys that are not text, or \
 would be read as another key or run as a formula. In JSON, a key that is not UTF-8 is `key_base64` instead of `key`.";
 
+/// The heading in the help for the options that every command takes.
+const GLOBAL_OPTIONS: &str = "Global options";
+
 const COUNT_EXAMPLES: &str = "\
 Examples:
   dkc count names.txt                          each line
@@ -79,6 +82,7 @@ pub struct Args {
     #[arg(
         long,
         global = true,
+        help_heading = GLOBAL_OPTIONS,
         env = "DKC_ENDPOINTS",
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
@@ -88,17 +92,31 @@ pub struct Args {
     pub endpoints: Vec<String>,
 
     /// Use TLS, and log in with this file, which `dkc-server credentials` or `dkc user create` prints
-    #[arg(long, global = true, env = "DKC_CREDENTIALS", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "DKC_CREDENTIALS", value_name = "FILE")]
     pub credentials: Option<PathBuf>,
 
     /// Output format
-    #[arg(short = 'o', long, global = true, env = "DKC_OUTPUT", value_enum, default_value_t = Format::Text)]
+    #[arg(
+        short = 'o',
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        env = "DKC_OUTPUT",
+        value_enum,
+        default_value_t = Format::Text
+    )]
     pub output: Format,
 
     /// Timeout of each request, in seconds or as 500ms, 5s, 2m. Until then, requests are retried, and still count only
     /// once
     #[arg(
-        long, global = true, env = "DKC_TIMEOUT", value_name = "TIME", value_parser = parse_timeout, default_value = "15"
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        env = "DKC_TIMEOUT",
+        value_name = "TIME",
+        value_parser = parse_timeout,
+        default_value = "15"
     )]
     pub timeout: Duration,
 
@@ -117,7 +135,7 @@ pub struct Args {
 #[command(name = "", no_binary_name = true, disable_help_flag = true, override_usage = "COMMAND [ARGUMENTS]")]
 pub struct PromptLine {
     /// Output format
-    #[arg(short = 'o', long, global = true, value_enum)]
+    #[arg(short = 'o', long, global = true, help_heading = GLOBAL_OPTIONS, value_enum)]
     pub output: Option<Format>,
 
     #[command(subcommand)]

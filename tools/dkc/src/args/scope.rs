@@ -1,7 +1,7 @@
 //! Which counters a command is about.
 
 use super::nodes::whole_time;
-use super::{Command, SessionCommand, UsageError, UserCommand};
+use super::{Command, GLOBAL_OPTIONS, SessionCommand, UsageError, UserCommand};
 use clap::Subcommand;
 use dkc::client::CalendarUnit;
 use dkc::types::ids::UnixSeconds;
@@ -15,12 +15,12 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
-    #[arg(short = 'n', long, global = true, value_name = "NAME", value_parser = parse_name)]
+    #[arg(short = 'n', long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME", value_parser = parse_name)]
     pub namespace: Option<String>,
     /// A period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
     /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m,
     /// 1d or yesterday
-    #[arg(long, global = true, value_name = "TIME", value_parser = parse_at)]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
 
