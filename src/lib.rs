@@ -77,8 +77,7 @@ pub mod skip;
 
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/counting.md")]
-#[doc = include_str!("../docs/event-ids.md")]
+#[doc = include_str!("../docs/rust.md")]
 struct Usage;
 
 /// Module paths of an earlier release, for programs that still use them.
