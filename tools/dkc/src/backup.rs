@@ -1,4 +1,4 @@
-//! `dkc backup`: writes all that a cluster stores to one file ([`dkc::backup`]).
+//! `dkc backup`: writes all that a cluster stores to one file (`dkc::backup`).
 //!
 //! The catalog is read before the first key and after the last. The two lists of session names show which jobs ran
 //! meanwhile. Namespaces and settings are those of the second list.
