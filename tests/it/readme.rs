@@ -17,6 +17,7 @@ const README: &str = concat!(
     include_str!("../../docs/counting.md"),
     include_str!("../../docs/event-ids.md"),
     include_str!("../../docs/reports.md"),
+    include_str!("../../docs/redis.md"),
     include_str!("../../docs/local-cluster.md")
 );
 /// A line that stands for any others.

@@ -14,7 +14,6 @@ use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
 use crate::harness::server::{Server, TEST_TIMEOUT, stdout, variable};
 
-const README: &str = include_str!("../../../README.md");
 const REDIS_GUIDE: &str = include_str!("../../../docs/redis.md");
 /// What the programs that count print: the first increment, one by 4, the count, the last of 1,000 more, and the number
 /// of deleted keys.
@@ -92,11 +91,11 @@ fn python_in(page: &str) -> String {
 
 #[test]
 #[ignore = "it needs Redis clients: cargo xtask outsiders"]
-fn the_readme_is_right_about_python() {
+fn the_manual_is_right_about_python() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &[]);
-    server.connect().increment(&[("apples", 3)]).expect("counted");
-    let script = (python_in(README) + &python_in(REDIS_GUIDE)).replace("7400", port(&server));
+    server.connect().increment(&[("visits", 3)]).expect("counted");
+    let script = python_in(REDIS_GUIDE).replace("7400", port(&server));
     assert_eq!(run(python().args(["-c", &format!("{script}\nprint(count('a'), count('a', 2))")])), "b'5'\n1 3\n");
 }
 
