@@ -15,7 +15,14 @@ use std::time::Duration;
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
-    #[arg(short = 'n', long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME", value_parser = parse_name)]
+    #[arg(
+        short = 'n',
+        long,
+        global = true,
+        help_heading = GLOBAL_OPTIONS,
+        value_name = "NAME",
+        value_parser = parse_name
+    )]
     pub namespace: Option<String>,
     /// A period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
     /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m,
