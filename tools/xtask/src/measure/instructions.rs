@@ -16,7 +16,12 @@ const FILE: &str = "benches/instructions.txt";
 /// By how many percent a count may be higher.
 const TOLERANCE_PERCENT: f64 = 3.0;
 /// Each load: its benchmark, its name, how often it runs, and the increments of one run.
-const LOADS: [(&str, &str, u64, u64); 2] = [("turn", "single", 2_000, 1), ("turn", "batch", 100, 1_024)];
+const LOADS: [(&str, &str, u64, u64); 4] = [
+    ("turn", "single", 2_000, 1),
+    ("turn", "batch", 100, 1_024),
+    ("turn", "new-keys", 200, 1_024),
+    ("turn", "uniform-keys", 200, 1_024),
+];
 /// The same for what TLS adds. The count depends on the processor's instructions for AES, so it has a limit instead of
 /// a committed value.
 const TLS_LOAD: (&str, &str, u64, u64) = ("tls", "tls", 2_000, 1);
@@ -57,10 +62,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     for load in LOADS {
         let (now, (_, load, ..)) = (per_increment(load)?, load);
         text += &format!("{load} {now}\n");
-        let change = before.get(load).map(|before| 100.0 * (now as f64 / *before as f64 - 1.0));
-        let shown = change.map_or_else(String::new, |change| format!(", {change:+.1} %"));
-        println!("{load}: {now} instructions an increment{shown}");
-        risen.extend(change.filter(|change| *change > TOLERANCE_PERCENT).map(|_| load));
+        let (change, has_risen) = compare(now, before.get(load).copied());
+        println!("{load}: {now} instructions an increment, {change}");
+        risen.extend(has_risen.then_some(load));
     }
     let tls = per_increment(TLS_LOAD)?;
     println!("tls: {tls} more instructions an increment at the server, limit {TLS_INSTRUCTIONS_MAX}");
@@ -70,6 +74,13 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     }
     ensure!(risen.is_empty(), "more instructions than in {FILE}: {}; find out why, or --save them", risen.join(", "));
     Ok(())
+}
+
+/// Describes the change from the committed count, and tells whether it is beyond the tolerance.
+fn compare(now: u64, committed: Option<u64>) -> (String, bool) {
+    let Some(committed) = committed else { return ("no committed count; add one with --save".to_owned(), false) };
+    let percent = 100.0 * (now as f64 / committed as f64 - 1.0);
+    (format!("{percent:+.1} %"), percent > TOLERANCE_PERCENT)
 }
 
 fn compare_idle_groups() -> Result<()> {
@@ -121,6 +132,14 @@ fn parse(text: &str) -> Result<BTreeMap<&str, u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_rise_beyond_the_tolerance_fails() {
+        assert_eq!(compare(1_029, Some(1_000)), ("+2.9 %".to_owned(), false));
+        assert_eq!(compare(1_031, Some(1_000)), ("+3.1 %".to_owned(), true));
+        assert_eq!(compare(500, Some(1_000)), ("-50.0 %".to_owned(), false));
+        assert_eq!(compare(500, None), ("no committed count; add one with --save".to_owned(), false));
+    }
 
     #[test]
     fn counts_are_found_in_what_valgrind_prints_and_in_the_file() {
