@@ -5,21 +5,21 @@
 //! machine's processors and disk, and there is no real network. So the figures compare numbers of shards, and one
 //! version with the next. They do not tell what as many separate machines would do.
 
-use crate::args::{Args, ClustersArgs, Command};
+use crate::args::ClustersArgs;
 use crate::load::mix::Operation;
+use crate::local_cluster::LocalCluster;
 use crate::plan::Plan;
+use crate::process::{Folder, dkc_server};
 use crate::results::environment::Environment;
 use crate::results::processor::time_of;
 use crate::results::report::{grouped, micros};
 use crate::run;
 use anyhow::{Context, bail};
-use clap::Parser;
 use serde_json::{Value, json};
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Program, Stdio};
+use std::io::{self, Write};
+use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 /// The loads: a name, and the arguments of `dkc-bench run` besides endpoint, duration and keys.
 const LOADS: [(&str, &str); 7] = [
@@ -31,8 +31,6 @@ const LOADS: [(&str, &str); 7] = [
     ("top 100", "--connections 1 --depth 1 --op top --k 100"),
     ("a fixed rate of increments", "--connections 50 --batch 1 --rate"),
 ];
-/// How long the nodes may take to end after their parent process was killed.
-const END_MAX: Duration = Duration::from_secs(5);
 
 /// What was measured under one load.
 struct LoadResults {
@@ -54,14 +52,12 @@ struct ClusterResults {
 /// # Errors
 /// A cluster cannot be started, or a request failed or was refused.
 pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
-    let server = match &args.server {
-        Some(path) => path.clone(),
-        None => std::env::current_exe()?.with_file_name("dkc-server"),
-    };
+    let server = dkc_server(args.server.clone())?;
     let environment = Environment::new(None);
     let measure = |&shards: &u32| {
-        let cluster = Cluster::start(&server, args, shards)?;
-        let idle = cluster.idle(args.seconds)?;
+        let folder = Folder(args.dir.join(format!("dkc-bench-{}-{shards}", std::process::id())));
+        let cluster = LocalCluster::start(Command::new(&server), folder, args.nodes, shards)?;
+        let idle = idle_percent(&cluster, args.seconds)?;
         let loads = LOADS
             .iter()
             .map(|(name, load)| run_load(args, &cluster.endpoint, load).with_context(|| (*name).to_owned()));
@@ -78,15 +74,12 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
 fn run_load(args: &ClustersArgs, endpoint: &str, load: &str) -> anyhow::Result<LoadResults> {
     let seconds = args.seconds.as_secs_f64().to_string();
     let rate = args.rate.to_string();
-    let mut words = vec!["dkc-bench", "run", "--endpoints", endpoint, "--seconds", &seconds, "--keys", "100000"];
+    let mut words = vec!["--seconds", &seconds, "--keys", "100000"];
     words.extend(load.split(' '));
     if load.ends_with("--rate") {
         words.push(&rate);
     }
-    let Command::Run(mut run) = Args::try_parse_from(words)?.command else { bail!("it is no run") };
-    // DKC_CREDENTIALS is for another cluster.
-    run.server.credentials = None;
-    let mut plan = Plan::new(*run).map_err(anyhow::Error::msg)?;
+    let mut plan = Plan::for_own_server(endpoint, &words)?;
     let outcome = run::run(&mut plan)?;
     if let Some(failure) = outcome.measured.failures().next() {
         bail!("{failure}");
@@ -103,57 +96,13 @@ fn run_load(args: &ClustersArgs, endpoint: &str, load: &str) -> anyhow::Result<L
     Ok(LoadResults { rate, p50_micros: at(50.0), p99_micros: at(99.0) })
 }
 
-/// A running cluster. Its nodes are children of one process, and end with it.
-struct Cluster {
-    process: Child,
-    endpoint: String,
-    nodes: Vec<u32>,
-    folder: PathBuf,
-}
-
-impl Cluster {
-    fn start(server: &Path, args: &ClustersArgs, shards: u32) -> anyhow::Result<Cluster> {
-        let folder = args.dir.join(format!("dkc-bench-{}-{shards}", std::process::id()));
-        let (nodes, shards) = (args.nodes.to_string(), shards.to_string());
-        let mut program = Program::new(server);
-        program.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes, "--shards", &shards, "--data-dir"]);
-        let spawned = program.arg(&folder).stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
-        let process = spawned.with_context(|| format!("cannot start {}; name it with --server", server.display()))?;
-        let mut cluster = Cluster { process, endpoint: String::new(), nodes: Vec::new(), folder };
-        let stdout = cluster.process.stdout.take().context("its output is piped")?;
-        let mut lines = BufReader::new(stdout).lines();
-        while cluster.endpoint.is_empty() {
-            let line = lines.next().context("the cluster ended before it was ready")??;
-            if let Some((_, pid)) = line.rsplit_once("  pid ") {
-                cluster.nodes.push(pid.parse()?);
-            }
-            cluster.endpoint = line.strip_prefix("ready ").unwrap_or_default().to_owned();
-        }
-        // The output has to be read to the end; otherwise the process would block on a full pipe.
-        thread::spawn(move || lines.for_each(drop));
-        Ok(cluster)
-    }
-
-    /// CPU use without any requests, in percent of one core.
-    fn idle(&self, seconds: Duration) -> anyhow::Result<f64> {
-        thread::sleep(Duration::from_secs(1));
-        let (before, since) = (time_of(&self.nodes)?, Instant::now());
-        thread::sleep(seconds);
-        Ok(100.0 * (time_of(&self.nodes)? - before).as_secs_f64() / since.elapsed().as_secs_f64())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let since = Instant::now();
-        let is_running = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
-        while self.nodes.iter().any(is_running) && since.elapsed() < END_MAX {
-            thread::sleep(Duration::from_millis(10));
-        }
-        let _ = fs::remove_dir_all(&self.folder);
-    }
+/// CPU use without any requests, in percent of one core.
+fn idle_percent(cluster: &LocalCluster, seconds: Duration) -> anyhow::Result<f64> {
+    thread::sleep(Duration::from_secs(1));
+    let before = time_of(&cluster.nodes)?;
+    let since = Instant::now();
+    thread::sleep(seconds);
+    Ok(100.0 * (time_of(&cluster.nodes)? - before).as_secs_f64() / since.elapsed().as_secs_f64())
 }
 
 fn text(out: &mut impl Write, args: &ClustersArgs, measured: &[ClusterResults]) -> io::Result<()> {

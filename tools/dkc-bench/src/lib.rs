@@ -17,7 +17,7 @@
 //! | `clusters` | compares clusters with different numbers of shards |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `events` | measures rate and memory with event ids |
-//! | `process` | starts the servers of `memory` and `events` |
+//! | `process`, `local_cluster` | start the servers and clusters of these commands |
 //! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
@@ -30,6 +30,7 @@ mod control;
 mod dkc_protocol;
 mod events;
 mod load;
+mod local_cluster;
 mod memory;
 mod plan;
 mod process;

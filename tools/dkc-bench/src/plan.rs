@@ -1,18 +1,19 @@
 //! The plan of a run: the arguments, checked against each other and with all defaults.
 
-use crate::args::RunArgs;
+use crate::args::{Args, Command, RunArgs};
 use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::owners::Owners;
 use crate::load::schedule::Arrivals;
 use crate::load::stream::{KEY_NAME_BYTES, stream_seed};
+use clap::Parser;
 use dkc::client::Options;
 use dkc::client::batch::Batch;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 /// When a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +78,8 @@ pub(crate) struct Plan {
     pub(crate) top_keys: u32,
     pub(crate) loop_kind: LoopKind,
     pub(crate) until: Until,
+    /// Another thread can set this to end the run early. Requests that were due before are still sent.
+    pub(crate) stop_at: Arc<OnceLock<Instant>>,
     pub(crate) warmup: Duration,
     pub(crate) seed: u64,
     pub(crate) validate: bool,
@@ -126,6 +129,7 @@ impl Plan {
             top_keys: args.k,
             loop_kind,
             until,
+            stop_at: Arc::default(),
             warmup: args.warmup.unwrap_or(if sequential { Duration::ZERO } else { Duration::from_secs(1) }),
             seed: args.seed,
             validate: args.validate,
@@ -133,6 +137,18 @@ impl Plan {
         };
         plan.check()?;
         Ok(plan)
+    }
+
+    /// The plan of `dkc-bench run` with these arguments, for a server that the benchmark has started.
+    ///
+    /// # Errors
+    /// The arguments are invalid.
+    pub(crate) fn for_own_server(endpoint: &str, arguments: &[&str]) -> anyhow::Result<Plan> {
+        let words = [&["dkc-bench", "run", "--endpoints", endpoint], arguments].concat();
+        let Command::Run(mut args) = Args::try_parse_from(words)?.command else { unreachable!("the command is run") };
+        // DKC_CREDENTIALS is for another cluster.
+        args.server.credentials = None;
+        Plan::new(*args).map_err(anyhow::Error::msg)
     }
 
     fn check(&self) -> Result<(), String> {
@@ -182,8 +198,6 @@ pub(crate) fn random_prefix() -> Result<String, String> {
 impl Plan {
     /// Parses a command line.
     pub(crate) fn parse(arguments: &[&str]) -> Result<Plan, String> {
-        use crate::args::{Args, Command};
-        use clap::Parser;
         let args = Args::try_parse_from(["dkc-bench", "run"].iter().chain(arguments));
         match args.map_err(|error| error.to_string())?.command {
             Command::Run(args) => Plan::new(*args),

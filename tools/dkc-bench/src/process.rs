@@ -31,6 +31,21 @@ pub(crate) fn free_address() -> io::Result<SocketAddr> {
     TcpListener::bind("127.0.0.1:0")?.local_addr()
 }
 
+/// The program that the user has named, or `redis-server` in `PATH`.
+pub(crate) fn redis_server(named: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    named.or_else(|| find_program("redis-server")).context("redis-server is not in PATH; name it with --redis-server")
+}
+
+/// Starts a Redis that makes each write durable before it replies.
+pub(crate) fn start_durable_redis(program: &Path, folder: &Folder, address: SocketAddr) -> anyhow::Result<Process> {
+    let mut command = Command::new(program);
+    command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
+    command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+    // A rewrite of its log would disturb whichever measurement runs at that time.
+    command.args(["--auto-aof-rewrite-percentage", "0", "--dir"]).arg(&folder.0);
+    Ok(Process::start(&mut command, folder, "Ready to accept connections")?.0)
+}
+
 /// A new folder, removed with its files when dropped.
 pub(crate) struct Folder(pub(crate) PathBuf);
 

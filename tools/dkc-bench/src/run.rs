@@ -251,6 +251,20 @@ mod tests {
     }
 
     #[test]
+    fn another_thread_can_stop_a_run() {
+        let plan = plan(&["--requests", "1000", "--connections", "1", "--depth", "1", "--batch", "1"]);
+        let stop_at = Arc::clone(&plan.stop_at);
+        let server = serve(move |number, stream| {
+            if number == 4 {
+                stop_at.get_or_init(Instant::now);
+            }
+            acknowledge(stream)
+        });
+        let measured = measure::<Redis>(&plan, &server).expect("reachable");
+        assert_eq!((measured.tallies.of(Operation::Increment).requests, measured.failures().count()), (5, 0));
+    }
+
+    #[test]
     fn requests_that_a_server_holds_up_have_waited_since_they_were_due() {
         const HOLD: Duration = Duration::from_millis(300);
         let server = serve(|number, stream| {

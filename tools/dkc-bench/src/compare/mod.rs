@@ -251,6 +251,7 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         top_keys: TOP_KEYS,
         loop_kind: LoopKind::Closed,
         until: Until::Elapsed(Duration::ZERO),
+        stop_at: std::sync::Arc::default(),
         warmup: Duration::ZERO,
         seed: 0,
         validate: false,

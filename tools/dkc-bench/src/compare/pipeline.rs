@@ -42,14 +42,26 @@ impl Pipeline {
     /// # Errors
     /// The connection failed, or a command was refused.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
+        match self.exchange()?.first() {
+            Some(text) => bail!("a command was refused: {text:?}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Sends all commands, and waits for their replies. Returns the error replies.
+    ///
+    /// # Errors
+    /// The connection failed.
+    pub(crate) fn exchange(&mut self) -> anyhow::Result<Vec<String>> {
         self.socket.push(&mut self.commands);
         let deadline = Instant::now() + self.timeout;
+        let mut errors = Vec::new();
         for _ in 0..std::mem::take(&mut self.count) {
             if let Value::Error(text) = redis::receive(&mut self.socket, deadline)? {
-                bail!("a command was refused: {text:?}");
+                errors.push(text);
             }
         }
-        Ok(())
+        Ok(errors)
     }
 
     /// Sends a command after all earlier ones, and returns its reply: a text or a number.

@@ -10,6 +10,7 @@ use crate::protocol::{Answer, Protocol, Request};
 use anyhow::{Context, bail};
 use dkc::client::{ClientError, Options};
 use dkc::types::error::ErrorCode;
+use dkc::types::limits::TOP_KEYS_MAX;
 use dkc::wire::frame::Decoder;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -19,7 +20,7 @@ use std::time::Instant;
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Limits for replies that are not numbers: the length of a text, the elements of a list, the depth of nested lists.
 const TEXT_BYTES_MAX: usize = 1 << 20;
-const LIST_LENGTH_MAX: usize = 1_024;
+const LIST_LENGTH_MAX: usize = 2 * TOP_KEYS_MAX;
 const LIST_DEPTH_MAX: usize = 4;
 
 /// One connection's side of the protocol.
@@ -112,12 +113,12 @@ impl Protocol for Redis {
 }
 
 /// The name of the sorted set of a run whose keys have this prefix.
-pub(super) fn sorted_set(prefix: &str) -> String {
+pub(crate) fn sorted_set(prefix: &str) -> String {
     format!("bench-{prefix}")
 }
 
 /// Connects, and logs in if `options` have a token. With TLS, the handshake is complete afterwards.
-pub(super) fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
+pub(crate) fn connect(options: &Options, endpoint: &str, deadline: Instant) -> Result<Socket, ClientError> {
     let mut socket = Socket::connect(options, endpoint, deadline)?;
     let reply = match options.login() {
         Some(token) => call(&mut socket, &["AUTH", &token.to_string()], deadline),
@@ -133,7 +134,7 @@ pub(super) fn connect(options: &Options, endpoint: &str, deadline: Instant) -> R
 }
 
 /// Appends a command.
-pub(super) fn write_command(out: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
+pub(crate) fn write_command(out: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
     write!(out, "*{}\r\n", words.len()).expect("a Vec takes everything");
     for word in words.iter().map(AsRef::as_ref) {
         write!(out, "${}\r\n", word.len()).expect("a Vec takes everything");
@@ -161,7 +162,7 @@ pub(super) fn receive(socket: &mut Socket, deadline: Instant) -> anyhow::Result<
 }
 
 /// Takes the next reply from the received bytes, if it is complete.
-fn take_value(received: &mut Decoder) -> anyhow::Result<Option<Value>> {
+pub(crate) fn take_value(received: &mut Decoder) -> anyhow::Result<Option<Value>> {
     let pending = received.pending();
     let Some((value, rest)) = value(pending, LIST_DEPTH_MAX).context("cannot parse an answer of Redis")? else {
         return Ok(None);
@@ -236,7 +237,7 @@ fn setting(answer: &Value, name: &str) -> String {
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Value {
+pub(crate) enum Value {
     /// A line, a number, a text or nil.
     Text(String),
     Error(String),

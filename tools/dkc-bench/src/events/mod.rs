@@ -4,7 +4,7 @@
 
 mod server;
 
-use crate::process::find_program;
+use crate::process::redis_server;
 use crate::results::environment::Environment;
 use crate::results::output::Output;
 use crate::results::report::grouped;
@@ -72,8 +72,7 @@ impl EventsArgs {
     }
 
     fn redis_server(&self) -> anyhow::Result<PathBuf> {
-        let path = self.redis_server.clone().or_else(|| find_program("redis-server"));
-        path.context("redis-server is not in PATH; name it with --redis-server")
+        redis_server(self.redis_server.clone())
     }
 
     fn contestants(&self) -> &[Contestant] {

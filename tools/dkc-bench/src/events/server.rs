@@ -4,7 +4,7 @@ use super::{Event, EventsArgs};
 use crate::args::options_for;
 use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
-use crate::process::{Folder, Process, dkc_server, free_address};
+use crate::process::{Folder, Process, dkc_server, free_address, start_durable_redis};
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
@@ -70,12 +70,7 @@ impl Server {
             let name = if contestant == Contestant::Dkc { "dkc" } else { "dkc, DKC.INCR" };
             (name.to_owned(), process, pipeline, Product::Dkc { client, admin: address })
         } else {
-            let mut command = Command::new(args.redis_server()?);
-            command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
-            command.args(["--appendonly", "yes", "--appendfsync", "always"]);
-            // A rewrite would run during the turns of the others.
-            command.args(["--auto-aof-rewrite-percentage", "0", "--dir"]).arg(&folder.0);
-            let (process, _) = Process::start(&mut command, &folder, "Ready to accept connections")?;
+            let process = start_durable_redis(&args.redis_server()?, &folder, address)?;
             let mut pipeline = connect(&address.to_string())?;
             let (info, script_sha) = (pipeline.call(&["INFO", "server"])?, pipeline.call(&["SCRIPT", "LOAD", SCRIPT])?);
             let (product, version) = product_of(&info);

@@ -306,6 +306,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
                 Until::Requests(_) => self.requests_left == 0,
                 Until::Exhausted => false,
             };
+        self.is_over |= self.plan.stop_at.get().is_some_and(|stop_at| moment >= *stop_at);
         if self.is_over {
             return None;
         }

@@ -164,7 +164,7 @@ fn run(args: &LargeArgs, server: &Path) -> anyhow::Result<(Vec<Step>, Status)> {
     let (hot_keys, hot) = (hot_keys(&source, args.keys)?, args.hot.unwrap_or(args.keys));
     let increments = |count: u64| hot_keys.iter().cycle().take(count as usize);
     if hot > 0 {
-        let ((), cost) = process.measure(|| increment_in_batches(&mut client, increments(hot)))?;
+        let ((), cost) = process.measure(|| increment_in_batches(&mut client, increments(hot).map(|key| (key, 1))))?;
         steps.push(Step::per_key("a hot key, in batches", cost, hot));
     }
     if args.singles > 0 {
@@ -197,18 +197,22 @@ fn hot_keys(source: &Source, count: u64) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(keys)
 }
 
-fn increment_in_batches<'a>(client: &mut Client, keys: impl Iterator<Item = &'a Vec<u8>>) -> anyhow::Result<()> {
+/// Sends keys with their deltas, and waits until all are counted.
+pub(crate) fn increment_in_batches(
+    client: &mut Client,
+    increments: impl Iterator<Item = (impl AsRef<[u8]>, i64)>,
+) -> anyhow::Result<()> {
     let failure = OnceCell::new();
     let mut producer = client.producer(|failed| _ = failure.get_or_init(|| failed.error.to_string()));
-    for key in keys.take_while(|_| failure.get().is_none()) {
-        producer.push(key, 1)?;
+    for (key, delta) in increments.take_while(|_| failure.get().is_none()) {
+        producer.push(key.as_ref(), delta)?;
     }
     let _ = producer.finish();
     failure.into_inner().map_or(Ok(()), |error| anyhow::bail!("an increment failed: {error}"))
 }
 
 /// The lowest value, the median and the highest value; `None` without values.
-fn spread(mut values: Vec<f64>) -> Option<[f64; 3]> {
+pub(crate) fn spread(mut values: Vec<f64>) -> Option<[f64; 3]> {
     values.sort_by(f64::total_cmp);
     let last = values.len().checked_sub(1)?;
     Some([values[0], values[last / 2].midpoint(values[last.div_ceil(2)]), values[last]])
