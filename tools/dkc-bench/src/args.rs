@@ -1,6 +1,7 @@
 //! The command line's arguments.
 
 use crate::events::EventsArgs;
+use crate::latency::LatencyArgs;
 use crate::load::distribution::Distribution;
 use crate::load::mix::{Mix, Operation};
 use crate::load::schedule::Arrivals;
@@ -80,6 +81,13 @@ pub(crate) enum Command {
     /// client, which sends one batch at a time. Then the oldest events are sent again, and counts are verified.
     #[command(after_help = EXIT_CODES)]
     Events(EventsArgs),
+    /// Start servers, and measure the latency of a light client beside heavy loads, also in Redis if it is installed
+    ///
+    /// The light client sends 1,000 GET and 200 INCR a second in an open loop, for as long as the load runs. Latency
+    /// counts from the time at which a request was due. Each measurement has a new server with one store a node, whose
+    /// data is removed afterwards. The servers take turns, and ratios are taken within each round.
+    #[command(after_help = EXIT_CODES)]
+    Latency(LatencyArgs),
     /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
     ///
     /// It reads the JSON of all other commands, and the .hgrm files of `run`. The file has no scripts, works offline,
@@ -362,7 +370,7 @@ pub(crate) struct CompareArgs {
     pub(crate) output: Output,
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     parse_duration(text, 0.001)
 }
 

@@ -17,6 +17,7 @@
 //! | `clusters` | compares clusters with different numbers of shards |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `events` | measures rate and memory with event ids |
+//! | `latency` | measures the latency of a light client beside heavy loads |
 //! | `process`, `local_cluster` | start the servers and clusters of these commands |
 //! | `report` | draws saved results as HTML or SVG |
 
@@ -29,6 +30,7 @@ mod consent;
 mod control;
 mod dkc_protocol;
 mod events;
+mod latency;
 mod load;
 mod local_cluster;
 mod memory;
@@ -83,6 +85,7 @@ pub fn main() -> ExitCode {
         Command::Memory(args) => memory::execute(&args),
         Command::Large(args) => memory::large::execute(&args).map(|()| true),
         Command::Events(args) => events::execute(&args).map(|()| true),
+        Command::Latency(args) => latency::execute(&args),
         Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {

@@ -179,6 +179,17 @@ fn extreme_numbers_are_drawn() {
 }
 
 #[test]
+fn latencies_beside_loads_are_drawn_by_percentile_and_gaps_are_named() {
+    let cases = crate::latency::table::tests::json_of_cases();
+    let [html, svg] = report("a", &json!({ "rounds": 3, "latency_cases": cases }).to_string()).expect("valid");
+    let redis = &cases[0]["contestants"][1];
+    assert_row(&html, "Redis, p99", &[&redis["get_micros"]["p99"], &redis["incr_micros"]["p99"]]);
+    assert!(svg.contains("Beside expiry, 1 node") && svg.contains("dkc, p99.9"));
+    assert!(html.contains("Beside hour, 3 nodes: dkc was not measured: no libfaketime"), "{html}");
+    assert!(html.contains("the light client of dkc got 6 errors"), "{html}");
+}
+
+#[test]
 fn a_bad_file_is_an_error_that_says_what_is_wrong() {
     let changed = |pointer: &str, value: Value| {
         let mut json = run_json(0);

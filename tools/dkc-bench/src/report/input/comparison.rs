@@ -1,7 +1,9 @@
-//! The results of `compare`, `memory`, `events`, `large` and `clusters`. Each is a list of cases, with two figures of every contestant.
+//! The results of `compare`, `memory`, `events`, `large`, `latency` and `clusters`. Each is a list of cases, with two
+//! figures of every contestant.
 
 use super::Origin;
 use super::field::Field;
+use crate::latency::table::PERCENTILES;
 use crate::memory::large::FIGURES;
 use crate::report::chart::{Bar, Unit, whole};
 use anyhow::{Context, Result};
@@ -165,6 +167,41 @@ pub(super) fn of_events(root: &Field<'_>) -> Result<Comparison> {
     };
     let summary = format!("{} events, one durable batch at a time.", whole(root.get("events").number()?));
     Ok(Comparison { title: "Event ids", summary, cases: root.get("event_cases").each(case)? })
+}
+
+pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
+    let mut cases = Vec::new();
+    for case in root.get("latency_cases").each(Ok)? {
+        let nodes = case.get("nodes").number()?;
+        let unit = if nodes > 1.0 { "nodes" } else { "node" };
+        let title = format!("Beside {}, {nodes} {unit}", case.get("load").text()?);
+
+        // Each percentile of a server is a row. Errors have no latency, so the bars alone would hide them.
+        let mut contestants = Vec::new();
+        for server in case.get("contestants").each(Ok)? {
+            let name = server.get("name").text()?;
+            if let Some(reason) = server.get("skipped").present().or(server.get("failed").present()) {
+                origin.warnings.push(format!("{title}: {name} was not measured: {}", reason.text()?));
+                continue;
+            }
+            let errors = server.get("errors").number()?;
+            if errors > 0.0 {
+                origin.warnings.push(format!("{title}: the light client of {name} got {} errors", whole(errors)));
+            }
+            for (percentile, _) in PERCENTILES {
+                let micros = |command| server.get(command).get(percentile).optional_number();
+                let (Some(get), Some(incr)) = (micros("get_micros")?, micros("incr_micros")?) else { continue };
+                let bars = [get, incr].map(|value| Bar { value, range: None });
+                contestants.push(Contestant { name: format!("{name}, {percentile}"), is_server: true, bars });
+            }
+        }
+        if !contestants.is_empty() {
+            let figures = [("latency of GET", Unit::Micros), ("latency of INCR", Unit::Micros)];
+            cases.push(Case { title, figures, contestants, ratios: Vec::new() });
+        }
+    }
+    let summary = format!("Percentiles of all requests in {} rounds.", root.get("rounds").number()?);
+    Ok(Comparison { title: "A light client beside other work", summary, cases })
 }
 
 pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {

@@ -28,7 +28,7 @@ pub(super) enum Content {
     Run(Run),
     /// From an `.hgrm` file.
     Histogram(Distribution),
-    /// From `compare`, `memory`, `events`, `large` or `clusters`.
+    /// From `compare`, `memory`, `events`, `large`, `latency` or `clusters`.
     Comparison(Comparison),
 }
 
@@ -76,6 +76,8 @@ impl Input {
             Content::Comparison(comparison::of_large(&root)?)
         } else if has("event_cases") {
             Content::Comparison(comparison::of_events(&root)?)
+        } else if has("latency_cases") {
+            Content::Comparison(comparison::of_latency(&root, &mut origin)?)
         } else if has("clusters") {
             Content::Comparison(comparison::of_clusters(&root)?)
         } else {
