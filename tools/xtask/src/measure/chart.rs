@@ -11,6 +11,8 @@ use std::process::Command;
 
 const CHART: &str = "benches/compare.svg";
 const RESULTS: &str = "compare.json";
+const LATENCY_CHART: &str = "benches/latency.svg";
+const LATENCY_RESULTS: &str = "latency.json";
 
 /// Runs `dkc-bench compare` against a release build, redis-server and valkey-server (from PATH), prints its tables, and
 /// draws benches/compare.svg. Use a quiet machine.
@@ -25,6 +27,9 @@ pub(crate) struct Flags {
     /// Number of distinct keys, and of members of the sorted set.
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     keys: u64,
+    /// Instead, runs `dkc-bench latency` on one node, and draws benches/latency.svg.
+    #[arg(long, conflicts_with_all = ["seconds", "rounds", "keys"])]
+    latency: bool,
     /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -35,13 +40,13 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         // Built together, the server would get the features of the tools.
         cargo(&["build", "--release", "--bin", "dkc-server", "--target-dir", "target"])?;
         cargo(&["build", "--release", "--package", "dkc-bench", "--target-dir", "target"])?;
+        if flags.latency {
+            cargo(&["build", "--release", "--package", "dkc", "--target-dir", "target"])?;
+        }
     }
     let programs = flags.programs.as_deref().unwrap_or(Path::new("target/release"));
     let programs = fs::canonicalize(programs).with_context(|| format!("cannot find {}", programs.display()))?;
-    let (folder, data) = (empty_folder("chart")?, empty_folder("chart/data")?);
-    let servers =
-        [start_dkc(&programs, &data)?, start_peer("redis-server", &data)?, start_peer("valkey-server", &data)?];
-    let [dkc, redis, valkey] = servers.each_ref().map(|contestant| contestant.server.address);
+    let folder = empty_folder("chart")?;
     // The chart shows this command line, so it has no paths of this machine.
     let bench = |args: &[&str]| {
         let mut command = Command::new(programs.join("dkc-bench"));
@@ -50,6 +55,15 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         ensure!(status.context("cannot run dkc-bench")?.success(), "dkc-bench {} failed", args[0]);
         Ok(())
     };
+    if flags.latency {
+        bench(&["latency", "--nodes", "1", "--save", LATENCY_RESULTS])?;
+        return bench(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
+    }
+
+    let data = empty_folder("chart/data")?;
+    let servers =
+        [start_dkc(&programs, &data)?, start_peer("redis-server", &data)?, start_peer("valkey-server", &data)?];
+    let [dkc, redis, valkey] = servers.each_ref().map(|contestant| contestant.server.address);
     let Flags { seconds, rounds, keys, .. } = flags;
     let compare = format!(
         "compare --loads one,many,batches,top --seconds {seconds} --rounds {rounds} --keys {keys} \
