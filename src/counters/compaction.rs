@@ -33,6 +33,7 @@ use std::cmp::{Ordering, Reverse};
 use super::arena::TableEntry;
 use super::table::{EntryRef, MemberHashes, Probe, Table};
 use super::top::CandidateSet;
+use super::work::VISITED_KEYS_PER_WORK;
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 
@@ -114,6 +115,7 @@ impl CandidateSet {
                 self.compaction = if until < self.members.len() {
                     Some(Compaction::Gathering { at: until, pairs })
                 } else {
+                    table.charge(pairs.len() / VISITED_KEYS_PER_WORK);
                     self.raise_to(&pairs)
                 };
             }

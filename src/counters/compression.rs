@@ -24,8 +24,8 @@ mod training;
 
 use std::rc::Rc;
 
-use super::page::Page;
-use super::pool::Pool;
+use super::page::{Page, TableContext};
+use super::work::{REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use shared::NamespaceSymbols;
@@ -192,7 +192,8 @@ impl Compressor {
     /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without compression.
     /// Returns whether there is a new symbol table.
     #[cold]
-    pub(super) fn review(&self, pool: &Pool, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
+    pub(super) fn review(&self, context: &TableContext, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
+        let TableContext { pool, meter, .. } = context;
         let Some(thresholds) = self.thresholds else { return false };
         // Hashing gives the tables of a namespace about the same size.
         let namespace_bytes = plain_bytes * Rc::strong_count(&self.namespace);
@@ -212,6 +213,7 @@ impl Compressor {
             return false;
         }
         let sample = sample(pages, inserted as usize, thresholds.sample_bytes);
+        meter.charge(sample.bytes.len() / REVIEWED_BYTES_PER_WORK);
         let half = |first| sample.iter().skip(first).step_by(2).collect::<Vec<_>>();
         let trial = half(1);
         let present = Sizes::of(&trial, self.newest().as_deref());
@@ -219,6 +221,7 @@ impl Compressor {
             return false;
         }
         reviews.trained_at = inserted;
+        meter.charge(sample.bytes.len() / TRAINED_BYTES_PER_WORK);
         let trained = Symbols::train(&half(0));
         let new = Sizes::of(&trial, Some(&trained));
         let is_better = new.saves_enough() && new.stored + new.stored / IMPROVEMENT_DIVISOR < present.stored;

@@ -241,6 +241,7 @@ impl Counters {
         if !self.entry_millis.is_some_and(|now| self.may_have_due(now)) {
             return;
         }
+        self.table.charge(batch.len());
         let mut lookups = Lookups::of(batch.len());
         for step in lookups.steps() {
             let key = |number: usize| (batch[number].hash, batch[number].key);

@@ -18,6 +18,7 @@
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
 //! | `divide` | divides the counters between the two children of a shard that splits |
 //! | `event_ids` | the event ids of a table, which are kept beside its counters |
+//! | `work` | the work meter, and the weights of all kinds of work |
 //! | `simple` | a simple reference implementation, for tests and benches |
 //!
 //! A key is any bytes, a count is a signed 64-bit integer. The first increment creates a key, even if it adds 0 or a
@@ -71,6 +72,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod top;
+mod work;
 
 use std::ops::RangeInclusive;
 
@@ -94,6 +96,7 @@ use recent::Recent;
 use scan::Scan;
 use table::{CountChange, Cursor, EntryRef, Lookups, Table};
 use top::CandidateSet;
+use work::SINGLE_UPDATE_WORK;
 
 pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
 pub use deadlines::DueSearch;
@@ -105,6 +108,7 @@ pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
 pub(crate) use top::candidates_per_large_table;
 pub use top::{Top, candidates_per_shard};
+pub(crate) use work::FREED_BYTES_PER_WORK;
 
 /// An addition to one counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -352,6 +356,7 @@ impl Counters {
         if update == Update::Add {
             return self.apply_batch(batch, outcomes);
         }
+        self.table.charge(batch.len() * SINGLE_UPDATE_WORK);
         self.candidates.note_increments(&mut self.table, batch.len());
         self.delete_due(batch);
         for increment in batch {
@@ -416,6 +421,7 @@ impl Counters {
 
     /// Applies increments in order and appends an outcome for each. A due key is deleted first.
     pub fn apply_batch(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
+        self.table.charge(batch.len());
         self.candidates.note_increments(&mut self.table, batch.len());
         self.delete_due(batch);
         if let [increment] = batch {
@@ -547,6 +553,13 @@ impl Counters {
     /// How many keys table scans have visited for top-k reads since the last call.
     pub fn take_scanned_keys(&mut self) -> u64 {
         std::mem::take(&mut self.candidates.scanned_keys)
+    }
+
+    /// The work since the last call, in units of one increment in a batch. The callers of [`Counters::operate`], of
+    /// lookups, scans and searches for due keys count these themselves.
+    #[inline]
+    pub fn take_work(&mut self) -> usize {
+        self.table.take_work()
     }
 
     /// Whether [`Counters::run_maintenance_slice`] has work. Even a read that was answered may leave some.

@@ -21,6 +21,7 @@ use super::hashing::{Bits, Hashing};
 use super::index_memory::{self, IndexMemory};
 use super::pool::Pool;
 use super::prefetch::{CACHE_LINE_BYTES, prefetch};
+use super::work::{COPIED_KEYS_PER_WORK, Meter};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -34,6 +35,7 @@ pub(super) struct TableContext {
     /// The maximum number of keys in a page.
     pub(super) keys_max: usize,
     pub(super) compressor: Compressor,
+    pub(super) meter: Meter,
 }
 
 /// The search for a hash looks at the tags of this many buckets at once.
@@ -477,6 +479,7 @@ impl Page {
     ) -> [Page; N] {
         let mut buffer = KEY_BUFFER;
         for symbols in [symbols, None] {
+            shared.meter.charge(self.len().div_ceil(COPIED_KEYS_PER_WORK));
             let mut pages = places.map(|place| Page::with_capacity(shared, place, self.changed, keys, symbols.clone()));
             if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
                 return pages;

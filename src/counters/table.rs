@@ -48,6 +48,7 @@ use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
 use super::pool::Pool;
+use super::work::{MEMBER_WORK, Meter};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -239,7 +240,7 @@ impl Table {
     pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> Table {
         assert!((1..=usize::from(u16::MAX)).contains(&keys_max), "a page holds at least one key");
         let compressor = Compressor::new(&pool.symbols(), hashing.routing_seed(), compression);
-        let shared = TableContext { pool, hashing, keys_max, compressor };
+        let shared = TableContext { pool, hashing, keys_max, compressor, meter: Meter::default() };
         let first = Page::empty(&shared.pool, None, 0, 0);
         Table {
             shared,
@@ -259,6 +260,18 @@ impl Table {
     /// Sets the log index that pages record as their last change from now on.
     pub(super) fn set_applying(&mut self, index: Index) {
         self.applying = index;
+    }
+
+    /// Counts work that was done with the table.
+    #[inline]
+    pub(super) fn charge(&self, work: usize) {
+        self.shared.meter.charge(work);
+    }
+
+    /// The work since the last call.
+    #[inline]
+    pub(super) fn take_work(&self) -> usize {
+        self.shared.meter.take()
     }
 
     /// Number of keys in the table.
@@ -410,6 +423,7 @@ impl Table {
 
     /// Calls `each` for every member in turn, with the result of its probe.
     pub(super) fn probe_members(&self, members: &[MemberHashes], mut each: impl FnMut(MemberHashes, Probe)) {
+        self.charge(members.len() * MEMBER_WORK);
         let mut lookups = Lookups::of(members.len());
         for step in lookups.steps() {
             let locate = |number: usize| self.locate(members[number].hash, || members[number].second);
@@ -495,7 +509,7 @@ impl Table {
     fn count_new_keys(&self, keys: u64, bytes: usize) -> bool {
         let compressor = &self.shared.compressor;
         compressor.count_new_keys(keys, bytes, self.totals.keys)
-            && compressor.review(&self.shared.pool, &self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
+            && compressor.review(&self.shared, &self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
     }
 
     /// Encodes the keys of a page again if its symbol table is outdated. Returns whether it did; then all offsets have changed.

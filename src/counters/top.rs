@@ -98,6 +98,7 @@ use super::arena::TableEntry;
 use super::compaction::{Compaction, Pairs};
 use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
+use super::work::VISITED_KEYS_PER_WORK;
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
@@ -458,6 +459,7 @@ impl CandidateSet {
             return Some(Top { exhausted: table.len() == 0, ..Top::default() });
         }
         let known = self.last_answer.as_ref().filter(|last_answer| last_answer.top.counts.len() == k);
+        table.charge(1 + k / VISITED_KEYS_PER_WORK);
         // New keys may have been created since.
         let known = known.map(|last_answer| Top { exhausted: k as u64 == table.len(), ..last_answer.top.clone() });
         let may_be_certified = k < self.uncertified_k;
@@ -623,6 +625,7 @@ impl CandidateSet {
             .filter(|(_, entry)| !self.admission.is_above_plain(entry.count, entry.key.decode(&mut buffer)))
             .map(|(entry_ref, _)| entry_ref)
             .collect();
+        table.charge(1 + table.page_at(cursor).len() / VISITED_KEYS_PER_WORK + found.len());
         for entry_ref in found {
             if table.entry(entry_ref).count >= self.admission.count {
                 let admitted = self.admit(table, entry_ref);

@@ -20,6 +20,7 @@ pub use stored::{IdBytes, IdKey, StoredId};
 
 use std::ops::{Range, RangeInclusive};
 
+use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
 use crate::types::ids::{KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, Slot};
@@ -210,15 +211,18 @@ impl IdMap {
     }
 
     /// Forgets the ids of a range that are due.
-    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds) {
+    /// Returns its work, as [`Counters::take_work`](super::Counters::take_work) counts it.
+    pub fn sweep(&mut self, range: &RangeInclusive<IdKey>, time: UnixSeconds) -> usize {
         if self.is_empty() || range.is_empty() {
-            return;
+            return 0;
         }
         let (first, last) = (range.start().sort_key(), range.end().sort_key());
         let pages = self.page_of(first)..self.page_of(last) + 1;
+        let visited: usize = self.pages[pages.clone()].iter().map(|page| page.len).sum();
         let kept =
             self.copy(pages.clone(), |id| !is_due(deadline(id), time) || !(first..=last).contains(&sort_key(id)));
         self.replace(pages, kept);
+        visited.div_ceil(VISITED_KEYS_PER_WORK)
     }
 
     /// The ids below a hash, and the others.

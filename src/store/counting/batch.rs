@@ -22,6 +22,9 @@ use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::RequestSeq;
 use crate::types::update::{Bounds, Update};
 
+/// The work of a part besides its keys: its session, its table and its reply.
+const PART_WORK: usize = 2;
+
 /// What the second pass has to do for a part, which is given by its number in the entry.
 enum DeferredAnswer<'a> {
     /// Record its outcomes.
@@ -167,6 +170,7 @@ impl CountingShard {
                 }
             };
             results.part_outcomes.push(part_outcome);
+            self.tables.charge(PART_WORK);
         }
         self.flush(&mut chunk, &mut results.outcomes);
         deferred.iter().try_for_each(|deferred| self.second_pass(deferred, index, results))

@@ -132,7 +132,8 @@ impl MemoryUse {
     /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit.
     pub(crate) fn reclaim(&mut self, bytes_max: u64, replicas: &mut [Replica]) {
         if !self.dropped.is_empty() {
-            return self.dropped.free_slice();
+            self.dropped.free_slice();
+            return;
         }
         let usage = Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max };
         self.defragmenter.run_slice(usage, replicas);

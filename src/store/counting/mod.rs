@@ -123,6 +123,13 @@ impl CountingShard {
         }
     }
 
+    /// The work since the last call, in units of one increment in a batch: about 0.2 µs. It covers entries, TopK reads
+    /// and maintenance slices, but no gets, scans, checkpoints or searches of the sweepers. Takes constant time.
+    #[inline]
+    pub(crate) fn take_work(&mut self) -> usize {
+        self.tables.take_work()
+    }
+
     /// Whether all pages are as of the same entry. Only then may the state be read.
     pub(crate) fn is_consistent(&self) -> bool {
         self.replay.is_none()

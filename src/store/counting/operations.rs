@@ -13,6 +13,9 @@ use crate::types::namespace::PartScope;
 use crate::types::operation::{Case, Outcome, Verdict, evaluate};
 use crate::types::update::{Bounds, Update};
 
+/// The work of one operation: a lookup without prefetching, its cases, and the change.
+const OPERATION_WORK: usize = 3;
+
 /// The head of a part of operations or events.
 #[derive(Clone, Copy)]
 pub(super) struct PartHead<'a> {
@@ -64,6 +67,7 @@ impl CountingShard {
             values.extend(outcome.to_words());
             refused.extend(outcome.is_refused().then_some(nth));
         }
+        self.tables.charge(count as usize * OPERATION_WORK);
         self.tables.account(key_of(scope));
         self.record_results(head, refused, values)
     }

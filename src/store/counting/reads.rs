@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use crate::counters::{Counters, RecentTop};
 use crate::store::counting::CountingShard;
+use crate::store::counting::tables::key_of;
 use crate::store::part::PartAnswer;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
@@ -56,6 +57,12 @@ impl CountingShard {
         if self.tables.list.was_dropped(scope.namespace) {
             return Some(NO_NAMESPACE);
         }
+        let answer = self.continue_top(scope, k, (index, age_micros));
+        self.tables.account(key_of(scope));
+        answer
+    }
+
+    fn continue_top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartAnswer> {
         let Some(counters) = self.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
         let mut slices_left = TURN_TOP_PAGES_MAX;
         while slices_left > 0 {

@@ -34,6 +34,9 @@ use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 /// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
 
+/// Tables that the search for unfinished work passes in one unit of work.
+const PASSED_TABLES_PER_WORK: usize = 8;
+
 /// Namespace and period.
 pub(crate) type TableKey = (NamespaceId, u64);
 
@@ -64,6 +67,8 @@ pub(crate) struct Tables {
     entry_millis: Option<UnixMillis>,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
     pub(crate) new_ids: EarliestDeadline,
+    /// The work since it was last taken, without that of table 0. [`Tables::account`] collects it from `others`.
+    work: usize,
 }
 
 /// The counters of a namespace, or of one of its periods.
@@ -83,12 +88,14 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(
-        counters: Counters,
+        mut counters: Counters,
         ids: IdMap,
         periods: Option<Periods>,
         born: Index,
         applied: Option<AppliedUpTo>,
     ) -> Self {
+        // Loading or dividing the counters is not the work of the next entry.
+        counters.take_work();
         let (bytes, saved_bytes) = (counters.memory_bytes() + ids.memory_bytes(), counters.saved_bytes());
         Table { counters, ids, periods, born, applied, bytes, saved_bytes }
     }
@@ -156,6 +163,7 @@ impl Tables {
             others: tables,
             dropped: DroppedTables::default(),
             none_expired_at: None,
+            work: 0,
         }
     }
 
@@ -267,12 +275,13 @@ impl Tables {
         table
     }
 
-    /// Notes the memory of a table after a change, and whether it has deadlines.
+    /// Notes the memory and the work of a table after a change, and whether it has deadlines.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
         if key != DEFAULT_TABLE
             && let Some(table) = self.others.get_mut(&key)
         {
+            self.work += table.counters.take_work();
             let before = table.bytes;
             table.bytes = table.memory_bytes();
             self.others_bytes = self.others_bytes - before + table.bytes;
@@ -285,10 +294,23 @@ impl Tables {
         }
     }
 
+    /// Counts work that no table counts by itself.
+    #[inline]
+    pub(super) fn charge(&mut self, work: usize) {
+        self.work += work;
+    }
+
+    /// The work of all tables since the last call.
+    #[inline]
+    pub(super) fn take_work(&mut self) -> usize {
+        std::mem::take(&mut self.work) + self.default.counters.take_work()
+    }
+
     /// Forgets the event ids that an entry names. Their table may be gone by now.
     pub(crate) fn sweep_ids(&mut self, sweep: &IdSweep) {
         if let Some(table) = self.get_mut(sweep.table) {
-            table.ids.sweep(&sweep.range, sweep.time);
+            let work = table.ids.sweep(&sweep.range, sweep.time);
+            self.charge(work);
             self.account(sweep.table);
         }
     }
@@ -298,7 +320,7 @@ impl Tables {
             self.others_bytes -= table.bytes;
             self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
-            self.dropped.push(table.counters, table.ids);
+            self.work += self.dropped.push(table.counters, table.ids);
         }
     }
 
@@ -307,7 +329,7 @@ impl Tables {
         dropped.append(self.dropped);
         iter::once(self.default)
             .chain(self.others.into_values())
-            .for_each(|table| dropped.push(table.counters, table.ids));
+            .for_each(|table| _ = dropped.push(table.counters, table.ids));
     }
 
     /// Whether tables wait to be freed.
@@ -421,9 +443,10 @@ impl Tables {
     /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
     pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
         if self.has_dropped() {
-            self.dropped.free_slice();
+            self.work += self.dropped.free_slice();
             return true;
         }
+        self.charge(self.others.len() / PASSED_TABLES_PER_WORK);
         let Some((key, _)) = self.iter().find(|(_, table)| table.counters.needs_maintenance()) else { return false };
         if let Some(table) = self.get_mut(key) {
             table.counters.run_maintenance_slice();

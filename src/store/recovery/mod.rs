@@ -385,6 +385,8 @@ impl Recovering {
             // Nobody waits yet, and later entries need the memory.
             if let Some(shard) = self.machine.counting_mut() {
                 shard.tables.free_dropped();
+                // The replay is not the work of the first turn.
+                shard.take_work();
             }
             self.applied = entry.id();
             self.trim();

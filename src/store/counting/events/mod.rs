@@ -32,6 +32,9 @@ use crate::types::limits::EVENT_TTL_SECONDS_MAX;
 use crate::types::update::{Bounds, Update};
 use verdicts::Effect;
 
+/// The work of finding and storing one event id.
+const EVENT_ID_WORK: usize = 3;
+
 /// Applies the events of one part to their table.
 struct EventWriter<'a> {
     table: &'a mut Table,
@@ -133,6 +136,7 @@ impl CountingShard {
             values.extend(outcome.to_words());
             refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
         }
+        self.tables.charge(head.count as usize * EVENT_ID_WORK);
         self.tables.account(key_of(head.scope));
         self.record_results(head, refused, values)
     }
@@ -143,7 +147,9 @@ impl CountingShard {
         let Some((key, table)) = key.and_then(|key| Some((key, self.tables.get_mut(key)?))) else {
             return self.verdicts.skip(index, ids.count() as u32);
         };
+        let mut count = 0;
         for id in ids {
+            count += 1;
             let entry = table.ids.entry(id.key());
             let decided = if entry.stored().is_some() { Effect::Nothing } else { Effect::New(id.record.verdict) };
             let effect = self.verdicts.saved(index).unwrap_or(decided);
@@ -153,6 +159,7 @@ impl CountingShard {
             }
         }
         self.tables.new_ids = EarliestDeadline::default();
+        self.tables.charge(count * EVENT_ID_WORK);
         self.tables.account(key);
     }
 }

@@ -1,7 +1,7 @@
 //! Tables that are gone. Freeing a large table at once would stall its store, so that is done in slices.
 
 use crate::counters::event_ids::IdMap;
-use crate::counters::{Counters, DroppedCounters};
+use crate::counters::{Counters, DroppedCounters, FREED_BYTES_PER_WORK};
 use crate::types::limits::PAGE_KEYS_MAX;
 
 /// Counters and event ids that wait to be freed.
@@ -12,14 +12,20 @@ pub(crate) struct DroppedTables {
 }
 
 impl DroppedTables {
-    /// Takes the parts of a table. A small part is freed at once.
-    pub(super) fn push(&mut self, counters: Counters, ids: IdMap) {
+    /// Takes the parts of a table. A small part is freed at once. Returns the work of that.
+    pub(super) fn push(&mut self, counters: Counters, ids: IdMap) -> usize {
+        let mut freed_bytes = 0;
         if ids.page_count() > 1 {
             self.ids.push(ids);
+        } else {
+            freed_bytes += ids.memory_bytes();
         }
         if counters.len() > PAGE_KEYS_MAX as u64 {
             self.counters.push(DroppedCounters::new(counters));
+        } else {
+            freed_bytes += counters.memory_bytes();
         }
+        work_of_freeing(freed_bytes)
     }
 
     pub(super) fn append(&mut self, other: DroppedTables) {
@@ -35,9 +41,15 @@ impl DroppedTables {
         self.counters.iter().map(DroppedCounters::memory_bytes).chain(self.ids.iter().map(IdMap::memory_bytes)).sum()
     }
 
-    /// Frees a few pages.
-    pub(crate) fn free_slice(&mut self) {
+    /// Frees a few pages, and returns the work of that.
+    pub(crate) fn free_slice(&mut self) -> usize {
+        let bytes_before = self.memory_bytes();
         self.counters.pop_if(|counters| !counters.free_slice());
         self.ids.pop_if(|ids| !ids.free_slice());
+        work_of_freeing(bytes_before.saturating_sub(self.memory_bytes()))
     }
+}
+
+fn work_of_freeing(bytes: u64) -> usize {
+    1 + bytes as usize / FREED_BYTES_PER_WORK
 }

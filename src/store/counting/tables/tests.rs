@@ -268,3 +268,26 @@ fn the_tables_of_a_dropped_replica_are_freed_in_slices() {
     }
     assert_eq!(pool.free_bytes(), pool.bytes());
 }
+
+#[test]
+fn the_work_of_all_tables_is_taken_once() {
+    let mut tables = tables();
+    (0..100).for_each(|namespace| count(&mut tables, scope(namespace, None), None));
+    assert_eq!([tables.take_work(), tables.take_work()], [100, 0]);
+
+    tables.learn(list(1, 99, &[]), None);
+    assert!(tables.take_work() >= 99, "small tables are freed at once");
+}
+
+#[test]
+fn splits_of_pages_are_work() {
+    let mut tables = Tables::new(CountersConfig { page_keys_max: 300, compression: None, ..tables().setup });
+    let work_of_key = |number: u64| {
+        let key = number.to_be_bytes();
+        let increment = Increment { hash: KeyHash::of(7, &key), key: &key, delta: 1 };
+        tables.default.counters.update(Update::Add, &[increment], &mut Vec::new());
+        tables.take_work()
+    };
+    let work: Vec<usize> = (0..=300).map(work_of_key).collect();
+    assert_eq!(work[299..], [1, 101]);
+}

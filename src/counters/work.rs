@@ -1,0 +1,37 @@
+//! The work meter. It counts what a table has done, so that a store can limit the work of a turn without a clock.
+//!
+//! The unit is one increment in a batch, about 0.2 µs. Work is counted once for each chunk, page or slice, and never for
+//! each key. No answer depends on it.
+
+use std::cell::Cell;
+
+/// An update that is looked up by itself, without the prefetching of a batch.
+pub(super) const SINGLE_UPDATE_WORK: usize = 2;
+/// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.
+pub(super) const MEMBER_WORK: usize = 2;
+/// Keys that a split or a repack copies in one unit.
+pub(super) const COPIED_KEYS_PER_WORK: usize = 3;
+/// Keys that a table scan visits in one unit. Ranking copies of keys, and copying event ids, are as fast.
+pub(super) const VISITED_KEYS_PER_WORK: usize = 8;
+/// Bytes of a sample that a review takes and encodes in one unit.
+pub(super) const REVIEWED_BYTES_PER_WORK: usize = 32;
+/// Bytes of a sample that training covers in one unit.
+pub(super) const TRAINED_BYTES_PER_WORK: usize = 4;
+/// Bytes that return to the pool in one unit.
+pub(crate) const FREED_BYTES_PER_WORK: usize = 512;
+
+/// The work since it was last taken. Reads count too, so counting needs no mutable reference.
+#[derive(Default)]
+pub(super) struct Meter(Cell<usize>);
+
+impl Meter {
+    #[inline]
+    pub(super) fn charge(&self, work: usize) {
+        self.0.set(self.0.get() + work);
+    }
+
+    #[inline]
+    pub(super) fn take(&self) -> usize {
+        self.0.take()
+    }
+}
