@@ -526,10 +526,6 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "two of the highest keys with the same routing hash are confused (T4)",
     },
     Mutant {
-        name: "answers-outlive-their-head",
-        what: "the cached TopK answer is kept although rising counts are not tracked any more",
-    },
-    Mutant {
         name: "answers-kept-too-long",
         what: "the cached TopK answer is returned although a count in it has risen",
     },

@@ -19,7 +19,7 @@
 //! begins in the middle lowers `admission`, and then nothing more is dropped. If flags were cleared before the
 //! boundaries are raised, a read in between would miss the dropped keys and still call its answer exact.
 //!
-//! **What drives it.** Each admission does a small slice, so the set grows by only a sixteenth meanwhile. A table scan
+//! **What drives it.** Each admission does a small slice, so the set grows by less than a third meanwhile. A table scan
 //! continues the compaction first. Without admissions or scans the set does not grow, so nothing has to wait for the
 //! compaction. If members rise after they were copied, there may be nothing to drop. Then the set is compacted in one
 //! go, or it would grow without limit.
@@ -28,14 +28,13 @@
 //! It counts as the lowest of them, and each occurrence drops at most one member together with itself. So the hashes
 //! stay in the list as often as there are members.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Ordering;
 
 use super::arena::TableEntry;
 use super::table::{EntryRef, MemberHashes, Probe, Table};
-use super::top::CandidateSet;
-use super::work::VISITED_KEYS_PER_WORK;
+use super::top::{CandidateSet, Pairs};
+use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
-use crate::types::keys::PackedKeys;
 
 /// The progress of a compaction in slices.
 pub(super) enum Compaction {
@@ -54,51 +53,6 @@ impl Compaction {
     }
 }
 
-/// Copies of (count, key) pairs.
-#[derive(Default)]
-pub(super) struct Pairs {
-    counts: Vec<i64>,
-    keys: PackedKeys,
-}
-
-impl Pairs {
-    pub(super) fn push(&mut self, count: i64, key: &[u8]) {
-        self.counts.push(count);
-        self.keys.push(key);
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.counts.len()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (i64, &[u8])> {
-        self.counts.iter().copied().zip(self.keys.iter())
-    }
-
-    fn heap_bytes(&self) -> usize {
-        let PackedKeys { bytes, ends } = &self.keys;
-        self.counts.capacity() * size_of::<i64>() + bytes.capacity() + ends.capacity() * size_of::<u32>()
-    }
-
-    /// The `m`-th best pair, if there are that many.
-    pub(super) fn select(&self, m: usize) -> Option<(i64, &[u8])> {
-        // Whole keys are compared only if the counts and the first bytes of the keys are equal.
-        let order = |a: &(i64, u64, u32), b: &(i64, u64, u32)| {
-            let keys = |&(_, _, position): &(i64, u64, u32)| self.keys.key(position as usize);
-            (Reverse(a.0), a.1).cmp(&(Reverse(b.0), b.1)).then_with(|| keys(a).cmp(keys(b)))
-        };
-        let mut ranking: Vec<(i64, u64, u32)> = Vec::with_capacity(self.len());
-        for (position, (count, key)) in (0..).zip(self.iter()) {
-            ranking.push((count, super::top::first_bytes(key), position));
-        }
-        if ranking.len() < m {
-            return None;
-        }
-        let (_, &mut (count, _, position), _) = ranking.select_nth_unstable_by(m - 1, order);
-        Some((count, self.keys.key(position as usize)))
-    }
-}
-
 impl CandidateSet {
     /// Continues the running compaction, if there is one, and looks at up to `members` members.
     pub(super) fn compact_slice(&mut self, table: &mut Table, members: usize) {
@@ -106,6 +60,7 @@ impl CandidateSet {
             None => {}
             Some(Compaction::Gathering { at, mut pairs }) => {
                 let until = self.members.len().min(at + members);
+                table.charge((until - at) * MEMBER_WORK);
                 table.probe_members(&self.members[at..until], |member, probe| {
                     let lowest = with_same_hashes(table, member, probe)
                         .reduce(|a, b| if ranks(&a.1, &b.1).is_gt() { a } else { b });
@@ -150,6 +105,7 @@ impl CandidateSet {
         let admission = &self.admission;
         // Members with equal hashes are dropped one at a time, so all lookups come before the first flag is cleared.
         let mut verdicts: Vec<Option<EntryRef>> = Vec::with_capacity(to - from);
+        table.charge((to - from) * MEMBER_WORK);
         table.probe_members(&self.members[from..to], |member, probe| {
             let below = |entry: &TableEntry<'_>| admission.is_above(entry.count, entry.key);
             let dropped = with_same_hashes(table, member, probe).find(|(_, entry)| below(entry));

@@ -35,8 +35,8 @@
 //! **Bounded work.** An increment touches one page. It may have to split or repack that page, which takes about 0.1 ms.
 //! It takes longer if the keys are encoded again, and a few new keys per doubling of the table train a symbol table.
 //! Compacting the candidate set looks up twice as many keys as the set keeps. The exception is [`Counters::top`] after
-//! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::try_top`] leaves
-//! that scan to [`Counters::run_maintenance_slice`], which does one page at a time.
+//! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::top_step`] does the
+//! same in bounded steps.
 //!
 //! **Memory.** Keys longer than [`KEY_INLINE_BYTES_MAX`] bytes are stored apart from their counts. The memory of deleted
 //! keys is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
@@ -531,9 +531,14 @@ impl Counters {
         self.candidates.top(&mut self.table, k)
     }
 
-    /// Like [`Counters::top`], but never scans the table: it returns `None` if the candidate set cannot certify that
-    /// many keys. In that case a table scan is under way, and [`Counters::run_maintenance_slice`] continues it. Ask again when that
-    /// returns false.
+    /// One step of [`Counters::top`]. `None` if the read needs more steps. A step visits one page, or looks up a few
+    /// thousand candidates besides the `k` that it returns.
+    pub fn top_step(&mut self, k: usize) -> Option<Top> {
+        self.candidates.top_step(&mut self.table, k)
+    }
+
+    /// Like [`Counters::top_step`], but never scans the table. If the candidate set cannot certify that many keys, a table
+    /// scan is under way afterwards, and [`Counters::run_maintenance_slice`] continues it.
     pub fn try_top(&mut self, k: usize) -> Option<Top> {
         self.candidates.try_top(&self.table, k)
     }

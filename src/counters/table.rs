@@ -48,7 +48,7 @@ use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
 use super::pool::Pool;
-use super::work::{MEMBER_WORK, Meter};
+use super::work::Meter;
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -274,6 +274,11 @@ impl Table {
         self.shared.meter.take()
     }
 
+    /// The maximum number of keys in a page.
+    pub(super) fn page_keys_max(&self) -> usize {
+        self.shared.keys_max
+    }
+
     /// Number of keys in the table.
     pub(super) fn len(&self) -> u64 {
         self.totals.keys
@@ -423,7 +428,6 @@ impl Table {
 
     /// Calls `each` for every member in turn, with the result of its probe.
     pub(super) fn probe_members(&self, members: &[MemberHashes], mut each: impl FnMut(MemberHashes, Probe)) {
-        self.charge(members.len() * MEMBER_WORK);
         let mut lookups = Lookups::of(members.len());
         for step in lookups.steps() {
             let locate = |number: usize| self.locate(members[number].hash, || members[number].second);

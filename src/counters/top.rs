@@ -15,7 +15,7 @@
 //!   counts are widened and pages are repacked or split. Members with equal hashes appear in the list once each.
 //! - `admission`, `certification`: two boundaries, each a pair or minus infinity.
 //! - `rebuild`: during a rebuild (a full table scan), the cursor up to which it has visited the table.
-//! - `head`: a cache of the best members, filled by the last read, with a boundary of its own.
+//! - `heads`: caches of the best members, for reads of different sizes. Each has a boundary of its own.
 //! - `last_answer`: a cache of the last answer.
 //!
 //! **Invariants.**
@@ -23,7 +23,7 @@
 //! - B: every non-member is below `admission`. During a rebuild this holds only for keys before its cursor.
 //! - C: `admission` ≤ `certification`, and they are equal unless a rebuild is running. A rebuild runs only if
 //!   `certification` is finite.
-//! - D: every member outside the head is below the head's boundary.
+//! - D: every member outside a head is below that head's boundary.
 //! - E: the last answer is still correct, and every non-member outside it is below its last key.
 //!
 //! By A, the members that are not below `certification` are the first keys of the whole table, because every other key
@@ -54,19 +54,17 @@
 //! - *Refill.* A read that finds fewer than half of the usual members certified starts a rebuild, but does not wait for
 //!   it. A table that nobody reads is never refilled.
 //! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
-//!   that were dropped before. Each batch of increments does a slice of it, so it ends before the table is much larger.
+//!   that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table is much larger.
 //! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
 //!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
 //!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
 //! - *A read with k larger than the set* starts a rebuild whose target size is 1.25 k. The set keeps that size for the
 //!   next million increments, so that such reads rarely need a rebuild. Then a compaction shrinks the set. Reads that
 //!   arrive during a rebuild raise its target. If it ends with fewer members than they need, they start another one.
-//! - *A read* looks up only the head. If at least k of its members are not below its boundary, then by D no other
-//!   member is among the best k. If the last of those k is not below `certification`, then by A no non-member is
-//!   either. Otherwise the whole set is looked up. In both cases the best 1.5 k of the members found become the new
-//!   head, and the last of them its boundary, because everything else is below that. So a read of 100 keys looks up
-//!   about 150 members instead of thousands, and each lookup can be three cache misses. A head that too many members
-//!   have entered is dropped.
+//! - *A read* looks up only a head ([`heads`]). If at least k of its members are not below its boundary, then by D no
+//!   other member is among the best k. If the last of those k is not below `certification`, then by A no non-member is
+//!   either. So a read of 100 keys looks up about 150 members instead of thousands, and each lookup can be three cache
+//!   misses. A head that has too few members, or that too many have entered, is found again in steps.
 //! - *A repeated read* of unchanged data copies the last answer. That cache is invalidated when a member rises to its
 //!   last count or above, when a member falls or is deleted, when a key becomes a member, and when a boundary is raised. While none
 //!   of that happens, only non-members rise otherwise, and by A they stay below `certification`, which was not above
@@ -78,8 +76,8 @@
 //!   rebuild of N keys is needed only after about N / 2,000 members have fallen, for any N, and that costs a few
 //!   hundredths of a byte per key. It costs increments nothing, and reads only when the head has to be found again.
 //!   After a million increments without such a rebuild, a compaction shrinks the set again. If the highest counts fall
-//!   faster than a rebuild runs, so that reads are still unanswered after it, the next rebuild visits twice as many
-//!   pages per slice, until one is fast enough or slices reach their maximum.
+//!   faster than a rebuild runs, so that its read is still unanswered after it, the next rebuild has twice the target, up
+//!   to [`TOP_CANDIDATES_MAX`]. It takes more steps, but no longer ones, and succeeds unless that many members fall.
 //!
 //! **Counts that only rise** need no rebuild except for growth: a compaction or a restore leaves m members that are not below `certification`, none
 //! of them falls, and the set answers every read with k ≤ m.
@@ -88,43 +86,43 @@
 //! the boundary's count" would certify nothing, and "at least the boundary's count" would certify the wrong keys.
 
 mod boundary;
+mod heads;
 mod members;
+mod pairs;
 mod selection;
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 
 use super::CountersConfig;
 use super::arena::TableEntry;
-use super::compaction::{Compaction, Pairs};
+use super::compaction::Compaction;
 use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
-use super::work::VISITED_KEYS_PER_WORK;
+use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX, TOP_LARGER_INCREMENTS,
 };
 use boundary::prefix;
+use heads::{Heads, ReadStep, SetView};
 use members::Members;
 
-pub(super) use boundary::{Boundary, first_bytes};
+pub(super) use boundary::Boundary;
+pub(super) use pairs::Pairs;
 pub(super) use selection::Selection;
 
 /// A large table certifies its share of the largest read. A table is large once it has this many keys for each of these
 /// candidates. In a smaller table too many increments would replace a candidate, and a scan is quick.
 const LARGE_TABLE_KEYS_PER_CANDIDATE: u64 = 64;
 
-/// How many of the highest candidates a TopK looks at, at least. Usually it is one and a half times as many as were
-/// last asked for.
-const TOP_HEAD_MIN: usize = 16;
 /// Maximum size of the last TopK answer that a shard caches until a count in it changes, bytes.
 const TOP_ANSWER_BYTES_KEPT: usize = 64 << 10;
-/// The head of a top-k set may always grow to so many members before it is dropped, or to as many as the set certifies
-/// if that is fewer.
-const TOP_HEAD_GROWN_MIN: usize = 256;
-/// How often the steps of a table scan for the highest counts may double in size because counts fall faster than it
-/// proceeds. The limit keeps loop iterations short.
-const TOP_DOUBLINGS_MAX: u32 = 7;
+/// A growing set does this many slices of its rebuild while as many increments are applied as a page has keys.
+const GROWTH_SLICES_PER_PAGE: usize = 16;
+/// How many members an admission looks at while a compaction runs in slices. It adds a member, so it must look at several,
+/// or the compaction would never end. With many more, a batch in which every key is admitted would take milliseconds.
+const ADMISSION_SLICE_MEMBERS: usize = 8;
 
 /// How many candidates each of `shards` shards certifies, so that together they answer for the top [`TOP_CANDIDATES`] /
 /// 2 of all keys without a table scan. Keys are distributed over the shards at random: of the top K, one of S shards
@@ -169,16 +167,6 @@ struct Candidate {
     member: MemberHashes,
 }
 
-/// A cache of the best members, filled by the last read.
-struct CachedHead {
-    /// All members that are not below `boundary`. Also others: duplicates, members that have fallen, and former
-    /// members.
-    members: Vec<MemberHashes>,
-    boundary: Boundary,
-    /// The head is dropped when `members` grows beyond this number.
-    members_max: usize,
-}
-
 /// A cache of the last answer.
 struct CachedAnswer {
     top: Top,
@@ -194,6 +182,8 @@ pub(super) struct CandidateSet {
     candidates_if_large: usize,
     /// From this size of the table on, increments do a slice of the growth. 0 during the growth, the maximum after it.
     grows_at_keys: u64,
+    /// The value of `increments` from which on the next slice of the growth is due.
+    growth_slice_at: u64,
     /// Keys that rebuilds for reads have visited since the store last asked.
     pub(super) scanned_keys: u64,
     /// How many members the next compaction keeps. Temporarily above `candidates`, for larger reads or counts that keep
@@ -210,17 +200,14 @@ pub(super) struct CandidateSet {
     pub(super) compacted_from: usize,
     /// How many members one slice of background work looks at.
     slice_members: usize,
-    /// Number of successive rebuilds that did not lead to an answer. Each doubles the pages per slice of the next
-    /// rebuild.
-    unanswered_rebuilds: u32,
-    /// The largest k among the reads that wait for a rebuild; 0 if none waits.
+    /// The k of the last read that has started a rebuild; 0 once a read of that size was answered.
     waiting_k: usize,
     /// The smallest k that could not be certified since the running rebuild began. Reads of this many keys have to wait
     /// for its end, because `certification` changes only then. The maximum if no rebuild is running.
     uncertified_k: usize,
     /// An estimate of how many members have fallen below `certification`, at most. It only decides when to count them.
     fallen_max: usize,
-    head: Option<CachedHead>,
+    heads: Heads,
     last_answer: Option<CachedAnswer>,
     /// Number of increments applied so far.
     increments: u64,
@@ -240,6 +227,7 @@ impl CandidateSet {
             target: candidates,
             candidates_if_large: candidates,
             grows_at_keys: u64::MAX,
+            growth_slice_at: 0,
             scanned_keys: 0,
             members: Members::default(),
             admission: Boundary::MINUS_INFINITY,
@@ -248,11 +236,10 @@ impl CandidateSet {
             compaction: None,
             compacted_from: 0,
             slice_members,
-            unanswered_rebuilds: 0,
             waiting_k: 0,
             uncertified_k: usize::MAX,
             fallen_max: 0,
-            head: None,
+            heads: Heads::default(),
             last_answer: None,
             increments: 0,
             enlarged_until: 0,
@@ -297,22 +284,19 @@ impl CandidateSet {
         count > self.admission.count || count == self.admission.count && prefix(key) <= self.admission.prefix
     }
 
-    /// Whether a member whose count rises from `old` to `new` may enter the head or change the last answer. This is the
+    /// Whether a member whose count rises from `old` to `new` may enter a head or change the last answer. This is the
     /// check on the hot path before [`CandidateSet::risen`].
     #[inline]
     pub(super) fn may_change_reads(&self, old: i64, new: i64) -> bool {
-        self.head.as_ref().is_some_and(|head| {
-            new >= head.boundary.count
-                && (old <= head.boundary.count
-                    || self.last_answer.as_ref().is_some_and(|last_answer| new >= last_answer.last))
-        })
+        self.last_answer.as_ref().is_some_and(|last_answer| new >= last_answer.last)
+            || self.heads.may_be_entered(old, new)
     }
 
     /// Counts the increments that are about to be applied, and lets the set grow with the table.
     #[inline]
     pub(super) fn note_increments(&mut self, table: &mut Table, increments: usize) {
         self.increments += increments as u64;
-        if table.len() >= self.grows_at_keys {
+        if table.len() >= self.grows_at_keys && self.increments >= self.growth_slice_at {
             self.grow(table);
         }
     }
@@ -328,20 +312,17 @@ impl CandidateSet {
             }
         }
         self.run_slice(table);
+        self.growth_slice_at = self.increments + (table.page_keys_max() / GROWTH_SLICES_PER_PAGE) as u64;
         self.grows_at_keys = if self.needs_maintenance() { 0 } else { u64::MAX };
     }
 
     /// Bytes allocated.
     pub(super) fn memory_bytes(&self) -> usize {
         let last_answer = self.last_answer.as_ref().map_or(0, |last_answer| last_answer.top.memory_bytes());
-        let head = self
-            .head
-            .as_ref()
-            .map_or(0, |head| head.members.capacity() * size_of::<MemberHashes>() + head.boundary.heap_bytes());
         self.members.heap_bytes()
             + self.admission.heap_bytes()
             + self.certification.heap_bytes()
-            + head
+            + self.heads.heap_bytes()
             + last_answer
             + self.compaction.as_ref().map_or(0, Compaction::heap_bytes)
     }
@@ -360,23 +341,18 @@ impl CandidateSet {
         if self.admission.is_above(count, key) {
             return false;
         }
-        let enters_head = self.head.as_ref().is_some_and(|head| !head.boundary.is_above(count, key));
         self.last_answer = None;
         let member = table.member(entry_ref);
+        self.heads.enter(None, count, key, || member);
         table.set_member(entry_ref, true);
         self.members.push(member);
-        if enters_head {
-            self.enter_head(member);
-        }
         true
     }
 
     /// Limits the size of the set after an admission, by starting or continuing a compaction.
     fn limit_size(&mut self, table: &mut Table) {
         if self.compaction.is_some() {
-            // Each admission adds a member, so it must look at several, or the compaction would never end.
-            const MEMBERS_MAX: usize = 32;
-            self.compact_slice(table, self.slice_members.clamp(4, MEMBERS_MAX));
+            self.compact_slice(table, self.slice_members.clamp(4, ADMISSION_SLICE_MEMBERS));
         } else if self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
@@ -402,20 +378,7 @@ impl CandidateSet {
         if !mutant!("answers-kept-too-long") {
             self.last_answer.take_if(|last_answer| count >= last_answer.last);
         }
-        let crosses = |boundary: &Boundary| boundary.is_above(old, key) && !boundary.is_above(count, key);
-        if self.head.as_ref().is_some_and(|head| crosses(&head.boundary)) {
-            self.enter_head(table.member(entry_ref));
-        }
-    }
-
-    fn enter_head(&mut self, member: MemberHashes) {
-        let Some(head) = &mut self.head else { return };
-        head.members.push(member);
-        if head.members.len() > head.members_max {
-            self.head = None;
-            // Trending counts are compared with the last answer only while there is a head.
-            self.last_answer = self.last_answer.take().filter(|_| mutant!("answers-outlive-their-head"));
-        }
+        self.heads.enter(Some(old), count, key, || table.member(entry_ref));
     }
 
     /// A member is about to be deleted. A compaction in slices goes on: copies that are outdated or missing do not harm it.
@@ -438,50 +401,88 @@ impl CandidateSet {
 
     /// The `k` highest keys, or all if there are fewer. Scans the table if the set cannot certify them.
     pub(super) fn top(&mut self, table: &mut Table, k: usize) -> Top {
-        // Takes at most two rounds. A rebuild that was already running may find fewer than k keys: its target was
-        // lower, or counts fell meanwhile. After a rebuild that runs completely within this call, the k best keys are
-        // members and certified.
+        // Takes at most two rebuilds. One that was already running may find fewer than k keys: its target was lower, or
+        // counts fell meanwhile. After a rebuild that runs completely within this call, the k best keys are certified.
         loop {
-            if let Some(top) = self.try_top(table, k) {
+            if let Some(top) = self.top_step(table, k) {
                 return top;
-            }
-            while self.rebuild.is_some() {
-                self.run_maintenance_slice(table);
             }
         }
     }
 
-    /// The `k` highest keys, or all if there are fewer, if the set can certify them. Otherwise it returns `None`, and a
-    /// rebuild that is to find them is running.
+    /// Like [`CandidateSet::try_top`], but a read that waits for a rebuild does a slice of that instead.
+    pub(super) fn top_step(&mut self, table: &mut Table, k: usize) -> Option<Top> {
+        let waits = k >= self.uncertified_k;
+        let top = self.try_top(table, k);
+        if top.is_none() && waits {
+            self.run_maintenance_slice(table);
+        }
+        top
+    }
+
+    /// The `k` highest keys, or all if there are fewer. `None` if the read needs more calls, or if the set cannot certify
+    /// the keys. Then a rebuild that is to find them is running.
     pub(super) fn try_top(&mut self, table: &Table, k: usize) -> Option<Top> {
+        table.charge(1);
         let k = usize::try_from(table.len()).map_or(k, |len| k.min(len));
         if k == 0 {
             return Some(Top { exhausted: table.len() == 0, ..Top::default() });
         }
-        let known = self.last_answer.as_ref().filter(|last_answer| last_answer.top.counts.len() == k);
-        table.charge(1 + k / VISITED_KEYS_PER_WORK);
-        // New keys may have been created since.
-        let known = known.map(|last_answer| Top { exhausted: k as u64 == table.len(), ..last_answer.top.clone() });
-        let may_be_certified = k < self.uncertified_k;
-        let looked_up = |set: &mut CandidateSet| set.top_of_head(table, k).or_else(|| set.top_of_members(table, k));
-        let top = known.or_else(|| if may_be_certified { looked_up(self) } else { None });
-        if top.is_none() {
-            if self.rebuild.is_none() {
-                self.begin_rebuild(table, k);
-            }
-            self.target = self.target.max(k + k / 4);
-            self.uncertified_k = self.uncertified_k.min(k);
+
+        let step = self.read(table, k);
+        if matches!(step, ReadStep::Uncertified) {
+            self.wait_for_rebuild(table, k);
         }
-        if top.is_none() {
-            self.waiting_k = self.waiting_k.max(k);
-        } else if k >= self.waiting_k {
-            self.waiting_k = 0;
-        }
-        if top.is_none() || k > self.candidates {
+        if matches!(step, ReadStep::Uncertified) || k > self.candidates {
             self.enlarged_until = self.increments + TOP_LARGER_INCREMENTS;
         }
+
+        let ReadStep::Answered(top) = step else { return None };
+        if k >= self.waiting_k {
+            self.waiting_k = 0;
+        }
         self.refill_if_low(table);
-        top
+        Some(top)
+    }
+
+    /// Does one step of a read of `k` keys. The table has that many.
+    fn read(&mut self, table: &Table, k: usize) -> ReadStep {
+        if let Some(CachedAnswer { top, .. }) = self.last_answer.as_ref().filter(|last| last.top.counts.len() == k) {
+            table.charge(k / VISITED_KEYS_PER_WORK);
+            // New keys may have been created since.
+            return ReadStep::Answered(Top { exhausted: k as u64 == table.len(), ..top.clone() });
+        }
+        if k >= self.uncertified_k || k > self.members.len() {
+            return ReadStep::Uncertified;
+        }
+
+        let mut heads = std::mem::take(&mut self.heads);
+        let step = heads.read(&self.view(table), k);
+        self.heads = heads;
+        if let ReadStep::Answered(top) = &step {
+            let last = top.counts.last().filter(|_| top.memory_bytes() <= TOP_ANSWER_BYTES_KEPT);
+            self.last_answer = last.map(|&last| CachedAnswer { top: top.clone(), last });
+        }
+        step
+    }
+
+    fn view<'a>(&'a self, table: &'a Table) -> SetView<'a> {
+        let CandidateSet { members, certification, candidates, slice_members, .. } = self;
+        SetView { table, members, certification, candidates: *candidates, slice_members: *slice_members }
+    }
+
+    /// Makes sure that a rebuild is running, and that it keeps enough members for a read of `k` keys.
+    fn wait_for_rebuild(&mut self, table: &Table, k: usize) {
+        if self.rebuild.is_none() {
+            // The last rebuild was for such a read, so counts fall faster than a rebuild runs. A larger set outlasts that.
+            if k <= self.waiting_k && self.increments < self.enlarged_until {
+                self.target = (2 * self.target).min(TOP_CANDIDATES_MAX).max(self.target);
+            }
+            self.waiting_k = k;
+            self.begin_rebuild(table, k);
+        }
+        self.target = self.target.max(k + k / 4);
+        self.uncertified_k = self.uncertified_k.min(k);
     }
 
     /// Starts a rebuild if half of the certified members are gone, so that later reads need not wait for one.
@@ -493,78 +494,21 @@ impl CandidateSet {
         {
             return;
         }
-        let certified = self.certified_members(table).len();
-        self.fallen_max = self.members.len() - certified;
+
+        let sample = self.view(table).sample();
+        let fallen = sample.iter().filter(|&(count, key)| self.certification.is_above_plain(count, key)).count();
+        self.fallen_max = fallen * self.members.len() / sample.len().max(1);
         // With a margin, or every read after a fall might have to count again.
-        if certified < certified_min + certified_min / 4 {
+        if self.members.len() - self.fallen_max < certified_min + certified_min / 4 {
             self.begin_rebuild(table, self.candidates);
         }
-    }
-
-    /// Answers a read from the head, if possible.
-    fn top_of_head(&mut self, table: &Table, k: usize) -> Option<Top> {
-        let mut head = self.head.take()?;
-        head.members.sort_unstable();
-        let best = resolve_head(table, &head);
-        let top = if best.len() < k { None } else { self.answer(table, best, k) };
-        if top.is_none() {
-            // The head is still valid.
-            self.head = Some(head);
-        }
-        top
-    }
-
-    /// Answers a read from the whole set, if possible.
-    fn top_of_members(&mut self, table: &Table, k: usize) -> Option<Top> {
-        if self.members.len() < k {
-            return None;
-        }
-        let certified = self.certified_members(table);
-        if certified.len() < k { None } else { self.answer(table, certified, k) }
-    }
-
-    /// Builds an answer from the best `k` keys, unless one of them is below `certification`, and fills the head. `best`
-    /// has at least `k` members, and every member that is not in it is below all of them.
-    fn answer(&mut self, table: &Table, mut best: Vec<Candidate>, k: usize) -> Option<Top> {
-        let order = |a: &Candidate, b: &Candidate| highest_first(table, a, b);
-        let kept = (k + k / 2).max(TOP_HEAD_MIN);
-        if kept < best.len() {
-            best.select_nth_unstable_by(kept, order);
-            best.truncate(kept);
-        }
-        best.sort_unstable_by(order);
-        let key = |candidate: &Candidate| table.entry(candidate.entry_ref).key;
-        if self.certification.is_above(best[k - 1].count, key(&best[k - 1])) {
-            return None;
-        }
-        let mut top = Top { exhausted: k as u64 == table.len(), ..Top::default() };
-        for candidate in &best[..k] {
-            key(candidate).with(|key| top.keys.push(key));
-            top.counts.push(candidate.count);
-        }
-        self.head = best.last().map(|last| CachedHead {
-            members: best.iter().map(|candidate| candidate.member).collect(),
-            boundary: Boundary::new(last.count, key(last)),
-            members_max: (2 * kept).max(TOP_HEAD_GROWN_MIN.min(self.candidates)),
-        });
-        let last = top.counts.last().filter(|_| top.memory_bytes() <= TOP_ANSWER_BYTES_KEPT);
-        self.last_answer = last.map(|&last| CachedAnswer { top: top.clone(), last });
-        Some(top)
     }
 
     /// Does one slice of background work: a slice of the running compaction, or a page of the running rebuild. Returns
     /// whether there is more to do.
     pub(super) fn run_maintenance_slice(&mut self, table: &mut Table) -> bool {
-        if !self.needs_maintenance() {
-            return false;
-        }
-        for _ in 0..1u64 << self.unanswered_rebuilds.min(TOP_DOUBLINGS_MAX) {
-            self.scanned_keys += self.run_slice(table) as u64;
-            if !self.needs_maintenance() {
-                return false;
-            }
-        }
-        true
+        self.scanned_keys += self.run_slice(table) as u64;
+        self.needs_maintenance()
     }
 
     /// Whether a rebuild or a compaction is running.
@@ -585,11 +529,6 @@ impl CandidateSet {
 
     fn begin_rebuild(&mut self, table: &Table, target: usize) {
         debug_assert!(self.certification.is_finite(), "a set that holds every key needs no rebuild");
-        if self.increments >= self.enlarged_until {
-            self.unanswered_rebuilds = 0;
-        } else if self.waiting_k > 0 {
-            self.unanswered_rebuilds += 1;
-        }
         if target <= self.candidates {
             // Counts have fallen. If that happened recently too, a set of twice the size lasts longer.
             if self.increments < self.grow_again_until {
@@ -646,21 +585,28 @@ impl CandidateSet {
 
     /// Keeps the best members and drops the others, as described at the top of this file.
     pub(super) fn compact(&mut self, table: &mut Table) {
-        let mut gathered = look_up_members(table, &self.members);
+        let gathered = look_up_members(table, &self.members);
         debug_assert_eq!(gathered.len(), self.members.len(), "every member is flagged, and nothing else");
-        let (_, &mut last, _) = gathered.select_nth_unstable_by(self.target - 1, |a, b| highest_first(table, a, b));
-        self.raise(last.count, table.entry(last.entry_ref).key);
-        // The members after `last` are below it, and so below `admission`.
-        gathered.drain(self.target..).for_each(|candidate| table.set_member(candidate.entry_ref, false));
-        // The others can be below `admission` only if `last` is, because counts have fallen.
-        if self.admission.is_above(last.count, table.key(last.entry_ref)) {
-            gathered.retain(|candidate| {
-                let stays = !self.admission.is_above(candidate.count, table.key(candidate.entry_ref));
-                table.set_member(candidate.entry_ref, stays);
-                stays
-            });
+        let mut pairs = Pairs::default();
+        for candidate in &gathered {
+            table.key(candidate.entry_ref).with(|key| pairs.push(candidate.count, key));
         }
-        self.members = gathered.iter().map(|candidate| candidate.member).collect();
+
+        let positions = pairs.partition(self.target);
+        let (count, key) = pairs.pair(positions[self.target - 1]);
+        self.raise(count, key.into());
+
+        // The members after that pair are below `admission`. Better ones can be below it too, if counts have fallen.
+        let mut kept = Vec::with_capacity(self.target);
+        for (rank, position) in positions.into_iter().enumerate() {
+            let (count, key) = pairs.pair(position);
+            if rank < self.target && !self.admission.is_above_plain(count, key) {
+                kept.push(gathered[position].member);
+            } else {
+                table.set_member(gathered[position].entry_ref, false);
+            }
+        }
+        self.members = kept.into_iter().collect();
     }
 
     /// Raises `admission` to a pair, unless the pair is below it. Raises `certification` too if that was lower.
@@ -672,15 +618,6 @@ impl CandidateSet {
                 self.certification = self.admission.clone();
             }
         }
-    }
-
-    /// Looks up the members that are not below `certification`.
-    fn certified_members(&self, table: &Table) -> Vec<Candidate> {
-        let mut certified = look_up_members(table, &self.members);
-        debug_assert_eq!(certified.len(), self.members.len(), "every member is flagged, and nothing else");
-        let boundary = &self.certification;
-        certified.retain(|candidate| !boundary.is_above(candidate.count, table.entry(candidate.entry_ref).key));
-        certified
     }
 
     /// Checks the invariants at the top of this file against every key of the table, and panics if one is violated.
@@ -711,10 +648,8 @@ impl CandidateSet {
                 let below_certification = self.certification.is_above(count, key);
                 best.extend(last.iter().filter(|last| !last.is_above(count, key)).map(|_| (Reverse(count), key)));
                 if member {
-                    let in_head = |head: &CachedHead| {
-                        head.boundary.is_above(count, key) || head.members.contains(&table.member(entry_ref))
-                    };
-                    assert!(self.head.as_ref().is_none_or(in_head), "D: a member outside the head is below it");
+                    let is_covered = self.heads.cover(table.member(entry_ref), count, key);
+                    assert!(is_covered, "D: a member outside a head is below it");
                     flagged.push(table.member(entry_ref));
                 } else {
                     assert!(below_certification, "A: a non-member is below certification");
@@ -740,6 +675,7 @@ impl CandidateSet {
 
 /// Looks up members in the table. The result is in no particular order.
 fn look_up_members(table: &Table, members: &[MemberHashes]) -> Vec<Candidate> {
+    table.charge(members.len() * MEMBER_WORK);
     let mut gathered = Vec::with_capacity(members.len());
     let mut shared = Vec::new();
     table.probe_members(members, |member, probe| {
@@ -762,36 +698,9 @@ fn look_up_members(table: &Table, members: &[MemberHashes]) -> Vec<Candidate> {
     gathered
 }
 
-/// Looks up those members of a sorted head that are not below its boundary. If a pair of hashes appears once, at most
-/// one such member has it: any other member with the same hashes above the boundary would be in the head too. So the
-/// first match is the right one.
-fn resolve_head(table: &Table, head: &CachedHead) -> Vec<Candidate> {
-    let mut best = Vec::with_capacity(head.members.len());
-    let mut once = Vec::with_capacity(head.members.len());
-    let in_head = |entry: &TableEntry<'_>| !head.boundary.is_above(entry.count, entry.key);
-    for same in head.members.chunk_by(|a, b| a == b) {
-        match *same {
-            [member] => once.push(member),
-            _ => best.extend(all_of(table, same[0]).filter(|candidate| in_head(&table.entry(candidate.entry_ref)))),
-        }
-    }
-    table.probe_members(&once, |member, probe| {
-        let found = table.flagged(probe).find(|(_, entry)| {
-            in_head(entry) && (mutant!("members-told-apart-by-one-hash") || table.has_hashes(entry.key, member))
-        });
-        best.extend(found.map(|(entry_ref, entry)| Candidate { count: entry.count, entry_ref, member }));
-    });
-    best
-}
-
 /// All members with the same two hashes as `member`.
 fn all_of(table: &Table, member: MemberHashes) -> impl Iterator<Item = Candidate> {
     table.members(member).map(move |(entry_ref, entry)| Candidate { count: entry.count, entry_ref, member })
-}
-
-/// The order of answers: highest count first, equal counts by ascending key.
-fn highest_first(table: &Table, a: &Candidate, b: &Candidate) -> Ordering {
-    b.count.cmp(&a.count).then_with(|| table.key(a.entry_ref).cmp(&table.key(b.entry_ref)))
 }
 
 #[cfg(test)]

@@ -215,8 +215,6 @@ pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
 /// Fairness: how many keys TopK reads may ask a store for in one loop iteration, give or take one read.
 pub const TURN_LONG_READ_KEYS_MAX: usize = 4_096;
-/// How many table pages a TopK visits in one loop iteration, if it has to scan the table.
-pub const TURN_TOP_PAGES_MAX: usize = 8;
 /// How long a stopping server gives the requests that it has accepted.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::compaction::Compaction;
 use crate::counters::*;
-use crate::types::limits::TURN_TOP_PAGES_MAX;
 use crate::types::prng::Prng;
 
 const ALL: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
@@ -209,24 +208,6 @@ fn add(counters: &mut Counters, key: &[u8], delta: i64) {
     counters.apply_batch(&[Increment { hash: KeyHash::of(0, key), key, delta }], &mut Vec::new());
 }
 
-/// Does what `Replica::top` does in one loop iteration of the store.
-fn turn(counters: &mut Counters, k: usize) -> Option<Top> {
-    let mut slices_left = TURN_TOP_PAGES_MAX;
-    while slices_left > 0 {
-        if let Some(top) = counters.try_top(k) {
-            return Some(top);
-        }
-        slices_left -= 1;
-        while counters.run_maintenance_slice() {
-            if slices_left == 0 {
-                return None;
-            }
-            slices_left -= 1;
-        }
-    }
-    None
-}
-
 #[test]
 fn members_that_rise_in_the_middle_of_a_compaction_leave_the_set_bounded() {
     let target = 100;
@@ -270,14 +251,22 @@ fn a_read_is_answered_although_the_highest_counts_keep_falling() {
     let mut fall = |counters: &mut Counters| {
         add(counters, &falling.next().expect("for ever").to_be_bytes(), -(own as i64));
     };
-    while counters.try_top(100).is_some() {
-        fall(&mut counters);
-    }
+    (0..5_000).for_each(|_| fall(&mut counters));
+    assert_eq!(counters.try_top(100), None);
+
+    // As in a store, the read gets several steps between two batches.
+    let mut step_work_max = 0;
     let answered = (0..2_000).any(|_| {
         (0..200).for_each(|_| fall(&mut counters));
-        turn(&mut counters, 100).is_some()
+        counters.take_work();
+        (0..8).any(|_| {
+            let top = counters.top_step(100);
+            step_work_max = step_work_max.max(counters.take_work());
+            top.is_some()
+        })
     });
     assert!(answered, "{} pages, 2,000 turns", counters.page_count());
+    assert!(step_work_max <= 12_000, "a step of {step_work_max} units");
 }
 
 #[test]
@@ -290,7 +279,6 @@ fn copies_from_before_a_rebuild_do_not_spoil_it() {
         add(&mut counters, &born.to_be_bytes(), 1_000 + born as i64);
     }
     (1..born - 5).for_each(|number| add(&mut counters, &number.to_be_bytes(), -1_000));
-    assert!(counters.try_top(40).is_none());
-    while counters.run_maintenance_slice() {}
-    assert!(counters.try_top(40).is_some(), "a whole walk was for nothing");
+    counters.top(40);
+    assert_eq!(counters.take_scanned_keys(), counters.len(), "one walk is enough");
 }

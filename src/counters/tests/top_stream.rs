@@ -212,7 +212,6 @@ fn mutants_are_caught() {
     let caught = crate::mutant::assert_caught;
     caught("birth-below-zero-not-tested", keys_born_negative);
     caught("answers-kept-too-long", zipf_and_uniform);
-    caught("answers-outlive-their-head", so_many_rise_that_the_head_is_given_up);
     caught("flags-cleared-first", reads_in_the_middle_of_a_sliced_compaction);
 }
 

@@ -73,11 +73,12 @@ fn only_a_large_table_certifies_a_large_read() {
 #[test]
 fn the_largest_read_of_an_only_shard_needs_no_scan_even_after_a_restore_and_a_split() {
     let config = CountersConfig { compression: None, ..CountersConfig::of_shard(ALL_HASHES, 0, 1) };
-    let mut counters = tied(config.clone(), 730_000);
+    let mut counters = tied(config.clone(), 900_000);
     assert_top_without_scan(&mut counters, 0..TOP_KEYS_MAX as u64);
     assert_top_without_scan(&mut restored(config.clone(), &counters), 0..TOP_KEYS_MAX as u64);
     for mut child in counters.divide(&config.of_children(KeyHash(1 << 63))) {
-        assert!(child.try_top(5_284).is_some(), "the share of one of two shards, and the margin");
+        child.top(5_284);
+        assert_eq!(child.take_scanned_keys(), 0, "the share of one of two shards, and the margin");
     }
 }
 
@@ -101,6 +102,70 @@ fn no_read_waits_while_the_highest_keys_are_deleted_or_lowered() {
         counters.invariants();
         assert!((1..=10 * 2_000).contains(&scanned), "{scanned} keys were visited in the background");
     }
+}
+
+/// Reads the `k` highest keys in steps, with `between` before each. Returns the work of each step.
+fn work_of_steps(counters: &mut Counters, k: usize, mut between: impl FnMut(&mut Counters)) -> Vec<usize> {
+    let mut work = Vec::new();
+    loop {
+        between(counters);
+        counters.take_work();
+        let top = counters.top_step(k);
+        work.push(counters.take_work());
+        if top.is_some() {
+            return work;
+        }
+        assert!(work.len() < 1_000, "the read ends");
+    }
+}
+
+/// A set of at least 2,000 members, which is read in slices of 64.
+fn with_large_set() -> Counters {
+    tied(
+        CountersConfig { top_slice_members: 64, page_keys_max: 64, ..CountersConfig::new(ALL_HASHES, 0, 2_000) },
+        6_000,
+    )
+}
+
+#[test]
+fn a_step_of_a_read_does_not_grow_with_the_set() {
+    let mut counters = with_large_set();
+    let work = work_of_steps(&mut counters, 10, |_| {});
+    assert!(work.iter().sum::<usize>() >= 4_000, "all members are visited, and charged: {work:?}");
+    assert!(work.iter().all(|step| *step <= 600), "{work:?}");
+    assert_top_without_scan(&mut counters, 0..10);
+}
+
+#[test]
+fn a_read_ends_in_short_steps_while_new_keys_pass_all_others() {
+    let mut counters = with_large_set();
+    let mut next = 6_000;
+    let work = work_of_steps(&mut counters, 10, |counters| {
+        (next..next + 100).for_each(|number| update(counters, Update::Add, number, number as i64));
+        next += 100;
+    });
+    assert!(work.iter().all(|step| *step <= 900), "{work:?}");
+    counters.invariants();
+    assert_top_without_scan(&mut counters, (next - 10..next).rev());
+}
+
+#[test]
+fn small_and_large_reads_keep_their_own_heads() {
+    let mut counters = with_large_set();
+    counters.top(500);
+    counters.top(10);
+    for (k, work_max) in [(500, 1_600), (10, 40), (500, 1_600)] {
+        let work = work_of_steps(&mut counters, k, |counters| update(counters, Update::Add, 0, 1));
+        assert!(matches!(work[..], [step] if step <= work_max), "the top {k}: {work:?}");
+    }
+}
+
+#[test]
+fn single_increments_share_a_slice_of_the_growth() {
+    let config = CountersConfig { page_keys_max: 256, compression: None, ..small_config() };
+    let mut counters = tied(config, 1_280);
+    (0..15).for_each(|_| update(&mut counters, Update::Add, 0, 0));
+    assert!(counters.needs_maintenance(), "15 increments have visited all {} pages", counters.page_count());
 }
 
 #[test]

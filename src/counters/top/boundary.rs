@@ -37,6 +37,11 @@ impl Boundary {
         count < self.count || count == self.count && self.key.as_deref().is_some_and(|own| sorts_after(key, own))
     }
 
+    /// Whether the boundary is above another one.
+    pub(super) fn is_above_boundary(&self, other: &Boundary) -> bool {
+        other.key.as_deref().map_or(self.is_finite(), |key| self.is_above_plain(other.count, key))
+    }
+
     pub(super) fn is_finite(&self) -> bool {
         self.key.is_some()
     }
@@ -48,7 +53,7 @@ impl Boundary {
 
 /// The first eight bytes of a key as a number with the same order. Shorter keys are padded with zeros.
 #[inline]
-pub(in crate::counters) fn first_bytes(key: &[u8]) -> u64 {
+pub(super) fn first_bytes(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(first) => u64::from_be_bytes(*first),
         None => key.iter().rev().fold(0, |number, &byte| number >> 8 | u64::from(byte) << 56),

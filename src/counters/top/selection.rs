@@ -1,8 +1,7 @@
 //! Selects the best keys of a table while it is restored, so that the candidate set needs no scan.
 
-use super::{Boundary, CandidateSet};
+use super::{Boundary, CandidateSet, Pairs};
 use crate::counters::CountersConfig;
-use crate::counters::compaction::Pairs;
 use crate::counters::table::Table;
 use crate::mutant::mutant;
 

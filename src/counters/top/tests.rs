@@ -31,6 +31,27 @@ fn add(set: &mut CandidateSet, table: &mut Table, number: u64, delta: i64) {
     }
 }
 
+impl CandidateSet {
+    /// Looks up the members that are not below `certification`.
+    fn certified_members(&self, table: &Table) -> Vec<Candidate> {
+        let mut certified = look_up_members(table, &self.members);
+        certified.retain(|candidate| !self.certification.is_above(candidate.count, table.key(candidate.entry_ref)));
+        certified
+    }
+
+    /// Reads in steps. `None` if that needs a rebuild.
+    fn certified_top(&mut self, table: &Table, k: usize) -> Option<Top> {
+        (0..1_000).find_map(|_| self.try_top(table, k))
+    }
+
+    /// The counts of a read, and whether it has looked up fewer than 100 members.
+    fn read_from_head(&mut self, table: &Table, k: usize) -> (Vec<i64>, bool) {
+        table.take_work();
+        let top = self.try_top(table, k).expect("a small set is read in one step");
+        (top.counts, table.take_work() < 100 * MEMBER_WORK)
+    }
+}
+
 #[test]
 fn rising_counts_certify_the_target_for_ever() {
     for seed in 0..200 {
@@ -125,7 +146,10 @@ fn a_sliced_compaction_keeps_the_set_bounded_and_the_best_in_it() {
         assert!(sliced > 1_000, "slices of {slice}: {sliced} increments");
         assert!(largest <= 4 * target, "slices of {slice}: {largest} members of {target}");
         let best: Vec<[u8; 8]> = (0..target as u64).map(u64::to_be_bytes).collect();
-        assert_eq!(set.try_top(&table, target).expect("they are certified").keys.iter().collect::<Vec<_>>(), best);
+        assert_eq!(
+            set.certified_top(&table, target).expect("they are certified").keys.iter().collect::<Vec<_>>(),
+            best
+        );
     }
 }
 
@@ -145,7 +169,7 @@ fn a_walk_lets_compaction_go_first_and_exceeds_its_target_by_a_page_at_most() {
         set.invariants(&table);
     }
     assert!(compacting > 10 && longest <= 2 * set.target + page, "{compacting} slices, {longest} members");
-    assert_eq!(set.try_top(&table, target).map(|top| top.counts), Some(vec![9; target]));
+    assert_eq!(set.certified_top(&table, target).map(|top| top.counts), Some(vec![9; target]));
 }
 
 #[test]
@@ -187,22 +211,18 @@ fn the_head_answers_and_gives_up_when_it_grows() {
     for number in 0..5_000 {
         add(&mut set, &mut table, number, number as i64);
     }
-    assert!(set.top_of_head(&table, 10).is_none(), "there has been no read");
-    let first = set.top(&mut table, 10);
-    assert_eq!(set.top_of_head(&table, 10), Some(first));
-    assert!(set.top_of_head(&table, 200).is_none());
+    assert_eq!(set.read_from_head(&table, 2), (vec![4_999, 4_998], false), "there has been no read");
+    assert_eq!(set.read_from_head(&table, 1), (vec![4_999], true));
     set.invariants(&table);
     // New keys with the highest counts.
     for number in 5_000..5_050 {
         add(&mut set, &mut table, number, number as i64);
     }
-    let top = set.top_of_head(&table, 10).expect("the head has them too");
-    assert_eq!(top.counts, (5_040..5_050).rev().collect::<Vec<i64>>());
+    assert_eq!(set.read_from_head(&table, 10), ((5_040..5_050).rev().collect(), true));
     for number in 6_000..6_300 {
         add(&mut set, &mut table, number, number as i64);
     }
-    assert!(set.head.is_none());
-    assert_eq!(set.top(&mut table, 1).counts, [6_299]);
+    assert_eq!(set.read_from_head(&table, 1), (vec![6_299], false));
 }
 
 #[test]
@@ -218,5 +238,5 @@ fn the_head_outlives_the_delete_of_a_member() {
     }
     add(&mut set, &mut table, 498, 600);
     set.invariants(&table);
-    assert_eq!(set.top_of_head(&table, 3).unwrap().counts, [600, 497, 496]);
+    assert_eq!(set.read_from_head(&table, 3), (vec![600, 497, 496], true));
 }

@@ -2,14 +2,13 @@
 
 use std::ops::RangeInclusive;
 
-use crate::counters::{Counters, RecentTop};
+use crate::counters::{Counters, RecentTop, Top};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::key_of;
 use crate::store::part::PartAnswer;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::TURN_TOP_PAGES_MAX;
 use crate::types::namespace::PartScope;
 use crate::types::totals::{TopWindow, Totals};
 
@@ -51,44 +50,24 @@ impl CountingShard {
         PartAnswer::Counts { index, age_micros, counts, deadlines, time: UnixMillis(0) }
     }
 
-    /// The highest counts. `None` if that takes a walk through the table: then a bounded piece of the walk has been done,
-    /// and the read has to be tried again.
+    /// One bounded step of a read of the highest counts. `None` if the read needs more steps.
     pub(crate) fn top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartAnswer> {
         if self.tables.list.was_dropped(scope.namespace) {
             return Some(NO_NAMESPACE);
         }
-        let answer = self.continue_top(scope, k, (index, age_micros));
+        let Some(counters) = self.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
+        let answer = counters.top_step(k as usize).map(|Top { keys, counts, exhausted }| PartAnswer::Top {
+            index,
+            age_micros,
+            keys,
+            counts,
+            exhausted,
+            totals: Some(counters.totals()),
+            window: None,
+            expiring: counters.deadline_count(),
+        });
         self.tables.account(key_of(scope));
         answer
-    }
-
-    fn continue_top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartAnswer> {
-        let Some(counters) = self.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
-        let mut slices_left = TURN_TOP_PAGES_MAX;
-        while slices_left > 0 {
-            if let Some(top) = counters.try_top(k as usize) {
-                let (keys, counts, exhausted) = (top.keys, top.counts, top.exhausted);
-                let (totals, expiring) = (Some(counters.totals()), counters.deadline_count());
-                return Some(PartAnswer::Top {
-                    index,
-                    age_micros,
-                    keys,
-                    counts,
-                    exhausted,
-                    totals,
-                    window: None,
-                    expiring,
-                });
-            }
-            slices_left -= 1;
-            while counters.run_maintenance_slice() {
-                if slices_left == 0 {
-                    return None;
-                }
-                slices_left -= 1;
-            }
-        }
-        None
     }
 
     /// The trending keys of a window that ends now.
