@@ -372,6 +372,11 @@ impl Arena {
         self.plain.gaps as usize * 8 > self.plain.bytes()
     }
 
+    /// Whether more than half of the bytes are gaps.
+    pub(super) fn is_mostly_gaps(&self) -> bool {
+        self.plain.gaps as usize * 2 > self.plain.bytes()
+    }
+
     /// The key of a table entry with this layout.
     #[inline(always)]
     fn key_at<'a>(&'a self, block: &'a [u8; BLOCK_BYTES], layout: &EntryLayout) -> KeyRef<'a> {

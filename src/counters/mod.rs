@@ -39,7 +39,8 @@
 //! same in bounded steps.
 //!
 //! **Memory.** Keys longer than [`KEY_INLINE_BYTES_MAX`] bytes are stored apart from their counts. The memory of deleted
-//! keys is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
+//! keys returns to the pool when their page is repacked ([`Counters::repack_page`]).
+//! It is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
 //!
 //! ```text
 //!   18     header, count, key; compression leaves 7 for a key like `key:000000000042`
@@ -577,6 +578,18 @@ impl Counters {
     /// to do. It changes no answers, only how soon they are available.
     pub fn run_maintenance_slice(&mut self) -> bool {
         self.candidates.run_maintenance_slice(&mut self.table)
+    }
+
+    /// Whether deletes or new deadlines have left memory that [`Counters::repack_page`] would free.
+    #[inline]
+    #[must_use]
+    pub fn needs_repack(&self) -> bool {
+        self.table.needs_repack()
+    }
+
+    /// Frees the gaps of one page. It changes no answer, but can change when the page splits, and so the scan order.
+    pub fn repack_page(&mut self) {
+        self.table.repack_page();
     }
 
     /// Begins a scan: a consistent snapshot of the current counters. `id` must differ from those of all other open

@@ -387,6 +387,11 @@ impl Page {
         self.arena.is_fragmented()
     }
 
+    /// Whether more than half of the arena is gaps.
+    pub(super) fn is_mostly_gaps(&self) -> bool {
+        self.arena.is_mostly_gaps()
+    }
+
     /// Repacks the table entries, without gaps and with counts as narrow as possible. All offsets change.
     pub(super) fn pack(&mut self, shared: &TableContext) {
         self.repack(shared, self.place(), shared.compressor.choose_for(self));

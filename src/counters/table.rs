@@ -22,8 +22,10 @@
 //!
 //! **Splits of the shard.** A child uses only half of its parent's positions, so each split raises the depth limit by one.
 //!
-//! **Deletes.** A page that has lost an eighth of its bytes is repacked. Pages are never merged: an empty one keeps its
-//! header. The depth limit follows the largest number of keys that the table has had.
+//! **Deletes** leave gaps, and so do new deadlines. A page that has lost an eighth of its bytes is *fragmented*, and waits
+//! for [`Table::repack_page`]. It is repacked at once only if it is full, or mostly gaps. So a run of deletes copies at
+//! most about one key for each. Pages are never merged: an empty one keeps its header. The depth limit follows the largest
+//! number of keys that the table has had.
 //!
 //! A subtable is never turned back into a page. Its pages are ordered by (prefix, prefix of the secret hash), so a
 //! cursor keeps every key on the same side for ever.
@@ -40,6 +42,7 @@ pub(super) mod dropped;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::arena::{AddResult, TableEntry};
@@ -221,6 +224,8 @@ pub(super) struct Table {
     directory: Directory,
     pages: Vec<Page>,
     subtables: Vec<Subtable>,
+    /// The numbers of all fragmented pages, and of some that were split since.
+    fragmented: BTreeSet<u32>,
     totals: Totals,
     deadlines: TableDeadlines,
     /// The largest number of keys that the table has had.
@@ -247,6 +252,7 @@ impl Table {
             directory: Directory::new(0),
             pages: vec![first],
             subtables: Vec::new(),
+            fragmented: BTreeSet::new(),
             totals: Totals::default(),
             deadlines: TableDeadlines::default(),
             keys_max: 0,
@@ -546,6 +552,7 @@ impl Table {
         self.page_bytes += page.heap_bytes();
         self.saved_bytes += page.saved_bytes();
         self.deadlines.replace(PageDeadlines::NONE, page.deadlines());
+        self.fragmented.extend(page.is_fragmented().then_some(number));
         self.pages.push(page);
         number
     }
@@ -570,7 +577,13 @@ impl Table {
 
     #[cold]
     fn widen(&mut self, entry_ref: EntryRef, hash: KeyHash, count: i64) -> EntryRef {
-        self.set(entry_ref, hash, KeyState { count, ..self.entry(entry_ref).state() }).entry_ref
+        let entry_ref = self.set(entry_ref, hash, KeyState { count, ..self.entry(entry_ref).state() }).entry_ref;
+        // Counts widen all over a table, so waiting would save no repack.
+        if self.pages[entry_ref.page as usize].is_fragmented() {
+            self.make_room_around(entry_ref, hash)
+        } else {
+            entry_ref
+        }
     }
 
     /// Replaces the count and the deadline of a key. This makes every earlier [`EntryRef`] invalid.
@@ -586,13 +599,18 @@ impl Table {
             let offset = self.change_page(number, |page, shared| page.set(shared, index_hash, entry_ref.offset, state));
             is_stored = offset.is_some();
             entry_ref.offset = offset.unwrap_or(entry_ref.offset);
-            if !is_stored || self.pages[number as usize].is_fragmented() {
-                let key = self.entry(entry_ref).key.to_vec();
-                self.make_room(number);
-                entry_ref = self.find(hash, &key).expect("packing and splitting lose no key");
+            if !is_stored || self.note_gaps(number) {
+                entry_ref = self.make_room_around(entry_ref, hash);
             }
         }
         CountChange { entry_ref, old, new: state.count, member }
+    }
+
+    /// Makes room in the page of a key, and returns where the key is afterwards.
+    fn make_room_around(&mut self, entry_ref: EntryRef, hash: KeyHash) -> EntryRef {
+        let key = self.key(entry_ref).to_vec();
+        self.make_room(entry_ref.page);
+        self.find(hash, &key).expect("packing and splitting lose no key")
     }
 
     /// Deletes a key. This makes every earlier [`EntryRef`] invalid.
@@ -602,9 +620,33 @@ impl Table {
         self.totals.keys -= 1;
         self.totals.sum -= i128::from(self.entry(entry_ref).count);
         self.change_page(number, |page, _| page.remove(index_hash, entry_ref.offset, key));
-        let page = &mut self.pages[number as usize];
-        page.set_changed(self.applying);
+        self.pages[number as usize].set_changed(self.applying);
+        if self.note_gaps(number) {
+            self.pack(number);
+        }
+    }
+
+    /// Remembers a page if it is fragmented. Returns whether its repack cannot wait.
+    fn note_gaps(&mut self, number: u32) -> bool {
+        let page = &self.pages[number as usize];
         if page.is_fragmented() {
+            self.fragmented.insert(number);
+        }
+        page.is_mostly_gaps()
+    }
+
+    /// Whether pages wait for [`Table::repack_page`].
+    #[inline]
+    pub(super) fn needs_repack(&self) -> bool {
+        !self.fragmented.is_empty()
+    }
+
+    /// Repacks one fragmented page. This makes every earlier [`EntryRef`] invalid.
+    pub(super) fn repack_page(&mut self) {
+        self.charge(1);
+        if let Some(number) = self.fragmented.pop_first()
+            && self.pages[number as usize].is_fragmented()
+        {
             self.pack(number);
         }
     }
@@ -625,6 +667,7 @@ impl Table {
 
     fn pack(&mut self, number: u32) {
         self.layout_version += 1;
+        self.fragmented.remove(&number);
         self.change_page(number, Page::pack);
     }
 

@@ -27,7 +27,7 @@ pub(super) struct Checkpoints {
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
     reserve_for_bytes: u64,
-    /// Shards with a table scan for the highest counts under way, or with dropped tables to free.
+    /// Shards with a table scan for the highest counts under way, or with memory to free.
     pub(super) unfinished_tables: BTreeSet<ShardId>,
     last_maintained: ShardId,
 }
@@ -169,7 +169,7 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
-    /// Scans one page of a table for its highest counts, or frees a few pages of a dropped table.
+    /// Scans one page of a table for its highest counts, repacks a page, or frees a few pages of a dropped table.
     pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse, scanned_keys: &mut u64) {
         // Shards take turns, so that a long scan does not delay the freeing of memory.
         let mut later = self.unfinished_tables.range((Bound::Excluded(self.last_maintained), Bound::Unbounded));

@@ -424,10 +424,11 @@ impl Store {
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.cluster.map().routing_seed;
         let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
-        if replica.machine.counting().is_some_and(|shard| shard.tables.has_dropped()) {
+        if replica.machine.counting().is_some_and(|shard| shard.tables.has_memory_to_free()) {
             self.checkpoints.unfinished_tables.insert(replica.shard);
         }
         self.memory.update(replica);
+        self.memory.repack_while_full(replica, self.config.memory_bytes_max);
         if let Err(error) = applied {
             let index = replica.group.applied();
             self.wal.poison(format!("entry {index} of shard {} cannot be applied: {error}", replica.shard));

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::counters::simple::updated;
+use crate::counters::work::{COPIED_KEYS_PER_WORK, SINGLE_UPDATE_WORK};
 use crate::counters::{Counters, CountersConfig, HashSecret, Increment, ScanProgress};
 use crate::mutant;
 use crate::types::ids::KeyHash;
@@ -70,6 +71,9 @@ fn compare_with_a_map(seed: u64) {
         if prng.chance(1, 16) {
             counters.run_maintenance_slice();
         }
+        if prng.chance(1, 3) {
+            counters.repack_page();
+        }
         if step % 64 == 0 {
             counters.invariants();
         }
@@ -104,6 +108,9 @@ fn deleted_keys_give_their_memory_back() {
     counters.update(Update::Add, &all, &mut outcomes);
     let (half, _) = all.split_at(50_000);
     counters.update(Update::Delete, half, &mut outcomes);
+    while counters.needs_repack() {
+        counters.repack_page();
+    }
     let bytes = counters.memory_bytes() / counters.len();
     assert!(counters.len() == 50_000 && bytes <= 30, "{bytes} bytes a key");
     counters.update(Update::Delete, &all, &mut outcomes);
@@ -111,4 +118,19 @@ fn deleted_keys_give_their_memory_back() {
     // The directory is still as deep as it was, and the table works.
     counters.update(Update::Add, &all, &mut outcomes);
     counters.invariants();
+}
+
+#[test]
+fn a_run_of_deletes_copies_about_one_key_for_each() {
+    let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let mut counters = Counters::new(CountersConfig { compression: None, ..config });
+    let keys: Vec<[u8; 16]> = (0..3_000).map(u128::to_be_bytes).collect();
+    let all: Vec<Increment<'_>> =
+        keys.iter().map(|key| Increment { hash: KeyHash::of(0, key), key, delta: 1 }).collect();
+    counters.update(Update::Add, &all, &mut Vec::new());
+    counters.take_work();
+
+    counters.update(Update::Delete, &all, &mut Vec::new());
+    let copied = (counters.take_work() - all.len() * SINGLE_UPDATE_WORK) * COPIED_KEYS_PER_WORK;
+    assert!(copied <= all.len() * 5 / 4, "{copied} keys were copied");
 }

@@ -63,6 +63,8 @@ pub(crate) struct Tables {
     none_expired_at: Option<UnixSeconds>,
     /// The tables in `others` that have keys with deadlines.
     expiring: BTreeSet<TableKey>,
+    /// The tables in `others` that have pages to repack. Not part of the replicated state.
+    fragmented: BTreeSet<TableKey>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
@@ -158,6 +160,7 @@ impl Tables {
             others_bytes: tables.values().map(|table| table.bytes).sum(),
             others_saved_bytes: tables.values().map(|table| table.saved_bytes).sum(),
             expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
+            fragmented: tables.iter().filter(|(_, one)| one.counters.needs_repack()).map(|(key, _)| *key).collect(),
             entry_millis: None,
             new_ids: EarliestDeadline::default(),
             others: tables,
@@ -275,7 +278,7 @@ impl Tables {
         table
     }
 
-    /// Notes the memory and the work of a table after a change, and whether it has deadlines.
+    /// Notes the memory and the work of a table after a change, and whether it has deadlines or gaps.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
         if key != DEFAULT_TABLE
@@ -290,6 +293,10 @@ impl Tables {
             match table.counters.deadline_count() {
                 0 => self.expiring.remove(&key),
                 _ => self.expiring.insert(key),
+            };
+            match table.counters.needs_repack() {
+                false => self.fragmented.remove(&key),
+                true => self.fragmented.insert(key),
             };
         }
     }
@@ -320,6 +327,7 @@ impl Tables {
             self.others_bytes -= table.bytes;
             self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
+            self.fragmented.remove(&key);
             self.work += self.dropped.push(table.counters, table.ids);
         }
     }
@@ -332,12 +340,22 @@ impl Tables {
             .for_each(|table| _ = dropped.push(table.counters, table.ids));
     }
 
-    /// Whether tables wait to be freed.
-    pub(crate) fn has_dropped(&self) -> bool {
-        !self.dropped.is_empty()
+    /// Whether maintenance slices would free memory: that of dropped tables, or the gaps in pages.
+    #[inline]
+    pub(crate) fn has_memory_to_free(&self) -> bool {
+        !self.dropped.is_empty() || self.default.counters.needs_repack() || !self.fragmented.is_empty()
     }
 
-    /// Frees them at once.
+    /// Repacks one fragmented page. Returns false if there is none.
+    pub(crate) fn repack_page(&mut self) -> bool {
+        let key = self.fragmented.first().copied().unwrap_or(DEFAULT_TABLE);
+        let Some(table) = self.get_mut(key).filter(|table| table.counters.needs_repack()) else { return false };
+        table.counters.repack_page();
+        self.account(key);
+        true
+    }
+
+    /// Frees the dropped tables at once.
     pub(crate) fn free_dropped(&mut self) {
         self.dropped = DroppedTables::default();
     }
@@ -442,8 +460,11 @@ impl Tables {
 
     /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
     pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
-        if self.has_dropped() {
+        if !self.dropped.is_empty() {
             self.work += self.dropped.free_slice();
+            return true;
+        }
+        if self.repack_page() {
             return true;
         }
         self.charge(self.others.len() / PASSED_TABLES_PER_WORK);

@@ -1,4 +1,4 @@
-//! When the TopK reads of a store scan a table.
+//! The background work on tables: when TopK reads scan a table, and when pages are repacked.
 
 use super::store::{Subject, config, updates};
 use crate::sim::host::MemoryDir;
@@ -8,6 +8,7 @@ use crate::store::input::Input;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::FormatLevel;
+use crate::types::prng::mix;
 use crate::types::update::Update;
 
 const KEYS: usize = 6_000;
@@ -70,4 +71,33 @@ fn deleted_candidates_are_replaced_in_the_background_after_a_read() {
     assert_eq!(subject.store.top_scanned_keys(), 4_500);
     assert_eq!(assert_top(&mut subject, &keys[1_500..3_500]), 0);
     assert_eq!(assert_top(&mut subject, &keys[1_500..]), 4_500, "more than a small table certifies");
+}
+
+/// Deletes a third of the keys, without any background work. Returns the memory in use before and after.
+fn delete_a_third(subject: &mut Subject, keys: &[String]) -> [u64; 2] {
+    let before = subject.store.memory.used_bytes();
+    for chunk in keys[2 * KEYS / 3..].chunks(20) {
+        let items: Vec<_> = chunk.iter().map(|key| (key.as_str(), 0)).collect();
+        subject.ask(updates(Update::Delete, &items, None));
+        subject.settle();
+    }
+    [before, subject.store.memory.used_bytes()]
+}
+
+#[test]
+fn the_memory_of_deleted_keys_comes_back_in_the_background_or_when_it_is_needed() {
+    let key = |number: u64| (1..=6).map(|part| format!("{:016x}", mix(8 * number + part))).collect::<Vec<_>>().concat();
+    let keys: Vec<String> = (0..KEYS as u64).map(key).collect();
+    for is_full in [false, true] {
+        let mut subject = open(MemoryDir::default());
+        update(&mut subject, Update::Add, &keys);
+        if is_full {
+            subject.store.config.memory_bytes_max = subject.store.memory.used_bytes() - 5_000;
+        }
+        let [before, after] = delete_a_third(&mut subject, &keys);
+        assert!(!subject.store.memory.is_full(subject.store.config.memory_bytes_max));
+        (0..100).for_each(|_| idle(&mut subject));
+        let at_last = subject.store.memory.used_bytes();
+        assert!(at_last < after && at_last + 15_000 < before, "{before}, {after}, {at_last} bytes");
+    }
 }

@@ -30,8 +30,8 @@ const WAITING_READS_MAX: usize = 4_096;
 const SIZE_WAIT_MICROS_MAX: u64 = 100_000;
 /// Capacity that the list of waiting reads keeps while it is empty.
 const IDLE_READS_CAPACITY: usize = 4;
-/// Maximum keys per sweep entry. Applying them takes well under a millisecond.
-const ENTRY_KEYS_MAX: usize = 4_096;
+/// Maximum keys per sweep entry. Applying them takes about a millisecond.
+const ENTRY_KEYS_MAX: usize = 1_536;
 /// A slice visits about as many keys as this many pages have.
 const SLICE_PAGES_MAX: usize = 4;
 /// The rate limit of a store's passes, in keys that they visit. It is about 5 % of a core.

@@ -66,7 +66,12 @@ impl Subject {
         let keys: Vec<_> = numbers.map(|number| key(namespace, number, bytes)).collect();
         let delta = i64::from(update == Update::Add);
         let increments: Vec<_> = keys.iter().map(|(hash, key)| Increment { hash: *hash, key, delta }).collect();
-        self.with_counters(namespace, |counters| counters.update(update, &increments, &mut Vec::new()));
+        self.with_counters(namespace, |counters| {
+            counters.update(update, &increments, &mut Vec::new());
+            while counters.needs_repack() {
+                counters.repack_page();
+            }
+        });
     }
 
     /// Adds the same keys to each namespace in turns, until the memory is full. Returns how many.
