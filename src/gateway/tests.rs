@@ -423,6 +423,7 @@ fn top_lists_are_merged_with_ties_by_key() {
             counts,
             exhausted: true,
             totals: None,
+            highest_due: None,
             window: None,
             expiring: 0,
         };
@@ -602,6 +603,7 @@ fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
         counts,
         exhausted: false,
         totals: None,
+        highest_due: None,
         window: None,
         expiring: 0,
     };

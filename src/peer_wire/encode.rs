@@ -329,9 +329,12 @@ impl Encoder {
                 local: *reading == ReadConsistency::Local,
                 ..kind(fb::PartKind::Get)
             },
-            PartBody::TopK { k, reading } => {
-                fb::PartBodyArgs { count: *k, local: *reading == ReadConsistency::Local, ..kind(fb::PartKind::TopK) }
-            }
+            PartBody::TopK { k, reading, floor } => fb::PartBodyArgs {
+                count: *k,
+                local: *reading == ReadConsistency::Local,
+                floor: *floor,
+                ..kind(fb::PartKind::TopK)
+            },
             PartBody::TopRecent { k, from, reading } => fb::PartBodyArgs {
                 count: *k,
                 from_second: from.0,
@@ -426,7 +429,17 @@ impl Encoder {
                     ..kind(fb::AnswerKind::Counts)
                 }
             }
-            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals: _, expiring, window } => {
+            PartAnswer::Top {
+                index,
+                age_micros,
+                keys,
+                counts,
+                exhausted,
+                totals: _,
+                expiring,
+                window,
+                highest_due,
+            } => {
                 let fields = self.listed(keys, counts);
                 let errors = window.as_ref().map(|window| self.builder.create_vector(&window.errors));
                 let (unlisted_max, since) =
@@ -442,6 +455,7 @@ impl Encoder {
                     unlisted_max,
                     since,
                     expiring: *expiring,
+                    highest_due: *highest_due,
                     ..fields
                 }
             }

@@ -4243,6 +4243,7 @@ impl<'a> PartBody<'a> {
   pub const VT_PERIOD_SECONDS: ::flatbuffers::VOffsetT = 46;
   pub const VT_PERIODS_KEPT: ::flatbuffers::VOffsetT = 48;
   pub const VT_PERIOD: ::flatbuffers::VOffsetT = 50;
+  pub const VT_FLOOR: ::flatbuffers::VOffsetT = 52;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4254,6 +4255,7 @@ impl<'a> PartBody<'a> {
     args: &'args PartBodyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PartBody<'bldr>> {
     let mut builder = PartBodyBuilder::new(_fbb);
+    if let Some(x) = args.floor { builder.add_floor(x); }
     builder.add_period(args.period);
     builder.add_from_second(args.from_second);
     builder.add_version(args.version);
@@ -4460,6 +4462,15 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_PERIOD, Some(0)).unwrap()}
   }
+  /// TopK, from level 8 on: wait only for due keys with at least this count, and leave other due keys out of the answer.
+  /// An older program waits for all due keys.
+  #[inline]
+  pub fn floor(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(PartBody::VT_FLOOR, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartBody<'_> {
@@ -4492,6 +4503,7 @@ impl ::flatbuffers::Verifiable for PartBody<'_> {
      .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
      .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
      .visit_field::<u64>("period", Self::VT_PERIOD, false)?
+     .visit_field::<i64>("floor", Self::VT_FLOOR, false)?
      .finish();
     Ok(())
   }
@@ -4521,6 +4533,7 @@ pub struct PartBodyArgs<'a> {
     pub period_seconds: u32,
     pub periods_kept: u32,
     pub period: u64,
+    pub floor: Option<i64>,
 }
 impl<'a> Default for PartBodyArgs<'a> {
   #[inline]
@@ -4550,6 +4563,7 @@ impl<'a> Default for PartBodyArgs<'a> {
       period_seconds: 0,
       periods_kept: 0,
       period: 0,
+      floor: None,
     }
   }
 }
@@ -4656,6 +4670,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartBodyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(PartBody::VT_PERIOD, period, 0);
   }
   #[inline]
+  pub fn add_floor(&mut self, floor: i64) {
+    self.fbb_.push_slot_always::<i64>(PartBody::VT_FLOOR, floor);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartBodyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartBodyBuilder {
@@ -4697,6 +4715,7 @@ impl ::core::fmt::Debug for PartBody<'_> {
       ds.field("period_seconds", &self.period_seconds());
       ds.field("periods_kept", &self.periods_kept());
       ds.field("period", &self.period());
+      ds.field("floor", &self.floor());
       ds.finish()
   }
 }
@@ -4930,6 +4949,7 @@ impl<'a> PartReply<'a> {
   pub const VT_DEADLINES: ::flatbuffers::VOffsetT = 90;
   pub const VT_TIME: ::flatbuffers::VOffsetT = 92;
   pub const VT_EXPIRING: ::flatbuffers::VOffsetT = 94;
+  pub const VT_HIGHEST_DUE: ::flatbuffers::VOffsetT = 96;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4941,6 +4961,7 @@ impl<'a> PartReply<'a> {
     args: &'args PartReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<PartReply<'bldr>> {
     let mut builder = PartReplyBuilder::new(_fbb);
+    if let Some(x) = args.highest_due { builder.add_highest_due(x); }
     builder.add_expiring(args.expiring);
     builder.add_time(args.time);
     builder.add_since(args.since);
@@ -5334,6 +5355,14 @@ impl<'a> PartReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartReply::VT_EXPIRING, Some(0)).unwrap()}
   }
+  /// Top, if the part had a `floor`: the highest count of the due keys that were left out.
+  #[inline]
+  pub fn highest_due(&self) -> Option<i64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(PartReply::VT_HIGHEST_DUE, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartReply<'_> {
@@ -5388,6 +5417,7 @@ impl ::flatbuffers::Verifiable for PartReply<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .visit_field::<u64>("time", Self::VT_TIME, false)?
      .visit_field::<u64>("expiring", Self::VT_EXPIRING, false)?
+     .visit_field::<i64>("highest_due", Self::VT_HIGHEST_DUE, false)?
      .finish();
     Ok(())
   }
@@ -5439,6 +5469,7 @@ pub struct PartReplyArgs<'a> {
     pub deadlines: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
     pub time: u64,
     pub expiring: u64,
+    pub highest_due: Option<i64>,
 }
 impl<'a> Default for PartReplyArgs<'a> {
   #[inline]
@@ -5490,6 +5521,7 @@ impl<'a> Default for PartReplyArgs<'a> {
       deadlines: None,
       time: 0,
       expiring: 0,
+      highest_due: None,
     }
   }
 }
@@ -5684,6 +5716,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartReplyBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u64>(PartReply::VT_EXPIRING, expiring, 0);
   }
   #[inline]
+  pub fn add_highest_due(&mut self, highest_due: i64) {
+    self.fbb_.push_slot_always::<i64>(PartReply::VT_HIGHEST_DUE, highest_due);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartReplyBuilder {
@@ -5747,6 +5783,7 @@ impl ::core::fmt::Debug for PartReply<'_> {
       ds.field("deadlines", &self.deadlines());
       ds.field("time", &self.time());
       ds.field("expiring", &self.expiring());
+      ds.field("highest_due", &self.highest_due());
       ds.finish()
   }
 }

@@ -421,7 +421,7 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
         fb::PartKind::TopK | fb::PartKind::TopRecent if table.count() as usize > TOP_KEYS_MAX => {
             return Err(PayloadError::too_large("k of a TopK", table.count() as usize, TOP_KEYS_MAX));
         }
-        fb::PartKind::TopK => PartBody::TopK { k: table.count(), reading },
+        fb::PartKind::TopK => PartBody::TopK { k: table.count(), reading, floor: table.floor() },
         fb::PartKind::TopRecent => {
             PartBody::TopRecent { k: table.count(), from: UnixSeconds(table.from_second()), reading }
         }
@@ -502,6 +502,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                 totals,
                 expiring: table.expiring(),
                 window,
+                highest_due: table.highest_due(),
             }
         }
         fb::AnswerKind::Attached => {

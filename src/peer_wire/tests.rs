@@ -144,7 +144,8 @@ fn bodies() -> Vec<PartBody> {
         PartBody::ForgetSession { name: b"job".to_vec(), version: NameVersion(7) },
         PartBody::ListSessions { after: b"job".to_vec(), limit: 7 },
         PartBody::Get { keys: packed(&["a", "bc"]), reading: ReadConsistency::Local },
-        PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable },
+        PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable, floor: None },
+        PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable, floor: Some(0) },
         PartBody::TopRecent { k: 7, from: UnixSeconds(60), reading: ReadConsistency::Local },
         PartBody::Scan(ScanRequest { shard: ShardId(3), scan: u64::MAX, piece: 2, cursor: u64::MAX }),
         PartBody::AskLevel(FormatLevel(2)),
@@ -211,6 +212,7 @@ fn answers() -> Vec<PartAnswer> {
             totals: Some(Totals { keys: 3, sum: -7 }),
             window: None,
             expiring: 0,
+            highest_due: Some(0),
         },
         PartAnswer::Top {
             index,
@@ -221,6 +223,7 @@ fn answers() -> Vec<PartAnswer> {
             exhausted: true,
             totals: None,
             expiring: 0,
+            highest_due: None,
         },
         PartAnswer::Attached {
             index,

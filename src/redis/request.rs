@@ -126,6 +126,8 @@ pub(super) enum Call {
         namespace: NamespaceId,
         k: u32,
         last_seconds: Option<u32>,
+        /// Whether the totals may include due keys. Then the call waits only for due keys that would be in its answer.
+        keys_only: bool,
     },
     OpenSession,
     Resolve(Credentials, u64),
@@ -141,7 +143,7 @@ impl Call {
     /// The call for the number of keys in a namespace. It is exact for a sorted set. For `DBSIZE` and `INFO` it may include
     /// due keys, so that monitors get replies while many keys expire.
     pub(super) fn size_of(namespace: NamespaceId) -> Call {
-        Call::Top { namespace, k: u32::from(namespace != NamespaceId::DEFAULT), last_seconds: None }
+        Call::Top { namespace, k: u32::from(namespace != NamespaceId::DEFAULT), last_seconds: None, keys_only: false }
     }
 
     pub(super) fn has_keys(&self) -> bool {
@@ -243,6 +245,7 @@ impl RequestScratch {
                 encoder.events(frame, id, (&self.keys, &deltas()), (&self.ids, ttl_seconds), update, None);
             }
             Call::Top { k: 0, .. } => encoder.size(frame, id, Linearizable),
+            Call::Top { k, last_seconds: None, keys_only: true, .. } => encoder.top_keys(frame, id, k),
             Call::Top { k, last_seconds: None, .. } => encoder.top_k(frame, id, k, Linearizable),
             Call::Top { k, last_seconds: Some(seconds), .. } => encoder.top_recent(frame, id, k, seconds, Linearizable),
             Call::OpenSession => encoder.open_session(frame, id, None),

@@ -28,7 +28,7 @@ pub(super) struct RankRange {
     stop: i64,
     pub(super) with_scores: bool,
     /// How many of the highest counts to fetch.
-    pub(super) rows: u32,
+    rows: u32,
 }
 
 /// What an answer says about a range.
@@ -47,6 +47,10 @@ impl RankRange {
         let last = usize::try_from(stop).ok().filter(|last| start >= 0 && *last < TOP_KEYS_MAX);
         let rows = last.map_or(OPEN_RANGE_ROWS, rows_up_to);
         RankRange { start, stop, with_scores, rows }
+    }
+
+    pub(super) fn call(self, namespace: NamespaceId) -> Call {
+        top_call(namespace, self.rows, self.start < 0 || !(0..TOP_KEYS_MAX as i64).contains(&self.stop))
     }
 
     /// The part of the highest counts that it is about.
@@ -105,7 +109,7 @@ impl MemberRank {
     }
 
     pub(super) fn call(&self, namespace: NamespaceId) -> Call {
-        self.rows.map_or(Call::Read(namespace), |k| Call::Top { namespace, k, last_seconds: None })
+        self.rows.map_or(Call::Read(namespace), |rows| top_call(namespace, rows, false))
     }
 
     /// Takes the outcome of its call. Breaks if it has written its reply.
@@ -157,6 +161,12 @@ impl MemberRank {
     }
 }
 
+/// The call for this many rows. Without exact totals it need not wait for due keys below them. At the limit of rows, only
+/// the totals tell whether the set has more members.
+fn top_call(namespace: NamespaceId, rows: u32, needs_size: bool) -> Call {
+    Call::Top { namespace, k: rows, last_seconds: None, keys_only: !needs_size && (rows as usize) < TOP_KEYS_MAX }
+}
+
 /// Whether the reply to a request for this many rows has the whole set.
 fn has_all_members(top: &TopKReply, rows: u32) -> bool {
     top.counts.len() < rows as usize || top.totals.is_some_and(|totals| totals.keys == top.counts.len() as u64)
@@ -169,7 +179,7 @@ fn rows_up_to(last: usize) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use super::{RankRange, Ranked, TOP_KEYS_MAX, TopKReply};
+    use super::{Call, NamespaceId, RankRange, Ranked, TOP_KEYS_MAX, TopKReply};
     use crate::types::totals::Totals;
 
     /// Reads a range of a set without ties. Returns the `k` of each request, and the number of members unless it is refused.
@@ -189,6 +199,14 @@ mod tests {
                 Ranked::Refused(_) => return (requests, None),
             }
         }
+    }
+
+    #[test]
+    fn only_a_range_that_depends_on_the_size_of_its_set_waits_for_all_due_keys() {
+        let waits = |(start, stop)| {
+            matches!(RankRange::new(start, stop, false).call(NamespaceId(1)), Call::Top { keys_only: false, .. })
+        };
+        assert_eq!([(0, 9), (5, 900), (0, -1), (-3, 9), (0, 9_999)].map(waits), [false, false, true, true, true]);
     }
 
     #[test]

@@ -88,9 +88,11 @@ impl Task {
             Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
             Work::Read(_) => Call::Read(namespace),
             Work::Keyspace(keyspace) => return keyspace.call(arguments, context, replies),
-            Work::Top { k, last_seconds } => Call::Top { namespace, k: *k, last_seconds: *last_seconds },
+            Work::Top { k, last_seconds } => {
+                Call::Top { namespace, k: *k, last_seconds: *last_seconds, keys_only: true }
+            }
             Work::Size => Call::size_of(namespace),
-            Work::Range(range) => Call::Top { namespace, k: range.rows, last_seconds: None },
+            Work::Range(range) => range.call(namespace),
             Work::Rank(rank) => rank.call(namespace),
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),

@@ -28,7 +28,9 @@ mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::deadlines::{ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due};
+use super::deadlines::{
+    ClockLog, ClockMark, KeyOutcome, TimeSpan, check_column, check_get, check_none_due, is_keys_only,
+};
 use super::events::check_logged;
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
@@ -555,7 +557,11 @@ impl Model {
         windows: &[&ShardWindow],
     ) -> Result<(), String> {
         let ModelTable { counts, deadlines, history, .. } = table;
-        if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. } | ClientRequest::Scan(_)) {
+        if let (ClientRequest::TopK { k, local: false }, Some(Reply::TopK(reply))) = (&op.ask, &op.reply)
+            && is_keys_only(*k)
+        {
+            check_none_due(reply.keys.iter().filter_map(|key| deadlines.get(key).copied()), op.clocks)?;
+        } else if !is_local(&op.ask) && !matches!(op.ask, ClientRequest::Get { .. } | ClientRequest::Scan(_)) {
             check_none_due(deadlines.values().copied(), op.clocks)?;
         }
         match (&op.ask, &op.reply) {

@@ -127,6 +127,9 @@ pub enum PartBody {
         k: u32,
         /// The read consistency.
         reading: ReadConsistency,
+        /// With a floor, the read waits only for those of its `k` keys that are due and have at least this count. Other due
+        /// keys are left out, but are in the totals.
+        floor: Option<i64>,
     },
     /// The shard's `k` keys whose counts rose most.
     TopRecent {
@@ -247,6 +250,7 @@ impl PartBody {
             PartBody::Attach { .. } | PartBody::Resolve(_) => write(Counting, first),
             PartBody::LearnNamespaces(list) if list.settings.is_some() => write(Counting, FormatLevel::RETENTION),
             PartBody::LearnNamespaces(_) => write(Counting, times),
+            PartBody::TopK { floor: Some(_), .. } => read(Counting, FormatLevel::TOP_FLOORS),
             PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::Scan(_) => read(Counting, first),
             PartBody::TopRecent { .. } | PartBody::Scoped(..) => read(Counting, times),
             PartBody::OpenSession { .. } | PartBody::CloseSession { .. } => write(Meta, first),
@@ -365,6 +369,8 @@ pub enum PartAnswer {
         expiring: u64,
         /// If it is about a window: the counts are then by how much the keys rose.
         window: Option<TopWindow>,
+        /// The highest count of the due keys that were left out. It is below the part's floor.
+        highest_due: Option<i64>,
     },
     /// The session has a new holder. Earlier ones are refused from now on.
     Attached {

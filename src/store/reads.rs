@@ -43,7 +43,7 @@ struct LongRead {
 
 #[derive(Clone)]
 enum LongReadKind {
-    Top { k: u32, reading: ReadConsistency },
+    Top { k: u32, reading: ReadConsistency, floor: Option<i64> },
     TopRecent { k: u32, from: UnixSeconds, reading: ReadConsistency },
     Scan(ScanRequest),
     Call(Arc<AnyControl>),
@@ -178,7 +178,7 @@ impl Store {
         }
         let what = match body {
             PartBody::Get { .. } if replica.has_deadlines() => {
-                let read = ConfirmedRead { ticket, scope, body, time };
+                let read = ConfirmedRead::new(ticket, scope, body, time);
                 let read = if reading == ReadConsistency::Local { Some(read) } else { self.admit_read(position, read) };
                 let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
                 return self.output.replies.extend(read.and_then(|read| read.get(time, replica, reading)));
@@ -199,7 +199,7 @@ impl Store {
                 let body = namespaces.map_or(refused, PartAnswer::Namespaces);
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
-            PartBody::TopK { k, .. } => LongReadKind::Top { k, reading },
+            PartBody::TopK { k, floor, .. } => LongReadKind::Top { k, reading, floor },
             PartBody::TopRecent { k, from, .. } => LongReadKind::TopRecent { k, from, reading },
             PartBody::Scan(scan) => LongReadKind::Scan(scan),
             PartBody::Call(call) => LongReadKind::Call(call),
@@ -227,7 +227,7 @@ impl Store {
     }
 
     /// Returns a read, with its time, if no due key keeps the present state from serving it.
-    fn admit_read(&mut self, position: usize, read: ConfirmedRead) -> Option<ConfirmedRead> {
+    pub(super) fn admit_read(&mut self, position: usize, read: ConfirmedRead) -> Option<ConfirmedRead> {
         let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
         let may_skip = read.is_copy() && replica.is_sweep_blocked(self.now, &self.wal, &self.disk_health);
         let Some(shard) = replica.machine.counting() else { return Some(read) };
@@ -246,7 +246,7 @@ impl Store {
     pub(super) fn resume_reads(&mut self, position: usize) {
         for (read, outcome) in self.replicas[position].sweeper.take_released() {
             let ready = read.resolve(outcome, &self.replicas[position], &mut self.output.replies);
-            let Some(ConfirmedRead { ticket, scope, body, time }) = ready else { continue };
+            let Some(ConfirmedRead { ticket, scope, body, time, .. }) = ready else { continue };
             self.read_state(position, ticket, body.within(scope), ReadConsistency::Linearizable, time);
         }
     }
@@ -302,7 +302,7 @@ impl Store {
                 continue;
             }
             if replica.has_deadlines() && what.consistency() == Some(ReadConsistency::Linearizable) {
-                let read = ConfirmedRead { ticket, scope, body: what.clone().body(), time };
+                let read = ConfirmedRead::new(ticket, scope, what.clone().body(), time);
                 let Some(read) = self.admit_read(position, read) else {
                     // The check of a range read costs as much as the read.
                     keys_left = if matches!(what, LongReadKind::Call(_)) { 0 } else { keys_left - 1 };
@@ -312,7 +312,7 @@ impl Store {
             }
             let replica = &mut self.replicas[position];
             let (body, keys) = match what {
-                LongReadKind::Top { k, reading } => {
+                LongReadKind::Top { k, reading, .. } => {
                     let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
                     if let Some(counters) =
                         replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope))
@@ -337,6 +337,9 @@ impl Store {
             self.memory.update(&mut self.replicas[position]);
             keys_left = keys_left.saturating_sub(keys);
             match body {
+                Some(body) if matches!(what, LongReadKind::Top { floor: Some(_), .. }) => {
+                    self.reply_without_due_keys(position, ConfirmedRead::new(ticket, scope, what.body(), time), body);
+                }
                 Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
                 None => return self.reads.long.push_back(LongRead { shard, scope, ticket, what, time }),
             }
@@ -356,7 +359,7 @@ impl LongReadKind {
 
     fn body(self) -> PartBody {
         match self {
-            LongReadKind::Top { k, reading } => PartBody::TopK { k, reading },
+            LongReadKind::Top { k, reading, floor } => PartBody::TopK { k, reading, floor },
             LongReadKind::TopRecent { k, from, reading } => PartBody::TopRecent { k, from, reading },
             LongReadKind::Scan(scan) => PartBody::Scan(scan),
             LongReadKind::Call(call) => PartBody::Call(call),

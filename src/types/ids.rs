@@ -194,6 +194,8 @@ impl FormatLevel {
     pub const DROP_ENDS_NAMES: FormatLevel = FormatLevel(8);
     /// The controller marks sick nodes, so that other nodes lead.
     pub const SICK_NODES: FormatLevel = FormatLevel(8);
+    /// A TopK can wait only for the due keys that would be in its answer.
+    pub const TOP_FLOORS: FormatLevel = FormatLevel(8);
     /// The highest level that this program knows.
     pub const NEWEST: FormatLevel = FormatLevel(8);
 }

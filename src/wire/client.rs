@@ -82,6 +82,8 @@ pub enum Request<'a> {
         k: u32,
         /// Read consistency.
         reading: ReadConsistency,
+        /// Whether the totals may include due keys that are too low for the answer.
+        keys_only: bool,
         /// The counters.
         scope: Scope,
     },
@@ -401,7 +403,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
             let table: fb::TopKRequest<'_> = root(payload, 1)?;
             let (k, scope) = (top_keys(table.k())?, scope(table.namespace(), table.at()));
             let k = if table.size_only() { 0 } else { k };
-            Ok(Request::TopK { k, reading: ReadConsistency::of(table.local()), scope })
+            Ok(Request::TopK { k, reading: ReadConsistency::of(table.local()), keys_only: table.keys_only(), scope })
         }
         Some(FrameKind::TopRecent) => {
             let table: fb::TopRecentRequest<'_> = root(payload, 1)?;

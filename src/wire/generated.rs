@@ -7160,6 +7160,7 @@ impl<'a> TopKRequest<'a> {
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 8;
   pub const VT_AT: ::flatbuffers::VOffsetT = 10;
   pub const VT_SIZE_ONLY: ::flatbuffers::VOffsetT = 12;
+  pub const VT_KEYS_ONLY: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7174,6 +7175,7 @@ impl<'a> TopKRequest<'a> {
     builder.add_at(args.at);
     builder.add_namespace(args.namespace);
     builder.add_k(args.k);
+    builder.add_keys_only(args.keys_only);
     builder.add_size_only(args.size_only);
     builder.add_local(args.local);
     builder.finish()
@@ -7219,6 +7221,15 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
   }
+  /// Waits only for due keys whose counts reach the last count of the answer. The keys and counts are exact, but `totals`
+  /// and `expiring` may include other due keys. An older server, or one below format level 8, waits for all due keys.
+  #[inline]
+  pub fn keys_only(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopKRequest::VT_KEYS_ONLY, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopKRequest<'_> {
@@ -7232,6 +7243,7 @@ impl ::flatbuffers::Verifiable for TopKRequest<'_> {
      .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .visit_field::<u64>("at", Self::VT_AT, false)?
      .visit_field::<bool>("size_only", Self::VT_SIZE_ONLY, false)?
+     .visit_field::<bool>("keys_only", Self::VT_KEYS_ONLY, false)?
      .finish();
     Ok(())
   }
@@ -7242,6 +7254,7 @@ pub struct TopKRequestArgs {
     pub namespace: u32,
     pub at: u64,
     pub size_only: bool,
+    pub keys_only: bool,
 }
 impl<'a> Default for TopKRequestArgs {
   #[inline]
@@ -7252,6 +7265,7 @@ impl<'a> Default for TopKRequestArgs {
       namespace: 0,
       at: 0,
       size_only: false,
+      keys_only: false,
     }
   }
 }
@@ -7282,6 +7296,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopKRequestBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(TopKRequest::VT_SIZE_ONLY, size_only, false);
   }
   #[inline]
+  pub fn add_keys_only(&mut self, keys_only: bool) {
+    self.fbb_.push_slot::<bool>(TopKRequest::VT_KEYS_ONLY, keys_only, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopKRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopKRequestBuilder {
@@ -7304,6 +7322,7 @@ impl ::core::fmt::Debug for TopKRequest<'_> {
       ds.field("namespace", &self.namespace());
       ds.field("at", &self.at());
       ds.field("size_only", &self.size_only());
+      ds.field("keys_only", &self.keys_only());
       ds.finish()
   }
 }

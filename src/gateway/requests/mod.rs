@@ -96,7 +96,11 @@ impl RequestState {
             }
             Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, &request, scope)),
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
-            Request::TopK { k, reading, .. } => Self::AwaitsRound { kind: RoundKind::new(scope, None, reading, k), k },
+            Request::TopK { k, reading, keys_only, .. } => {
+                let kind = RoundKind::new(scope, None, reading, k);
+                let has_floor = keys_only && view.level() >= FormatLevel::TOP_FLOORS;
+                Self::AwaitsRound { kind: if has_floor { kind.with_floor() } else { kind }, k }
+            }
             Request::TopRecent { k, last_seconds, reading, .. } => {
                 let from = window_start(view.unix_time(sender.now), last_seconds);
                 Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k }

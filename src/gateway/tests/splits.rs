@@ -122,7 +122,17 @@ impl Shards {
                 let counts = own.iter().take(*k as usize).inspect(|(key, _)| keys.push(key)).map(|row| row.1).collect();
                 let totals = Some(Totals::of_words(own.len() as u64, (0, 0)));
                 let exhausted = own.len() <= *k as usize;
-                PartAnswer::Top { index, age_micros: 0, keys, counts, exhausted, totals, window: None, expiring: 0 }
+                PartAnswer::Top {
+                    index,
+                    age_micros: 0,
+                    keys,
+                    counts,
+                    exhausted,
+                    totals,
+                    highest_due: None,
+                    window: None,
+                    expiring: 0,
+                }
             }
             other => panic!("{other:?}"),
         }

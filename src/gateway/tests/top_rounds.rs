@@ -65,7 +65,7 @@ fn requests_that_come_together_share_a_round_and_each_gets_its_own_k() {
     let (_, parts) = subject.output();
     assert_eq!(
         parts.iter().map(|part| &part.body).collect::<Vec<_>>(),
-        [&PartBody::TopK { k: 4, reading: Linearizable }; 2]
+        [&PartBody::TopK { k: 4, reading: Linearizable, floor: None }; 2]
     );
     subject.answer_tops(&parts, 9);
     let summary = |(id, reply)| match reply {

@@ -15,6 +15,11 @@
 //! could make the gateway store `k` keys of each.
 //!
 //! If a shard is split between the rounds, its first list is dropped, and each child is asked for `k`.
+//!
+//! **Due keys.** If the request needs no exact totals, its parts have a *floor*, and shards leave out due keys below it.
+//! The first round has the highest floor, so no shard waits. A shard whose due keys reach the last count of the answer is
+//! asked again, with that count as the floor. If the answer then ends lower, and its due keys reach that too, all shards
+//! are asked once more, with the lowest floor.
 
 use std::cmp::Ordering;
 
@@ -40,6 +45,8 @@ pub(super) struct ShardTop {
     pub(super) expiring: u64,
     /// If a window of time was asked about.
     pub(super) window: Option<TopWindow>,
+    /// The highest count of the due keys that were left out.
+    pub(super) highest_due: Option<i64>,
 }
 
 impl ShardTop {
@@ -75,6 +82,10 @@ pub(super) struct TopKMerge {
     lists: Vec<(ShardTop, bool)>,
     /// Whether the second round has begun.
     in_second_round: bool,
+    /// The floor of the next parts.
+    floor: i64,
+    /// Whether all shards are read again, with the lowest floor.
+    has_restarted: bool,
     /// Local reads: the age of the oldest state that a replica has answered from; 0 if the reads were linearizable.
     age_micros: u64,
 }
@@ -85,13 +96,26 @@ fn order(a: &Ranked<'_>, b: &Ranked<'_>) -> Ordering {
     b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1))
 }
 
+/// A list that is empty and not exhausted. It may have more, so its shard is asked.
+fn unread(shard: ShardId) -> (ShardTop, bool) {
+    (ShardTop { shard, ..ShardTop::default() }, false)
+}
+
 impl TopKMerge {
     /// For the first `k` keys of this many shards. The margin is in standard deviations of a shard's share,
     /// approximately.
     pub(super) fn new(k: usize, shards: usize, margin: usize) -> TopKMerge {
         let share = k.div_ceil(shards.max(1));
         let asked = if shards <= 1 { k } else { k.min(share + margin * (share.isqrt() + 1)) };
-        TopKMerge { k, asked, lists: Vec::with_capacity(shards), in_second_round: false, age_micros: 0 }
+        TopKMerge {
+            k,
+            asked,
+            lists: Vec::with_capacity(shards),
+            in_second_round: false,
+            floor: i64::MAX,
+            has_restarted: false,
+            age_micros: 0,
+        }
     }
 
     /// How many keys the merged answer can have.
@@ -104,11 +128,17 @@ impl TopKMerge {
         self.asked
     }
 
+    /// The count from which on the shard that is asked next has to wait for due keys.
+    pub(super) fn floor(&self) -> i64 {
+        self.floor
+    }
+
     /// Adds a shard's list. In the second round it replaces the shard's first list.
     pub(super) fn take(&mut self, list: ShardTop, age_micros: u64) {
         self.age_micros = self.age_micros.max(age_micros);
         if !self.in_second_round {
-            return self.lists.push((list, self.asked == self.k));
+            let is_whole = self.asked == self.k && list.highest_due.is_none();
+            return self.lists.push((list, is_whole));
         }
         let known = self.lists.iter_mut().find(|(known, _)| known.shard == list.shard);
         *known.expect("who is asked again has answered before") = (list, true);
@@ -144,8 +174,6 @@ impl TopKMerge {
             if mutant!("top-keeps-the-parent") {
                 self.lists.push((parent, true));
             }
-            // A list that is empty and not exhausted may have more, so its shard is asked.
-            let unread = |shard| (ShardTop { shard, ..ShardTop::default() }, false);
             self.lists.extend(map.successors_of(shard).iter().map(|child| unread(child.shard)));
         }
     }
@@ -155,7 +183,7 @@ impl TopKMerge {
         if mutant!("second-round-left-out") {
             return None;
         }
-        let partial = |(list, whole): &&(ShardTop, bool)| !*whole && !list.exhausted;
+        let partial = |(list, whole): &&(ShardTop, bool)| (!*whole && !list.exhausted) || list.highest_due.is_some();
         if !self.lists.iter().any(|list| partial(&list)) {
             return None;
         }
@@ -163,12 +191,25 @@ impl TopKMerge {
         // If there are fewer than `k` keys so far, every further key belongs in the answer.
         let last = (ranked.len() >= self.k && self.k > 0).then(|| *ranked.select_nth_unstable_by(self.k - 1, order).1);
         let may_have_more = |(list, _): &&(ShardTop, bool)| {
+            // All keys that the shard has not looked at rank below its due keys.
+            if let Some(highest_due) = list.highest_due {
+                return last.is_none_or(|(count, ..)| highest_due >= count);
+            }
             let Some(end) = list.counts.len().checked_sub(1) else { return self.k > 0 };
             last.is_none_or(|last| order(&(list.counts[end], list.keys.key(end), 0), &last) == Ordering::Less)
         };
-        let shard = self.lists.iter().filter(partial).find(may_have_more).map(|(list, _)| list.shard);
-        self.in_second_round |= shard.is_some();
-        shard
+        let (list, is_whole) = self.lists.iter().filter(partial).find(may_have_more)?;
+        let shard = list.shard;
+        let last_count = last.map_or(i64::MIN, |(count, ..)| count);
+
+        // Whole lists were shortened in the belief that none of them would change.
+        if *is_whole {
+            self.lists = self.lists.iter().map(|(list, _)| unread(list.shard)).collect();
+            self.has_restarted = true;
+        }
+        self.floor = if self.has_restarted { i64::MIN } else { last_count };
+        self.in_second_round = true;
+        Some(shard)
     }
 
     fn ranked(&self) -> Vec<Ranked<'_>> {
@@ -258,6 +299,7 @@ mod tests {
             keys,
             counts,
             exhausted,
+            highest_due: None,
             totals: None,
             window: None,
             expiring: 0,
@@ -266,6 +308,38 @@ mod tests {
 
     // Shards are read at different times, and those of the second round later still. The answer has to be exact for the
     // counts that were read.
+    /// A list of keys with these counts, from which due keys were left out.
+    fn without_due(shard: u32, counts: &[i64], highest_due: i64) -> ShardTop {
+        let counters: Vec<_> = counts.iter().map(|count| (format!("{shard}:{count}"), *count)).collect();
+        ShardTop { exhausted: false, highest_due: Some(highest_due), ..list(shard, 1, &counters, counts.len()) }
+    }
+
+    #[test]
+    fn a_shard_waits_only_for_due_keys_that_reach_the_answer() {
+        let mut tops = TopKMerge::new(3, 2, 4);
+        tops.take(without_due(1, &[9, 7], 2), 0);
+        tops.take(without_due(2, &[8, 6], 50), 0);
+        assert_eq!((tops.shard_with_more(), tops.floor()), (Some(ShardId(2)), 7));
+        tops.take(without_due(2, &[8, 6], 1), 0);
+        assert_eq!(tops.shard_with_more(), None);
+        assert_eq!(tops.merge().counts, [9, 8, 7]);
+    }
+
+    #[test]
+    fn all_shards_are_read_again_if_the_answer_falls_to_a_due_key() {
+        let mut tops = TopKMerge::new(3, 2, 4);
+        tops.take(without_due(1, &[9, 7], 2), 0);
+        tops.take(without_due(2, &[8, 6], 50), 0);
+        assert_eq!(tops.shard_with_more(), Some(ShardId(2)));
+        tops.take(without_due(2, &[3], 5), 0);
+        for shard in [2, 1] {
+            assert_eq!((tops.shard_with_more(), tops.floor()), (Some(ShardId(shard)), i64::MIN));
+            tops.take(list(shard, 2, &[(shard.to_string(), shard.into())], 3), 0);
+        }
+        assert_eq!(tops.shard_with_more(), None);
+        assert_eq!(tops.merge().counts, [2, 1]);
+    }
+
     #[test]
     fn counts_that_change_between_the_rounds_are_merged_as_they_were_read() {
         let mut prng = Prng::new(77);

@@ -25,6 +25,8 @@ pub(crate) struct RoundKind {
     is_local: bool,
     /// Size reads have their own rounds, because a TopK waits longer for a sweep.
     is_size: bool,
+    /// Whether the shards wait only for due keys that can be in the answer.
+    has_floor: bool,
     /// `k`, rounded up to a power of two. A round reads the highest `k` of its requests, and a much higher one would
     /// delay the others.
     pub(crate) k_max: u32,
@@ -33,13 +35,28 @@ pub(crate) struct RoundKind {
 impl RoundKind {
     pub(crate) fn new(scope: PartScope, from: Option<UnixSeconds>, reading: ReadConsistency, k: u32) -> RoundKind {
         let is_size = k == 0 && !mutant!("sizes-share-rounds-with-tops");
-        RoundKind { scope, from, is_size, is_local: reading == ReadConsistency::Local, k_max: k.next_power_of_two() }
+        RoundKind {
+            scope,
+            from,
+            is_size,
+            has_floor: false,
+            is_local: reading == ReadConsistency::Local,
+            k_max: k.next_power_of_two(),
+        }
+    }
+
+    /// The kind for requests that need no exact totals. Local reads and size reads hardly wait anyway.
+    pub(crate) fn with_floor(self) -> RoundKind {
+        RoundKind { has_floor: !self.is_local && !self.is_size, ..self }
     }
 
     /// The part that asks a shard for `k` keys.
-    fn part(&self, k: u32) -> PartBody {
+    fn part(&self, k: u32, floor: i64) -> PartBody {
         let reading = ReadConsistency::of(self.is_local);
-        let body = self.from.map_or(PartBody::TopK { k, reading }, |from| PartBody::TopRecent { k, from, reading });
+        let body = match self.from {
+            None => PartBody::TopK { k, reading, floor: self.has_floor.then_some(floor) },
+            Some(from) => PartBody::TopRecent { k, from, reading },
+        };
         body.within(self.scope)
     }
 }
@@ -73,16 +90,16 @@ impl TopRound {
     ) -> Self {
         let k = others.iter().fold(own_k, |k, other| k.max(other.k));
         let tops = TopKMerge::new(k as usize, sender.map().shards().len(), margin);
-        sender.send_to_all_shards(&kind.part(tops.asked() as u32));
+        sender.send_to_all_shards(&kind.part(tops.asked() as u32, tops.floor()));
         TopRound { kind, tops, refused: Refusals::default(), own_k, others }
     }
 
     pub(crate) fn merge(&mut self, shard: ShardId, answer: PartAnswer) {
         match answer {
-            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window }
+            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window, highest_due }
                 if keys.len() == counts.len() && window.is_some() == self.kind.from.is_some() =>
             {
-                let list = ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window };
+                let list = ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window, highest_due };
                 self.tops.take(list, age_micros);
             }
             other => self.refused.note_answer(&other),
@@ -96,7 +113,7 @@ impl TopRound {
             return false;
         }
         let Some(shard) = self.tops.next_shard(sender.map()) else { return false };
-        let mut body = self.kind.part(self.tops.k());
+        let mut body = self.kind.part(self.tops.k(), self.tops.floor());
         if mutant!("periods-mixed-in-a-top")
             && let PartBody::Scoped(PartScope { periods: Some(periods), period, .. }, _) = &mut body
         {

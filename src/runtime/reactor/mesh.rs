@@ -91,7 +91,7 @@ mod tests {
     }
 
     fn request(slot: usize) -> PartRequest {
-        let body = PartBody::TopK { k: 1, reading: ReadConsistency::Linearizable };
+        let body = PartBody::TopK { k: 1, reading: ReadConsistency::Linearizable, floor: None };
         PartRequest { ticket: ticket(0, slot), shard: ShardId(1), body }
     }
 

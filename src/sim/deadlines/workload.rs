@@ -43,3 +43,8 @@ pub(in crate::sim) fn cases(prng: &mut Prng, delta: i64) -> Vec<Case> {
         _ => Vec::new(),
     }
 }
+
+/// Whether raw clients send a linearizable TopK of `k` keys with `keys_only`.
+pub(in crate::sim) fn is_keys_only(k: u32) -> bool {
+    k % 4 == 3
+}

@@ -4,6 +4,7 @@
 use super::node::{Event, OwnedFrame};
 use super::{CLUSTER, World};
 use crate::gateway::ConnectionId;
+use crate::sim::deadlines::is_keys_only;
 use crate::sim::sabotage::Sabotage;
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::types::consistency::ReadConsistency;
@@ -124,6 +125,7 @@ impl World {
             ClientRequest::Get { keys, local } => {
                 self.encoder.get(&mut frame, id, &pack(&mut keys.iter()), ReadConsistency::of(*local));
             }
+            ClientRequest::TopK { k, local: false } if is_keys_only(*k) => self.encoder.top_keys(&mut frame, id, *k),
             ClientRequest::TopK { k, local } => self.encoder.top_k(&mut frame, id, *k, ReadConsistency::of(*local)),
             ClientRequest::TopRecent { k, last_seconds, local } => {
                 self.encoder.top_recent(&mut frame, id, *k, *last_seconds, ReadConsistency::of(*local));

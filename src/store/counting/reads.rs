@@ -63,6 +63,7 @@ impl CountingShard {
             counts,
             exhausted,
             totals: Some(counters.totals()),
+            highest_due: None,
             window: None,
             expiring: counters.deadline_count(),
         });
@@ -93,6 +94,7 @@ impl CountingShard {
             keys,
             counts: rises,
             totals: Some(Totals { sum: total, ..totals }),
+            highest_due: None,
             window: Some(TopWindow { since, errors, unlisted_max }),
             expiring: self.counters_of(scope).map_or(0, Counters::deadline_count),
         }
@@ -108,6 +110,7 @@ fn nothing_counted(index: Index, age_micros: u64) -> PartAnswer {
         counts: Vec::new(),
         exhausted: true,
         totals: Some(Totals::default()),
+        highest_due: None,
         window: None,
         expiring: 0,
     }

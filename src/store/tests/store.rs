@@ -526,7 +526,7 @@ fn tops_take_turns_with_everything_else() {
     subject.settle();
     let k = TURN_LONG_READ_KEYS_MAX as u32;
     for _ in 0..3 {
-        subject.ask(PartBody::TopK { k, reading: ReadConsistency::Linearizable });
+        subject.ask(PartBody::TopK { k, reading: ReadConsistency::Linearizable, floor: None });
     }
     subject.increment(&[("a", 1)]);
     for left in (0..3).rev() {

@@ -40,7 +40,7 @@ fn idle(subject: &mut Subject) {
 /// Returns how many keys scans have visited during the read.
 fn assert_top(subject: &mut Subject, expected: &[String]) -> u64 {
     let before = subject.store.top_scanned_keys();
-    subject.ask(PartBody::TopK { k: expected.len() as u32, reading: ReadConsistency::Linearizable });
+    subject.ask(PartBody::TopK { k: expected.len() as u32, reading: ReadConsistency::Linearizable, floor: None });
     while subject.store.has_reads_waiting() {
         subject.step(Input::RunLongReads);
     }

@@ -116,7 +116,7 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
         frame("beats", &|encoder, out| encoder.message(out, &beats)),
         frame("get", &|encoder, out| encoder.part(out, &part(get.clone()))),
         frame("top", &|encoder, out| {
-            encoder.part(out, &part(PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable }));
+            encoder.part(out, &part(PartBody::TopK { k: 100, reading: ReadConsistency::Linearizable, floor: None }));
         }),
         frame("elsewhere", &|encoder, out| encoder.reply(out, &PartReply { ticket, shard, body: elsewhere.clone() })),
         frame("learn-namespaces", &|encoder, out| encoder.part(out, &part(PartBody::LearnNamespaces(namespaces())))),

@@ -151,6 +151,50 @@ fn only_a_size_read_stops_waiting_for_a_slow_sweep() {
     assert_caught("sizes-share-rounds-with-tops", a_sweep_is_slow);
 }
 
+/// One node with four shards, three lasting keys, and 200 lower keys that are due. No sweep can be committed.
+fn in_a_stalled_expiry(has_high_due_key: bool) -> Rig {
+    let mut rig = Rig::new(1, 4);
+    for (key, count) in [("a", 9_000), ("b", 8_000), ("c", 7_000)] {
+        rig.set(key, count, HOUR_MILLIS);
+    }
+    rig.set("high", if has_high_due_key { 10_000 } else { 1 }, 100);
+    rig.fill(0..200, |_| DeadlineEffect::In(100)).expect("set");
+    rig.cluster.hosts[0].is_log_stalled = true;
+    rig.pass(101 * MILLI);
+    rig
+}
+
+#[test]
+fn a_top_of_keys_does_not_wait_for_due_keys_below_its_answer() {
+    let mut rig = in_a_stalled_expiry(false);
+    let exact = rig.send(|encoder, out, id| encoder.top_k(out, id, 3, ReadConsistency::Linearizable));
+    let Reply::TopK(top) = rig.ask(|encoder, out, id| encoder.top_keys(out, id, 3)) else { panic!("no TopK") };
+    assert_eq!(top.counts, [9_000, 8_000, 7_000]);
+    assert!(rig.try_reply(exact).is_none(), "exact totals need the sweep");
+    rig.cluster.hosts[0].is_log_stalled = false;
+    assert!(matches!(rig.reply(exact), Reply::TopK(top) if top.totals == Some(Totals { keys: 3, sum: 24_000 })));
+}
+
+fn a_top_of_keys_has_a_due_key() {
+    for (has_high_due_key, k) in [(true, 3), (false, 4)] {
+        let mut rig = in_a_stalled_expiry(has_high_due_key);
+        let read = rig.send(|encoder, out, id| encoder.top_keys(out, id, k));
+        (0..5).for_each(|_| rig.pass(MILLI));
+        assert!(rig.try_reply(read).is_none(), "a due key is neither shown nor hidden");
+        rig.cluster.hosts[0].is_log_stalled = false;
+        assert!(matches!(rig.reply(read), Reply::TopK(top) if top.counts == [9_000, 8_000, 7_000]));
+    }
+    let mut rig = Rig::with_due_key();
+    let top = rig.ask(|encoder, out, id| encoder.top_keys(out, id, 1));
+    assert!(matches!(top, Reply::TopK(top) if top.keys == packed("lasting")), "a follower sends it to the leader");
+}
+
+#[test]
+fn a_top_of_keys_waits_for_the_due_keys_in_its_answer() {
+    a_top_of_keys_has_a_due_key();
+    assert_caught("top-lists-due-keys", a_top_of_keys_has_a_due_key);
+}
+
 fn keys_expire_all_the_time() {
     let mut rig = Rig::new(1, 1);
     rig.fill(0..100, |number| DeadlineEffect::In(1 + number)).expect("set");

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! A get and a range read cover the keys that they return. A TopK and a scan cover the table: they wait until no page has
-//! a bound at or before their time. A local get hides due keys, and a local TopK may count them.
+//! a bound at or before their time. A local get hides due keys, and a local TopK may count them. A TopK with a floor
+//! needs no exact totals, and covers only the highest keys (`expiry/top.rs`).
 //!
 //! **A size read waits only briefly.** It is a TopK of no keys, for Redis `DBSIZE` and `INFO`. If the sweep is slow or blocked,
 //! its totals include due keys. An older program treats it like any TopK.
@@ -25,6 +26,7 @@
 //! local reads. Other keys are not affected (`expiry/untimed.rs`).
 
 mod sweep;
+mod top;
 mod untimed;
 
 pub(crate) use sweep::{SweepConditions, SweepTotals, Sweeper};
@@ -52,6 +54,8 @@ pub(crate) struct ConfirmedRead {
     pub(crate) body: PartBody,
     /// The time that it has noted.
     pub(crate) time: Option<UnixMillis>,
+    /// The due keys that a TopK with a floor has found among the highest.
+    awaited: PackedKeys,
 }
 
 /// The outcome of a read that does not wait for a sweep, or no longer waits.
@@ -72,11 +76,16 @@ enum Due {
     Unknown,
     /// These keys of a table.
     Keys(TableKey, PackedKeys),
-    /// Any key of a table may be due at this time.
-    Table(TableKey, UnixMillis),
+    /// Any key of a table may be due at this time. These keys are swept first.
+    Table(TableKey, UnixMillis, PackedKeys),
 }
 
 impl ConfirmedRead {
+    #[inline]
+    pub(crate) fn new(ticket: Ticket, scope: PartScope, body: PartBody, time: Option<UnixMillis>) -> ConfirmedRead {
+        ConfirmedRead { ticket, scope, body, time, awaited: PackedKeys::default() }
+    }
+
     /// The table that it reads, if it reads one.
     fn table(&self) -> Option<TableKey> {
         match &self.body {
@@ -107,6 +116,9 @@ impl ConfirmedRead {
         let seed = table.0.routing_seed(routing_seed);
         let Some(now) = now else {
             // Any deadline may have passed.
+            if matches!(self.body, PartBody::TopK { floor: Some(_), .. }) {
+                return Some(Due::Unknown);
+            }
             return self.due_at(table, counters, seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
         };
         // If the time moved on, a table whose keys expire all the time would never be read.
@@ -130,7 +142,12 @@ impl ConfirmedRead {
                 let found = found.filter(|one| one.deadline.is_some_and(|at| at <= time));
                 found.for_each(|one| one.key.with(|key| due.push(key)));
             }
-            _ => return (!mutant!("top-lists-due-keys")).then_some(Due::Table(table, time)),
+            // The next keys may be due as well, so the search of the table goes on meanwhile.
+            PartBody::TopK { floor: Some(_), .. } => {
+                find_among(counters, seed, &self.awaited, time, &mut due);
+                return (!due.is_empty()).then_some(Due::Table(table, time, due));
+            }
+            _ => return (!mutant!("top-lists-due-keys")).then_some(Due::Table(table, time, due)),
         }
         (!due.is_empty()).then_some(Due::Keys(table, due))
     }

@@ -312,11 +312,14 @@ impl Sweeper {
                 None => return true,
                 Some(Due::Unknown) => {}
                 Some(Due::Keys(table, keys)) => _ = entry.add(table, &keys, 0),
-                Some(Due::Table(table, time)) => match &mut wanted {
-                    None => wanted = Some((table, time)),
-                    Some((first, latest)) if *first == table => *latest = time.max(*latest),
-                    Some(_) => {}
-                },
+                Some(Due::Table(table, time, keys)) => {
+                    entry.add(table, &keys, 0);
+                    match &mut wanted {
+                        None => wanted = Some((table, time)),
+                        Some((first, latest)) if *first == table => *latest = time.max(*latest),
+                        Some(_) => {}
+                    }
+                }
             }
             false
         };
@@ -443,8 +446,8 @@ mod tests {
     /// Begins a TopK. Returns `None` if it waits.
     fn read(replica: &mut Replica, k: u32, unix_seconds: u64) -> Option<ReadOutcome> {
         let (cluster, ticket) = (view_of(1), Ticket { origin: node_at(1), slot: 0, generation: 0, part: 0 });
-        let body = PartBody::TopK { k, reading: ReadConsistency::Linearizable };
-        let read = ConfirmedRead { ticket, scope: PartScope::DEFAULT, body, time: None };
+        let body = PartBody::TopK { k, reading: ReadConsistency::Linearizable, floor: None };
+        let read = ConfirmedRead::new(ticket, PartScope::DEFAULT, body, None);
         let (clock, shard) = (clock_of(&cluster, unix_seconds), replica.machine.counting().unwrap());
         Some(replica.sweeper.admit(clock.at(NOW, &cluster), &replica.group, shard, read, false)?.1)
     }
