@@ -538,8 +538,8 @@ impl Counters {
         self.candidates.top_step(&mut self.table, k)
     }
 
-    /// Like [`Counters::top_step`], but never scans the table. If the candidate set cannot certify that many keys, a table
-    /// scan is under way afterwards, and [`Counters::run_maintenance_slice`] continues it.
+    /// Like [`Counters::top_step`], but never scans the table. If the candidate set cannot certify that many keys, a
+    /// table scan is under way afterwards, and [`Counters::run_maintenance_slice`] continues it.
     pub fn try_top(&mut self, k: usize) -> Option<Top> {
         self.candidates.try_top(&self.table, k)
     }

@@ -22,10 +22,10 @@
 //!
 //! **Splits of the shard.** A child uses only half of its parent's positions, so each split raises the depth limit by one.
 //!
-//! **Deletes** leave gaps, and so do new deadlines. A page that has lost an eighth of its bytes is *fragmented*, and waits
-//! for [`Table::repack_page`]. It is repacked at once only if it is full, or mostly gaps. So a run of deletes copies at
-//! most about one key for each. Pages are never merged: an empty one keeps its header. The depth limit follows the largest
-//! number of keys that the table has had.
+//! **Deletes** leave gaps, and so do new deadlines. A page that has lost an eighth of its bytes is *fragmented*, and
+//! waits for [`Table::repack_page`]. It is repacked at once only if it is full, or mostly gaps. So a run of deletes
+//! copies at most about one key for each. Pages are never merged: an empty one keeps its header. The depth limit
+//! follows the largest number of keys that the table has had.
 //!
 //! A subtable is never turned back into a page. Its pages are ordered by (prefix, prefix of the secret hash), so a
 //! cursor keeps every key on the same side for ever.

@@ -54,7 +54,8 @@
 //! - *Refill.* A read that finds fewer than half of the usual members certified starts a rebuild, but does not wait for
 //!   it. A table that nobody reads is never refilled.
 //! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
-//!   that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table is much larger.
+//!   that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table is
+//!   much larger.
 //! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
 //!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
 //!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
@@ -76,8 +77,8 @@
 //!   rebuild of N keys is needed only after about N / 2,000 members have fallen, for any N, and that costs a few
 //!   hundredths of a byte per key. It costs increments nothing, and reads only when the head has to be found again.
 //!   After a million increments without such a rebuild, a compaction shrinks the set again. If the highest counts fall
-//!   faster than a rebuild runs, so that its read is still unanswered after it, the next rebuild has twice the target, up
-//!   to [`TOP_CANDIDATES_MAX`]. It takes more steps, but no longer ones, and succeeds unless that many members fall.
+//!   faster than a rebuild runs, so that its read is still unanswered after it, the next rebuild has twice the target,
+//!   up to [`TOP_CANDIDATES_MAX`]. It takes more steps, but no longer ones, and succeeds unless that many members fall.
 //!
 //! **Counts that only rise** need no rebuild except for growth: a compaction or a restore leaves m members that are not below `certification`, none
 //! of them falls, and the set answers every read with k ≤ m.
@@ -120,8 +121,9 @@ const LARGE_TABLE_KEYS_PER_CANDIDATE: u64 = 64;
 const TOP_ANSWER_BYTES_KEPT: usize = 64 << 10;
 /// A growing set does this many slices of its rebuild while as many increments are applied as a page has keys.
 const GROWTH_SLICES_PER_PAGE: usize = 16;
-/// How many members an admission looks at while a compaction runs in slices. It adds a member, so it must look at several,
-/// or the compaction would never end. With many more, a batch in which every key is admitted would take milliseconds.
+/// How many members an admission looks at while a compaction runs in slices. It adds a member, so it must look at
+/// several, or the compaction would never end. With many more, a batch in which every key is admitted would take
+/// milliseconds.
 const ADMISSION_SLICE_MEMBERS: usize = 8;
 
 /// How many candidates each of `shards` shards certifies, so that together they answer for the top [`TOP_CANDIDATES`] /
@@ -420,8 +422,8 @@ impl CandidateSet {
         top
     }
 
-    /// The `k` highest keys, or all if there are fewer. `None` if the read needs more calls, or if the set cannot certify
-    /// the keys. Then a rebuild that is to find them is running.
+    /// The `k` highest keys, or all if there are fewer. `None` if the read needs more calls, or if the set cannot
+    /// certify the keys. Then a rebuild that is to find them is running.
     pub(super) fn try_top(&mut self, table: &Table, k: usize) -> Option<Top> {
         table.charge(1);
         let k = usize::try_from(table.len()).map_or(k, |len| k.min(len));
@@ -474,7 +476,8 @@ impl CandidateSet {
     /// Makes sure that a rebuild is running, and that it keeps enough members for a read of `k` keys.
     fn wait_for_rebuild(&mut self, table: &Table, k: usize) {
         if self.rebuild.is_none() {
-            // The last rebuild was for such a read, so counts fall faster than a rebuild runs. A larger set outlasts that.
+            // The last rebuild was for such a read, so counts fall faster than a rebuild runs. A larger set outlasts
+            // that.
             if k <= self.waiting_k && self.increments < self.enlarged_until {
                 self.target = (2 * self.target).min(TOP_CANDIDATES_MAX).max(self.target);
             }

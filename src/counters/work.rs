@@ -1,7 +1,7 @@
 //! The work meter. It counts what a table has done, so that a store can limit the work of a turn without a clock.
 //!
-//! The unit is one increment in a batch, about 0.2 µs. Work is counted once for each chunk, page or slice, and never for
-//! each key. No answer depends on it.
+//! The unit is one increment in a batch, about 0.2 µs. Work is counted once for each chunk, page or slice, and never
+//! for each key. No answer depends on it.
 
 use std::cell::Cell;
 

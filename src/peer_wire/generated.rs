@@ -4462,8 +4462,8 @@ impl<'a> PartBody<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u64>(PartBody::VT_PERIOD, Some(0)).unwrap()}
   }
-  /// TopK, from level 8 on: wait only for due keys with at least this count, and leave other due keys out of the answer.
-  /// An older program waits for all due keys.
+  /// TopK, from level 8 on: wait only for due keys with at least this count, and leave other due keys out of the
+  /// answer. An older program waits for all due keys.
   #[inline]
   pub fn floor(&self) -> Option<i64> {
     // Safety:

@@ -161,8 +161,8 @@ impl MemberRank {
     }
 }
 
-/// The call for this many rows. Without exact totals it need not wait for due keys below them. At the limit of rows, only
-/// the totals tell whether the set has more members.
+/// The call for this many rows. Without exact totals it need not wait for due keys below them. At the limit of rows,
+/// only the totals tell whether the set has more members.
 fn top_call(namespace: NamespaceId, rows: u32, needs_size: bool) -> Call {
     Call::Top { namespace, k: rows, last_seconds: None, keys_only: !needs_size && (rows as usize) < TOP_KEYS_MAX }
 }

@@ -127,8 +127,8 @@ pub enum PartBody {
         k: u32,
         /// The read consistency.
         reading: ReadConsistency,
-        /// With a floor, the read waits only for those of its `k` keys that are due and have at least this count. Other due
-        /// keys are left out, but are in the totals.
+        /// With a floor, the read waits only for those of its `k` keys that are due and have at least this count. Other
+        /// due keys are left out, but are in the totals.
         floor: Option<i64>,
     },
     /// The shard's `k` keys whose counts rose most.

@@ -7221,8 +7221,9 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_SIZE_ONLY, Some(false)).unwrap()}
   }
-  /// Waits only for due keys whose counts reach the last count of the answer. The keys and counts are exact, but `totals`
-  /// and `expiring` may include other due keys. An older server, or one below format level 8, waits for all due keys.
+  /// Waits only for due keys whose counts reach the last count of the answer. The keys and counts are exact, but
+  /// `totals` and `expiring` may include other due keys. An older server, or one below format level 8, waits for all
+  /// due keys.
   #[inline]
   pub fn keys_only(&self) -> bool {
     // Safety:

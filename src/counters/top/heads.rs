@@ -1,19 +1,19 @@
 //! Heads: caches of the best members, so that a read of k keys looks up little more than k members.
 //!
-//! A head has a boundary, and lists every member that is not below it (invariant D). Reads of similar size share a head.
-//! Other sizes have their own, so a small read neither pays for a large head nor shrinks it.
+//! A head has a boundary, and lists every member that is not below it (invariant D). Reads of similar size share a
+//! head. Other sizes have their own, so a small read neither pays for a large head nor shrinks it.
 //!
-//! **A read** looks up the head. If it finds k members that are not below the boundary, no other member is among the best
-//! k. It then cuts the head back to its size, and the last member that stays becomes the boundary.
+//! **A read** looks up the head. If it finds k members that are not below the boundary, no other member is among the
+//! best k. It then cuts the head back to its size, and the last member that stays becomes the boundary.
 //!
 //! **A new head** of a small set lists all members. For a large set it is filled in steps, with increments in between:
 //!
 //! 1. A sample of the members suggests a boundary. All members are listed as *unchecked*.
-//! 2. Each step looks up a slice of these, and keeps those that are not below the boundary. Members that are admitted or
-//!    rise past the boundary meanwhile enter as they enter any head. A head that has become too long is cut.
+//! 2. Each step looks up a slice of these, and keeps those that are not below the boundary. Members that are admitted
+//!    or rise past the boundary meanwhile enter as they enter any head. A head that has become too long is cut.
 //!
-//! D holds for any boundary, so a bad sample or falling counts can only leave the head with too few members. The next head
-//! is then twice as large. So a read ends: at the latest, its head has all members.
+//! D holds for any boundary, so a bad sample or falling counts can only leave the head with too few members. The next
+//! head is then twice as large. So a read ends: at the latest, its head has all members.
 
 use super::{Boundary, Pairs, Top};
 use crate::counters::arena::TableEntry;
@@ -232,8 +232,8 @@ impl Head {
         }
     }
 
-    /// Copies the pairs of the listed members that are not below the boundary. Afterwards `members` has exactly these, in
-    /// the order of the pairs.
+    /// Copies the pairs of the listed members that are not below the boundary. Afterwards `members` has exactly these,
+    /// in the order of the pairs.
     fn look_up(&mut self, table: &Table) -> Pairs {
         let mut listed = std::mem::take(&mut self.members);
         listed.sort_unstable();
@@ -253,8 +253,8 @@ impl Head {
             })
         };
 
-        // In a complete head, hashes that are listed once belong to at most one wanted member: another one would be listed
-        // too. So the first match is the right one.
+        // In a complete head, hashes that are listed once belong to at most one wanted member: another one would be
+        // listed too. So the first match is the right one.
         let mut once = Vec::with_capacity(listed.len());
         for same in listed.chunk_by(|a, b| a == b) {
             match *same {

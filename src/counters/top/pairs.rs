@@ -1,4 +1,5 @@
-//! Plain copies of (count, key) pairs, and their order. Keys are decoded once, when they are copied, so ties cost little.
+//! Plain copies of (count, key) pairs, and their order. Keys are decoded once, when they are copied, so ties cost
+//! little.
 
 use std::cmp::{Ordering, Reverse};
 

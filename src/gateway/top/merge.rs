@@ -16,10 +16,10 @@
 //!
 //! If a shard is split between the rounds, its first list is dropped, and each child is asked for `k`.
 //!
-//! **Due keys.** If the request needs no exact totals, its parts have a *floor*, and shards leave out due keys below it.
-//! The first round has the highest floor, so no shard waits. A shard whose due keys reach the last count of the answer is
-//! asked again, with that count as the floor. If the answer then ends lower, and its due keys reach that too, all shards
-//! are asked once more, with the lowest floor.
+//! **Due keys.** If the request needs no exact totals, its parts have a *floor*, and shards leave out due keys below
+//! it. The first round has the highest floor, so no shard waits. A shard whose due keys reach the last count of the
+//! answer is asked again, with that count as the floor. If the answer then ends lower, and its due keys reach that too,
+//! all shards are asked once more, with the lowest floor.
 
 use std::cmp::Ordering;
 

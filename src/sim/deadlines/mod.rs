@@ -6,8 +6,8 @@
 //! 1. the time of an entry is one that a store had for the cluster's time, while the entry's requests were under way;
 //! 2. an entry without a time touches no key that has a deadline, and none of its cases names a time;
 //! 3. no linearizable read covers a key that was due by every store's clock during the whole read. A scan or a range read may,
-//!    if a store has skipped a sweep meanwhile because of a full or read-only disk. A TopK with `keys_only` covers only the
-//!    keys that it returns;
+//!    if a store has skipped a sweep meanwhile because of a full or read-only disk. A TopK with `keys_only` covers only
+//!    the keys that it returns;
 //! 4. a local read hides only keys that were due by some store's clock.
 
 mod clocks;

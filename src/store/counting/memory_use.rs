@@ -79,8 +79,8 @@ impl MemoryUse {
         };
     }
 
-    /// Repacks pages of a replica for as long as memory is full. A client that has deleted keys to make room must not be
-    /// refused because maintenance has not run yet.
+    /// Repacks pages of a replica for as long as memory is full. A client that has deleted keys to make room must not
+    /// be refused because maintenance has not run yet.
     pub(crate) fn repack_while_full(&mut self, replica: &mut Replica, bytes_max: u64) {
         while replica.machine.counting().is_some_and(|shard| shard.tables.has_memory_to_free())
             && self.is_full(bytes_max)

@@ -185,8 +185,8 @@ impl Encoder {
         self.top_k_request(out, request_id, reading, fb::TopKRequestArgs { k, ..Default::default() });
     }
 
-    /// Asks for a linearizable TopK that waits only for the due keys that would be in its answer. Its totals may include
-    /// other due keys.
+    /// Asks for a linearizable TopK that waits only for the due keys that would be in its answer. Its totals may
+    /// include other due keys.
     pub fn top_keys(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32) {
         let fields = fb::TopKRequestArgs { k, keys_only: true, ..Default::default() };
         self.top_k_request(out, request_id, ReadConsistency::Linearizable, fields);

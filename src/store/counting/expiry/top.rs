@@ -1,8 +1,8 @@
 //! A TopK with a *floor*. It waits only for due keys that can be in the client's answer.
 //!
 //! The shard finds its highest keys first, due or not. If due keys among them reach the floor, the read waits for their
-//! sweep, and then begins again. Other due keys are left out, and the reply has the highest of their counts. The gateway
-//! uses the list only if its answer ends above that count (`gateway/top/merge.rs`), so no key is hidden.
+//! sweep, and then begins again. Other due keys are left out, and the reply has the highest of their counts. The
+//! gateway uses the list only if its answer ends above that count (`gateway/top/merge.rs`), so no key is hidden.
 
 use super::ConfirmedRead;
 use crate::mutant::mutant;
