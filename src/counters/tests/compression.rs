@@ -287,6 +287,11 @@ fn equal_counts_are_ordered_by_plain_keys() {
     let mut counters = filled(&config, keys.iter().cloned());
     keys.sort();
     assert!(counters.top(100).keys.iter().eq(&keys[..100]));
+
+    // Answers are ranked by plain copies, but boundaries are compared with the stored keys.
+    let mut stored: Vec<_> = counters.pages().flat_map(PageView::counters).map(|counter| counter.key).collect();
+    stored.sort();
+    assert!(stored.into_iter().map(KeyRef::to_vec).eq(keys));
 }
 
 /// Each batch has old keys between new ones, so some lookups are under way when a page is encoded again.

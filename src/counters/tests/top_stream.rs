@@ -55,7 +55,8 @@ impl Stream {
     }
 
     fn check(&mut self, k: usize) {
-        let Some(top) = self.counters.try_top(k) else {
+        // With the smallest slices, a read takes a step for each member.
+        let Some(top) = (0..200).find_map(|_| self.counters.try_top(k)) else {
             self.scanning += 1;
             return;
         };
