@@ -14,12 +14,13 @@
 //! the same name is detected.
 
 mod checkpoint;
+mod chunked_map;
 mod clear;
 mod saved;
 
 use crate::types::session::NamedSession;
 use crate::types::session::NamedState;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::ended::SessionRange;
 use crate::mutant::mutant;
@@ -27,6 +28,7 @@ use crate::types::ids::{FormatLevel, Micros, NameVersion, OpeningId, Sequence, S
 use crate::types::limits::LOG_TIME_STEP_MICROS_MAX;
 use crate::types::prng::mix;
 use crate::types::session::InputProgress;
+use chunked_map::ChunkedMap;
 
 /// How many open sessions one call looks at, when it searches for old sessions or lists ended ones.
 const SESSIONS_AT_ONCE: usize = 1 << 16;
@@ -138,19 +140,19 @@ pub fn name_version(
     NameVersion(mix(session.0 ^ mix(state ^ mix(opening))).max(1))
 }
 
-/// The sessions of a cluster.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// The sessions of a cluster. A clone is cheap: it shares the sessions and names, and copies them on write.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionRegistry {
     level: FormatLevel,
     last: SessionId,
     expired_up_to: SessionId,
     log_time: Micros,
     /// When each open session was opened, in log time. All ids are above the expired ones.
-    opened: BTreeMap<SessionId, Micros>,
-    names: BTreeMap<Vec<u8>, NameRecord>,
+    opened: ChunkedMap<SessionId, Micros>,
+    names: ChunkedMap<Vec<u8>, NameRecord>,
     /// The names of sessions. At format level 0: of every session that has not expired. From level 1 on: of the last
     /// session of each name.
-    named: BTreeMap<SessionId, Vec<u8>>,
+    named: ChunkedMap<SessionId, Vec<u8>>,
     /// Number of open sessions with a name.
     named_open: usize,
     /// The last openings that no name remembers, the newest last. Empty at format level 0.
@@ -330,7 +332,11 @@ impl SessionRegistry {
             self.end(first);
         }
         if self.level == FormatLevel::FIRST {
-            self.named = self.named.split_off(&SessionId(self.expired_up_to.0 + 1));
+            while let Some((&first, _)) =
+                self.named.first_key_value().filter(|(first, _)| **first <= self.expired_up_to)
+            {
+                self.named.remove(&first);
+            }
         }
     }
 
@@ -373,8 +379,7 @@ impl SessionRegistry {
     /// Up to `most` names after this name, in order. The second value says whether these are the last ones.
     #[must_use]
     pub fn names_after(&self, after: &[u8], most: usize) -> (Vec<NamedSession>, bool) {
-        use std::ops::Bound;
-        let mut rest = self.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded));
+        let mut rest = self.names.after(after);
         let listed = rest.by_ref().take(most).map(|(name, named)| {
             let opened = self.opened.get(&named.session);
             let state = match (named.closed, named.input) {
@@ -402,7 +407,7 @@ impl SessionRegistry {
     ) -> (Vec<SessionId>, SessionId) {
         let now = self.log_time.plus(elapsed_micros.min(LOG_TIME_STEP_MICROS_MAX));
         let (mut found, mut last) = (Vec::new(), after);
-        for (&session, opened) in self.opened.range(SessionId(after.0.saturating_add(1))..).take(SESSIONS_AT_ONCE) {
+        for (&session, opened) in self.opened.after(&after).take(SESSIONS_AT_ONCE) {
             if found.len() == most || opened.plus(age_micros) > now {
                 break;
             }
@@ -454,7 +459,7 @@ impl SessionRegistry {
     #[must_use]
     pub fn ended_after(&self, after: SessionId, most: usize) -> (Vec<SessionRange>, Option<SessionId>) {
         let (mut ranges, mut previous) = (Vec::new(), after.max(self.expired_up_to));
-        for (position, (&session, _)) in self.opened.range(SessionId(previous.0 + 1)..).enumerate() {
+        for (position, (&session, _)) in self.opened.after(&previous).enumerate() {
             if ranges.len() == most || position == SESSIONS_AT_ONCE {
                 return (ranges, Some(previous));
             }
@@ -477,7 +482,7 @@ impl SessionRegistry {
     }
 
     fn count_named(&mut self) {
-        self.named_open = self.named.keys().filter(|session| self.opened.contains_key(session)).count();
+        self.named_open = self.named.iter().filter(|&(session, _)| self.opened.contains_key(session)).count();
     }
 
     fn allocate_id(&mut self) -> SessionId {

@@ -1,7 +1,8 @@
 //! Saves the session registry to a checkpoint and restores it: columns, in pieces of bounded size.
 
-use std::collections::BTreeMap;
+use std::iter;
 
+use super::chunked_map::ChunkedMap;
 use super::{FORMER_OPENINGS_MAX, NameRecord, OPENINGS_KEPT, SessionRegistry};
 use crate::archive::{CheckpointHeader, EndedPiece, InputsPiece, RegistryPiece};
 use crate::sessions::ended::{self, EndedSessions};
@@ -9,9 +10,12 @@ use crate::types::ids::{FormatLevel, Micros, OpeningId, Sequence, SessionEpoch, 
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, SESSION_NAME_BYTES_MAX};
 use crate::types::session::InputProgress;
 
+/// Sessions or names in a piece, at most. Requests wait while a piece is encoded.
+const PIECE_ENTRIES_MAX: usize = 2_048;
 /// Approximate size of what is stored for a name, without the name itself.
 const NAMED_BYTES: usize = 24 + OPENINGS_KEPT * size_of::<u64>();
 
+const _: () = assert!(PIECE_ENTRIES_MAX * (SESSION_NAME_BYTES_MAX + NAMED_BYTES) <= ARCHIVE_PIECE_BYTES);
 const _: () = assert!(SESSION_NAME_BYTES_MAX <= u8::MAX as usize);
 const _: () = assert!(FORMER_OPENINGS_MAX * size_of::<u64>() <= ARCHIVE_PIECE_BYTES);
 
@@ -23,72 +27,45 @@ impl SessionRegistry {
         head.log_time = self.log_time.0;
     }
 
-    /// All sessions and names, in pieces.
-    #[must_use]
-    pub fn pieces(&self) -> Vec<RegistryPiece> {
-        let mut pieces = Vec::new();
-        let mut piece = RegistryPiece::default();
-        for opened in self.opened.values() {
-            if piece.opened.len() * size_of::<u64>() >= ARCHIVE_PIECE_BYTES {
-                pieces.push(std::mem::take(&mut piece));
-            }
-            piece.opened.push(opened.0);
-        }
-        pieces.push(std::mem::take(&mut piece));
-        for (name, named) in &self.names {
-            if piece.names.len() + piece.sessions.len() * NAMED_BYTES >= ARCHIVE_PIECE_BYTES {
-                pieces.push(std::mem::take(&mut piece));
-            }
-            piece.name_lengths.push(name.len() as u8);
-            piece.names.extend_from_slice(name);
-            piece.sessions.push(named.session.0);
-            piece.epochs.push(named.epoch.0);
-            piece.acked_up_to.push(named.progress.0);
-            piece.closed.push(u8::from(named.closed));
-            piece.openings.extend(named.openings.map(|opening| opening.0));
-        }
-        pieces.push(std::mem::take(&mut piece));
-        let places: BTreeMap<&[u8], u32> = self.names.keys().map(|name| &name[..]).zip(0..).collect();
-        for (session, name) in &self.named {
-            if piece.named_sessions.len() * NAMED_BYTES >= ARCHIVE_PIECE_BYTES {
-                pieces.push(std::mem::take(&mut piece));
-            }
-            piece.named_sessions.push(session.0);
-            piece.named_positions.push(places[&name[..]]);
-        }
-        pieces.push(piece);
-        pieces
+    /// All sessions and names as they are now. Like the other pieces, each is made only when the iterator gets to it.
+    pub fn pieces(&self) -> impl Iterator<Item = RegistryPiece> + use<> {
+        let opened = self.opened.groups(PIECE_ENTRIES_MAX).map(|sessions| RegistryPiece {
+            opened: sessions.iter().map(|(_, opened)| opened.0).collect(),
+            ..RegistryPiece::default()
+        });
+        let names = self.names.groups(PIECE_ENTRIES_MAX).map(|names| RegistryPiece::of_names(&names));
+        let position_of = self.names.ranks();
+        let named = self.named.groups(PIECE_ENTRIES_MAX).map(move |sessions| RegistryPiece {
+            named_sessions: sessions.iter().map(|(session, _)| session.0).collect(),
+            named_positions: sessions.iter().map(|(_, name)| position_of(name) as u32).collect(),
+            ..RegistryPiece::default()
+        });
+        opened.chain(names).chain(named)
     }
 
     /// The format level, and the ended sessions above the expired ones. Empty at the first level.
-    #[must_use]
-    pub fn ended_pieces(&self) -> Vec<EndedPiece> {
-        let (mut ranges, mut after) = (Vec::new(), Some(SessionId::NONE));
-        while let Some(from) = after {
-            let (more, next) = self.ended_after(from, usize::MAX);
-            ranges.extend(more);
+    pub fn ended_pieces(&self) -> impl Iterator<Item = EndedPiece> + use<> {
+        let registry = self.clone();
+        let mut after = Some(SessionId::NONE);
+        let next_pieces = move || {
+            let (ranges, next) = registry.ended_after(after?, PIECE_ENTRIES_MAX);
             after = next;
-        }
-        ended::pieces(&ranges, self.level)
+            Some(ended::pieces(&ranges, registry.level))
+        };
+        iter::from_fn(next_pieces).flatten()
     }
 
     /// The input digests of named sessions, and former openings.
-    #[must_use]
-    pub fn inputs_pieces(&self) -> Vec<InputsPiece> {
-        let inputs = self.names.values().zip(0..).filter_map(|(named, position)| Some((position, named.input?)));
-        let inputs: Vec<(u32, InputProgress)> = inputs.collect();
-        let piece = |inputs: &[(u32, InputProgress)]| InputsPiece {
-            places: inputs.iter().map(|(position, _)| *position).collect(),
-            digests: inputs.iter().map(|(_, input)| input.digest).collect(),
-            complete: inputs.iter().map(|(_, input)| u8::from(input.is_complete)).collect(),
-            openings: Vec::new(),
-        };
-        let mut pieces: Vec<InputsPiece> = inputs.chunks(ARCHIVE_PIECE_BYTES / 16).map(piece).collect();
-        if !self.former_openings.is_empty() {
-            let openings = self.former_openings.iter().map(|opening| opening.0).collect();
-            pieces.push(InputsPiece { openings, ..InputsPiece::default() });
-        }
-        pieces
+    pub fn inputs_pieces(&self) -> impl Iterator<Item = InputsPiece> + use<> {
+        let groups = self.names.groups(PIECE_ENTRIES_MAX).zip((0..).step_by(PIECE_ENTRIES_MAX));
+        let inputs = groups.map(|(names, first_position)| InputsPiece::of_names(&names, first_position));
+        let openings = self.former_openings.iter().map(|opening| opening.0).collect();
+        let openings =
+            Some(InputsPiece { openings, ..InputsPiece::default() }).filter(|piece| !piece.openings.is_empty());
+
+        // Empty pieces keep one step from searching through many names. The first format level does not allow them.
+        let keeps_empty = self.level > FormatLevel::FIRST && self.names.len() > PIECE_ENTRIES_MAX;
+        inputs.filter(move |piece| keeps_empty || !piece.places.is_empty()).chain(openings)
     }
 
     /// Restores the registry from a checkpoint's header and pieces.
@@ -114,12 +91,12 @@ impl SessionRegistry {
         registry.add_opened(pieces, ended)?;
         pieces.iter().try_for_each(|piece| piece.add_to(&mut registry.names))?;
         registry.add_inputs(inputs)?;
-        if registry.names.values().any(|named| named.session > registry.last) {
+        if registry.names.iter().any(|(_, named)| named.session > registry.last) {
             return Err("a name belongs to a session that was never opened");
         }
         // From level 1 on, these are the last sessions of all names, and some may have expired.
         let floor = if registry.level == FormatLevel::FIRST { registry.expired_up_to } else { SessionId::NONE };
-        let names: Vec<Vec<u8>> = registry.names.keys().cloned().collect();
+        let names: Vec<Vec<u8>> = registry.names.iter().map(|(name, _)| name.clone()).collect();
         for piece in pieces {
             if piece.named_sessions.len() != piece.named_positions.len() {
                 return Err("the columns of named sessions have inconsistent lengths");
@@ -182,8 +159,36 @@ impl SessionRegistry {
     }
 }
 
+impl InputsPiece {
+    fn of_names(names: &[(Vec<u8>, NameRecord)], first_position: u32) -> InputsPiece {
+        let mut piece = InputsPiece::default();
+        for ((_, named), position) in names.iter().zip(first_position..) {
+            if let Some(input) = named.input {
+                piece.places.push(position);
+                piece.digests.push(input.digest);
+                piece.complete.push(u8::from(input.is_complete));
+            }
+        }
+        piece
+    }
+}
+
 impl RegistryPiece {
-    fn add_to(&self, names: &mut BTreeMap<Vec<u8>, NameRecord>) -> Result<(), &'static str> {
+    fn of_names(names: &[(Vec<u8>, NameRecord)]) -> RegistryPiece {
+        let mut piece = RegistryPiece::default();
+        for (name, named) in names {
+            piece.name_lengths.push(name.len() as u8);
+            piece.names.extend_from_slice(name);
+            piece.sessions.push(named.session.0);
+            piece.epochs.push(named.epoch.0);
+            piece.acked_up_to.push(named.progress.0);
+            piece.closed.push(u8::from(named.closed));
+            piece.openings.extend(named.openings.map(|opening| opening.0));
+        }
+        piece
+    }
+
+    fn add_to(&self, names: &mut ChunkedMap<Vec<u8>, NameRecord>) -> Result<(), &'static str> {
         let count = self.name_lengths.len();
         let bytes: usize = self.name_lengths.iter().map(|&length| usize::from(length)).sum();
         let (openings, odd) = self.openings.as_chunks::<OPENINGS_KEPT>();
@@ -262,7 +267,37 @@ mod tests {
     fn again(registry: &SessionRegistry) -> Result<SessionRegistry, &'static str> {
         let mut head = CheckpointHeader::default();
         registry.put_into(&mut head);
-        SessionRegistry::of_pieces(&head, &registry.pieces(), &registry.ended_pieces(), &registry.inputs_pieces())
+        let pieces: Vec<_> = registry.pieces().collect();
+        let ended: Vec<_> = registry.ended_pieces().collect();
+        SessionRegistry::of_pieces(&head, &pieces, &ended, &registry.inputs_pieces().collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn pieces_are_small_and_show_the_registry_as_it_was_when_they_began() {
+        let mut registry = SessionRegistry::default();
+        registry.raise_level(FormatLevel::NEWEST);
+        let name = |number: u64| format!("job {number}").into_bytes();
+        for number in 0..5_000 {
+            registry.open_named(&name(number), OpeningId(0), number % 3 == 0);
+            registry.open();
+            registry.evict(registry.last_session());
+        }
+        let before = again(&registry).expect("the pieces are valid");
+        assert_eq!(before, registry);
+
+        let mut head = CheckpointHeader::default();
+        registry.put_into(&mut head);
+        let pieces = registry.pieces();
+        let ended = registry.ended_pieces();
+        let inputs = registry.inputs_pieces();
+        registry.expire(SessionId(3_000));
+        (4_000..6_000).for_each(|number| _ = registry.open_named(&name(number), OpeningId(0), true));
+
+        let pieces: Vec<_> = pieces.collect();
+        let ended: Vec<_> = ended.collect();
+        let entries = |piece: &RegistryPiece| piece.opened.len() + piece.sessions.len() + piece.named_sessions.len();
+        assert!(pieces.iter().all(|piece| entries(piece) <= PIECE_ENTRIES_MAX) && ended.len() > 1);
+        assert_eq!(SessionRegistry::of_pieces(&head, &pieces, &ended, &inputs.collect::<Vec<_>>()), Ok(before));
     }
 
     #[test]
@@ -276,7 +311,7 @@ mod tests {
         for _ in 0..300_000 {
             large.open();
         }
-        assert!(large.pieces().len() > 3);
+        assert!(large.pieces().count() > 3);
         assert_eq!(again(&large), Ok(large));
     }
 
@@ -286,7 +321,7 @@ mod tests {
         let mut head = CheckpointHeader::default();
         registry.put_into(&mut head);
         let refused = |head: &CheckpointHeader, change: fn(&mut RegistryPiece)| {
-            let mut pieces = registry.pieces();
+            let mut pieces: Vec<_> = registry.pieces().collect();
             pieces.iter_mut().for_each(change);
             SessionRegistry::of_pieces(head, &pieces, &[], &[]).is_err()
         };

@@ -1,7 +1,5 @@
 //! Session names in backups and restores.
 
-use std::ops::Bound;
-
 use super::{NameRecord, SessionRegistry};
 use crate::mutant::mutant;
 use crate::types::ids::{Sequence, SessionEpoch, SessionId};
@@ -46,14 +44,14 @@ impl SessionRegistry {
     #[must_use]
     pub fn has_unfinished_restore(&self) -> bool {
         let prefix = RESTORE_NAME_PREFIX.as_bytes();
-        let names = self.names.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        let names = self.names.at_or_after(prefix);
         let mut restores = names.take_while(|(name, _)| name.starts_with(prefix)).take(RESTORES_SEARCHED_MAX);
         restores.any(|(_, record)| record.complete_answer().is_none())
     }
 
     /// The names after this name, in ascending order.
     pub fn saved_names(&self, after: &[u8]) -> impl Iterator<Item = SavedName> + use<'_> {
-        self.names.range::<[u8], _>((Bound::Excluded(after), Bound::Unbounded)).map(|(name, record)| SavedName {
+        self.names.after(after).map(|(name, record)| SavedName {
             name: name.clone(),
             session: record.session,
             closed: record.closed.then_some(ClosedSession { progress: record.progress, input: record.input }),

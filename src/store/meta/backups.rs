@@ -98,9 +98,9 @@ mod tests {
         registry.put_into(&mut header);
         let loaded = SessionRegistry::of_pieces(
             &header,
-            &registry.pieces(),
-            &registry.ended_pieces(),
-            &registry.inputs_pieces(),
+            &registry.pieces().collect::<Vec<_>>(),
+            &registry.ended_pieces().collect::<Vec<_>>(),
+            &registry.inputs_pieces().collect::<Vec<_>>(),
         );
         assert_eq!(loaded.as_ref(), Ok(&*registry));
         assert_eq!(

@@ -202,9 +202,9 @@ fn check_meta(preamble: &Preamble, LoadedMeta { registry, map, cluster }: &Loade
     let mut file = preamble.encode().to_vec();
     let mut position = EnvelopeCursor::first(&preamble.encode());
     position.seal(EnvelopeKind::CheckpointHeader, &head, &mut file);
-    registry.pieces().iter().for_each(|piece| position.seal(EnvelopeKind::SessionRegistry, piece, &mut file));
-    registry.ended_pieces().iter().for_each(|piece| position.seal(EnvelopeKind::Ended, piece, &mut file));
-    registry.inputs_pieces().iter().for_each(|piece| position.seal(EnvelopeKind::Inputs, piece, &mut file));
+    registry.pieces().for_each(|piece| position.seal(EnvelopeKind::SessionRegistry, &piece, &mut file));
+    registry.ended_pieces().for_each(|piece| position.seal(EnvelopeKind::Ended, &piece, &mut file));
+    registry.inputs_pieces().for_each(|piece| position.seal(EnvelopeKind::Inputs, &piece, &mut file));
     let encoded = if cluster.is_empty() { Vec::new() } else { cluster.encode() };
     let pieces = encoded.chunks(ARCHIVE_PIECE_BYTES).map(|bytes| ClusterPiece { bytes: bytes.to_vec() });
     pieces.for_each(|piece| position.seal(EnvelopeKind::Cluster, &piece, &mut file));
@@ -220,7 +220,7 @@ fn check_meta(preamble: &Preamble, LoadedMeta { registry, map, cluster }: &Loade
     let LoadedMeta { registry: again, map: same, cluster: state } = *loaded;
     let mut said = CheckpointHeader { map: same.encode(), ..blank_head() };
     again.put_into(&mut said);
-    assert_eq!((again.pieces(), said), (registry.pieces(), head), "the registry changes by being saved");
+    assert!(again.pieces().eq(registry.pieces()) && said == head, "the registry changes by being saved");
     assert!(cluster.is_empty() || state == *cluster, "the cluster state changes by being saved");
 }
 
@@ -471,8 +471,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     image_parts[3] = envelope(EnvelopeKind::PageImage, &image.archive());
     let names: Vec<Vec<u8>> = registry
         .pieces()
-        .iter()
-        .map(|piece: &RegistryPiece| envelope(EnvelopeKind::SessionRegistry, &piece.archive()))
+        .map(|piece: RegistryPiece| envelope(EnvelopeKind::SessionRegistry, &piece.archive()))
         .collect();
     let meta_parts = [
         vec![SEALED, 0],
