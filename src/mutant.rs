@@ -597,6 +597,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "later-tables-in-checkpoints",
         what: "a checkpoint has pages of a table that was made after it began",
     },
+    Mutant { name: "merges-read-later-counts", what: "a deferred merge of trends reads counts from after its hour" },
     Mutant { name: "slices-at-the-end-ignored", what: "replay ends without the recent rises that the checkpoint has" },
     Mutant { name: "settings-of-namespaces-change", what: "creating a namespace again replaces its settings" },
     Mutant { name: "namespace-not-in-the-digest", what: "a request in another namespace is taken for a retry" },

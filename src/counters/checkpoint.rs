@@ -165,9 +165,9 @@ impl Counters {
         self.table.page_count()
     }
 
-    /// The sketch of recent rises, as it is now.
+    /// The sketch of recent rises, as it is now. Cheap, unless [`Counters::is_merging_trends`].
     pub fn slices(&self) -> impl Iterator<Item = SlicePiece> + use<> {
-        self.recent.pieces()
+        self.recent.pieces(&self.table)
     }
 
     /// All entries that a checkpoint spans have been replayed.

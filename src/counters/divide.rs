@@ -54,8 +54,9 @@ impl Counters {
     /// The counters of the lower and the upper child, whose configurations are from [`CountersConfig::of_children`]. Open
     /// scans end. After a restore, [`Counters::end_replay`] must have been called.
     #[must_use]
-    pub fn divide(self, children: &[CountersConfig; 2]) -> [Counters; 2] {
+    pub fn divide(mut self, children: &[CountersConfig; 2]) -> [Counters; 2] {
         debug_assert!(self.recent_at_end.is_none(), "the replay over a checkpoint has ended");
+        self.recent.prepare_division(&self.table);
         let tables = self.table.divide(children);
         let [lower, upper] = self.recent.divide(children, tables[1].totals().sum);
         let child = |table, recent, config| Counters {

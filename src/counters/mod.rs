@@ -105,6 +105,8 @@ pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{FRAME_BYTES, Frame, FrameSource, Pool};
 pub use range::RangeRead;
 pub use recent::RecentTop;
+#[cfg(test)]
+pub(crate) use recent::take_members_read;
 pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
 pub(crate) use top::candidates_per_large_table;
@@ -549,6 +551,30 @@ impl Counters {
     #[must_use]
     pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
         self.recent.top(&self.table, k, window)
+    }
+
+    /// Whether [`Counters::run_trend_step`] has work.
+    #[must_use]
+    pub fn has_trend_work(&self) -> bool {
+        self.recent.has_deferred_work()
+    }
+
+    /// Whether that work includes a merge, which [`Counters::slices`] and [`Counters::divide`] would finish at once.
+    #[must_use]
+    pub fn is_merging_trends(&self) -> bool {
+        self.recent.is_merging()
+    }
+
+    /// Does one step of the work that the trends have deferred. It changes no answer. Returns
+    /// [`Counters::take_trend_work`].
+    pub fn run_trend_step(&mut self) -> usize {
+        self.recent.run_step(&self.table);
+        self.take_trend_work()
+    }
+
+    /// The work for trends since the last call. A unit takes about as long as an increment in a batch.
+    pub fn take_trend_work(&mut self) -> usize {
+        self.recent.take_work()
     }
 
     /// Forgets all increases so far: time windows begin again with the last entry.

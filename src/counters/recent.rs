@@ -32,9 +32,11 @@
 //! them lack a key.
 //!
 //! **Replicas** have the same slices, because everything here depends on log entries alone, and never on the order of a
-//! hash table: keys with equal rises stay or leave together.
+//! hash table: keys with equal rises stay or leave together. Merging and packing are done later, in steps (`deferred`),
+//! but with the same result.
 
 mod checkpoint;
+mod deferred;
 mod dips;
 mod divide;
 mod packed;
@@ -44,6 +46,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -52,8 +55,12 @@ use super::table::{EntryRef, MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
+use deferred::{PendingMerges, SEQUENTIAL_PER_UNIT};
 use dips::WindowStart;
-use packed::{KeyList, PackedMembers};
+use divide::Division;
+#[cfg(test)]
+pub(crate) use packed::take_members_read;
+use packed::{KeyList, Members};
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
@@ -96,14 +103,15 @@ struct ClosedSlice {
     /// Keys that are no members rose by at most this.
     floor: u64,
     /// In ascending order.
-    members: PackedMembers,
+    members: Members,
 }
 
 /// The present minute.
+#[derive(Clone)]
 struct OpenSlice {
     start: UnixSeconds,
     sum_before: i128,
-    members: HashTable<SliceMember>,
+    members: Rc<HashTable<SliceMember>>,
     boundary: u64,
 }
 
@@ -134,7 +142,8 @@ pub struct RecentTop {
     pub total: i128,
 }
 
-/// The sketch of one table of counters.
+/// The sketch of one table of counters. A clone shares the slices, and copies them on write.
+#[derive(Clone)]
 pub(super) struct Recent {
     /// Members of the open slice, at most.
     members_max: usize,
@@ -142,7 +151,7 @@ pub(super) struct Recent {
     open: Option<OpenSlice>,
     /// The open slice looks at changes above this bit: log2 of `step`.
     step_bits: u32,
-    rings: [Ring; SPANS.len()],
+    rings: Rc<[Ring; SPANS.len()]>,
     /// The keys of the members in `rings`.
     keys: KeyList,
     /// Whether there were counts before the first slice.
@@ -155,9 +164,18 @@ pub(super) struct Recent {
     closed_bytes: usize,
     /// During the replay of a checkpoint nothing is noted, because the state at its end replaces all this.
     is_paused: bool,
+    /// The merges that are not finished.
+    pending: Option<Box<PendingMerges>>,
+    /// Set from a split until the child has taken its share.
+    division: Option<Division>,
+    /// Whether `keys` may have keys of dropped slices or of other shards.
+    has_unused_keys: bool,
+    /// For [`Recent::take_work`].
+    work: usize,
 }
 
 /// How a key changed in a window.
+#[derive(Clone)]
 struct Risen {
     key: MemberHashes,
     entry_ref: Option<EntryRef>,
@@ -192,6 +210,10 @@ impl Recent {
             second: UnixSeconds(0),
             closed_bytes: 0,
             is_paused: false,
+            pending: None,
+            division: None,
+            has_unused_keys: false,
+            work: 0,
         }
     }
 
@@ -224,6 +246,11 @@ impl Recent {
     /// Whether a change of a count may have to be noted. This is the check on the hot path before [`Recent::changed`].
     #[inline]
     pub(super) fn concerns(&self, old: i64, new: i64) -> bool {
+        self.concerns_open_slice(old, new) || self.is_merging()
+    }
+
+    #[inline]
+    fn concerns_open_slice(&self, old: i64, new: i64) -> bool {
         new < old || (old ^ new) >> self.step_bits != 0 && !self.is_within_boundary(new)
     }
 
@@ -241,6 +268,7 @@ impl Recent {
         if self.is_paused || self.open.as_ref().is_some_and(|open| minute_of(open.start) == start) {
             return;
         }
+        self.take_share();
         match self.open.take() {
             Some(open) => self.close(table, &open),
             None => self.has_past = table.len() > 0,
@@ -249,18 +277,26 @@ impl Recent {
         // Without knowledge of what was before, the first slice begins with its first entry.
         let is_first = self.rings[0].slices.is_empty() && self.has_past;
         let start = if is_first { self.second } else { start };
-        self.open = Some(OpenSlice { start, sum_before, members: HashTable::new(), boundary: 0 });
+        self.open = Some(OpenSlice { start, sum_before, members: Rc::default(), boundary: 0 });
         self.step_bits = 0;
     }
 
     /// Notes that the count of a key has changed. A key without an entry counts as 0.
     #[cold]
     pub(super) fn changed(&mut self, table: &Table, hash: KeyHash, key: &[u8], old: i64, new: i64) {
+        self.take_share();
+        if self.is_merging() {
+            self.save_old_count(table, table.member_hashes(hash, key), old);
+            if !self.concerns_open_slice(old, new) {
+                return;
+            }
+        }
+
         self.lowest = self.lowest.min(new);
         let Some(open) = self.open.as_mut().filter(|_| !self.is_paused) else { return };
         if new < old {
             let key = table.member_hashes(hash, key);
-            let known = open.members.find_mut(key.second(), |member| member.key == key);
+            let known = open.members_mut(&mut self.work).find_mut(key.second(), |member| member.key == key);
             if let Some(member) = known.filter(|_| !mutant!("falls-not-noted-in-slices")) {
                 (member.low, member.high) = (member.low.min(new), member.high.min(new));
             }
@@ -275,57 +311,58 @@ impl Recent {
         let unseen = if mutant!("slices-forget-what-they-missed") { 0 } else { unseen };
         let key = table.member_hashes(hash, key);
         let same = |member: &SliceMember| member.key == key;
-        if let Entry::Vacant(place) = open.members.entry(key.second(), same, |member| member.key.second()) {
+        let members = open.members_mut(&mut self.work);
+        if let Entry::Vacant(place) = members.entry(key.second(), same, |member| member.key.second()) {
             place.insert(SliceMember { key, low: old.wrapping_sub(unseen as i64), high: old });
             if open.members.len() > self.members_max {
+                self.work += open.members.len();
                 open.drop_members(table);
                 self.step_bits = self.step_bits.max(open.step_bits(self.second));
             }
         }
     }
 
-    /// Closes a slice, and merges closed ones into a longer one where that is due.
+    /// Closes a slice, and begins to merge closed ones into a longer one where that is due.
     fn close(&mut self, table: &Table, open: &OpenSlice) {
-        let mut merge = Merge::default();
-        merge.add(open.floor(self.step_bits), open.members.iter().copied());
-        let closed = self.closed_slice(table, merge, open.start, open.sum_before);
+        let (members, floor) = open.best(table, self.step_bits, self.members_max / CLOSED_DIVISOR);
+        let members = Members::Plain(members.into());
+        let minute = ClosedSlice { start: open.start, sum_before: open.sum_before, floor, members };
+        self.work += open.members.len();
         self.step_bits = NO_STEP;
-        self.rings[0].slices.push_back(closed);
-        for length in 1..SPANS.len() {
-            let (span, kept) = (SPANS[length].0, SPANS[length - 1].1);
-            let ring = &self.rings[length - 1];
-            let unmerged = ring.slices.len() - ring.merged;
-            let Some(first) = ring.slices.get(ring.merged) else { break };
-            // Clocks that jump make more slices than there is time.
-            if first.start.0 / span == self.second.0 / span && unmerged < kept {
-                break;
+        self.push_slice(0, minute);
+
+        // The last hour has left work only if the clock has jumped, or if no background work has run.
+        if self.due_merge(1).is_some() {
+            while self.is_merging() || self.has_unused_keys {
+                self.run_step(table);
             }
-            let mut merge = Merge::default();
-            for slice in ring.slices.range(ring.merged..).rev() {
-                merge.add(slice.floor, self.keys.unpack(&slice.members));
-            }
-            let closed = self.closed_slice(table, merge, first.start, first.sum_before);
-            self.rings[length - 1].merge_all(kept);
-            self.rings[length].slices.push_back(closed);
+            self.has_unused_keys = true;
         }
-        self.rings[SPANS.len() - 1].merge_all(SPANS[SPANS.len() - 1].1);
-        // Slices are dropped only when the minutes are merged.
-        if self.rings[0].merged == self.rings[0].slices.len() {
-            self.retain_keys(|_| true);
+
+        // The rings change now. Only the members and the floor of the longer slice come later.
+        for ring in 1..SPANS.len() {
+            let Some(longer) = self.due_merge(ring) else { break };
+            self.begin_merge(ring);
+            Rc::make_mut(&mut self.rings)[ring - 1].merge_all(SPANS[ring - 1].1);
+            self.push_slice(ring, longer);
         }
+        Rc::make_mut(&mut self.rings)[SPANS.len() - 1].merge_all(SPANS[SPANS.len() - 1].1);
         self.count_closed_bytes();
     }
 
-    /// Makes one closed slice of merged slices.
-    fn closed_slice(&mut self, table: &Table, merge: Merge, start: UnixSeconds, sum_before: i128) -> ClosedSlice {
-        let (members, floor) = merge.best(table, self.lowest, self.members_max / CLOSED_DIVISOR);
-        ClosedSlice { start, sum_before, floor, members: self.keys.pack(&[members]).remove(0) }
+    /// The next slice of a ring, still without members, if the shorter slices are due to be merged into it.
+    fn due_merge(&self, ring: usize) -> Option<ClosedSlice> {
+        let shorter = &self.rings[ring - 1];
+        let &ClosedSlice { start, sum_before, .. } = shorter.slices.get(shorter.merged)?;
+        let is_over = start.0 / SPANS[ring].0 != self.second.0 / SPANS[ring].0;
+        // Clocks that jump make more slices than there is time.
+        let is_full = shorter.slices.len() - shorter.merged >= SPANS[ring - 1].1;
+        (is_over || is_full).then_some(ClosedSlice { start, sum_before, floor: 0, members: Members::Merging })
     }
 
-    /// Removes unwanted keys from the closed slices, and forgets the keys of dropped slices.
-    fn retain_keys(&mut self, is_wanted: impl Fn(MemberHashes) -> bool) {
-        let slices = self.rings.iter_mut().flat_map(|ring| &mut ring.slices);
-        self.keys.retain(slices.map(|slice| &mut slice.members).collect(), is_wanted);
+    fn push_slice(&mut self, ring: usize, slice: ClosedSlice) {
+        self.pack_newest(ring);
+        Rc::make_mut(&mut self.rings)[ring].slices.push_back(slice);
     }
 
     fn count_closed_bytes(&mut self) {
@@ -336,6 +373,9 @@ impl Recent {
     /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late was
     /// rarely near the floor of the slices before.
     pub(super) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
+        if self.division.is_some() {
+            return self.finished(table).top(table, k, window);
+        }
         let from = *window.start();
         let Some(open) = &self.open else {
             let since = if table.len() == 0 { from } else { UnixSeconds(u64::MAX) };
@@ -343,11 +383,14 @@ impl Recent {
         };
         let mut merge = Merge::default();
         let (mut since, mut sum_before) = (from, table.totals().sum);
-        let mut start = WindowStart::find(&self.rings, minute_of(open.start), &window);
+        let mut start = WindowStart::find(&self.rings[..], minute_of(open.start), &window);
         if start.admits(minute_of(open.start)) {
             merge.add(open.floor(self.step_bits), open.members.iter().copied());
             sum_before = open.sum_before;
             let (closed, is_whole) = self.closed_since(from, &start);
+            if closed.iter().any(|slice| matches!(slice.members, Members::Merging)) {
+                return self.finished(table).top(table, k, window);
+            }
             for slice in &closed {
                 merge.add(slice.floor, self.keys.unpack(&slice.members));
                 sum_before = slice.sum_before;
@@ -357,7 +400,7 @@ impl Recent {
             }
         }
         let total = table.totals().sum - sum_before;
-        let (mut risen, floor) = merge.finish(table, self.lowest);
+        let (mut risen, floor) = merge.finish(table, self.lowest, |_| None);
         risen.retain(|one| one.entry_ref.is_some() && one.rise_max > floor);
         let key = |one: &Risen| one.entry_ref.map_or([][..].into(), |entry_ref| table.key(entry_ref));
         let shown = |one: &Risen| i64::try_from(one.rise).unwrap_or(i64::MAX);
@@ -377,6 +420,14 @@ impl Recent {
             top.errors.push(one.rise_max.saturating_sub(shown(one).unsigned_abs()));
         }
         top
+    }
+
+    /// A copy whose slices can all be read.
+    fn finished(&self, table: &Table) -> Recent {
+        let mut copy = self.clone();
+        copy.take_share();
+        copy.finish_merges(table);
+        copy
     }
 
     /// The closed slices since a time, the newest first. Also whether nothing is missing before the oldest of them.
@@ -402,7 +453,8 @@ impl Recent {
 
     /// Bytes allocated.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.closed_bytes + self.open.as_ref().map_or(0, |open| open.members.allocation_size())
+        let pending_bytes = self.pending.as_ref().map_or(0, |pending| pending.heap_bytes());
+        self.closed_bytes + pending_bytes + self.open.as_ref().map_or(0, |open| open.members.allocation_size())
     }
 }
 
@@ -422,19 +474,78 @@ impl OpenSlice {
         step.clamp(1, (self.boundary / 2).max(1)).ilog2()
     }
 
+    /// The members, to change them. They are copied first if a checkpoint shares them, which adds to `work`.
+    fn members_mut(&mut self, work: &mut usize) -> &mut HashTable<SliceMember> {
+        if Rc::strong_count(&self.members) > 1 {
+            *work += self.members.len() / SEQUENTIAL_PER_UNIT;
+        }
+        Rc::make_mut(&mut self.members)
+    }
+
+    /// How each member changed, in no particular order.
+    fn risen(&self, table: &Table) -> Vec<Risen> {
+        let keys: Vec<MemberHashes> = self.members.iter().map(|member| member.key).collect();
+        let risen = |(&SliceMember { key, low, high }, entry_ref): (&SliceMember, Option<EntryRef>)| {
+            let count = entry_ref.map_or(0, |entry_ref| table.entry(entry_ref).count);
+            Risen { key, entry_ref, low, high, rise: rise(count, high), rise_max: rise(count, low) }
+        };
+        self.members.iter().zip(table.look_up(&keys)).map(risen).collect()
+    }
+
+    /// Like [`best`]. Looks up no count if there is room for all members.
+    fn best(&self, table: &Table, step_bits: u32, members_max: usize) -> (Vec<SliceMember>, u64) {
+        if self.members.len() > members_max {
+            return best(self.risen(table), self.floor(step_bits), members_max);
+        }
+        (self.sorted_members(), self.floor(step_bits))
+    }
+
+    fn sorted_members(&self) -> Vec<SliceMember> {
+        let mut members: Vec<SliceMember> = self.members.iter().copied().collect();
+        members.sort_unstable();
+        members
+    }
+
     /// Drops the members that rose least, about half of them.
     fn drop_members(&mut self, table: &Table) {
-        let members: Vec<SliceMember> = self.members.drain().collect();
-        let keys: Vec<MemberHashes> = members.iter().map(|member| member.key).collect();
-        let counts = table.look_up(&keys).into_iter().map(|found| found.map_or(0, |at| table.entry(at).count));
-        let rises: Vec<u64> = counts.zip(&members).map(|(count, member)| rise(count, member.low)).collect();
-        let mut sorted = rises.clone();
-        let (_, middle, _) = sorted.select_nth_unstable(rises.len() / 2);
-        self.boundary = self.boundary.max(*middle);
-        for (member, _) in members.into_iter().zip(rises).filter(|(_, rise)| *rise > self.boundary) {
-            self.members.insert_unique(member.key.second(), member, |member| member.key.second());
+        let mut risen = self.risen(table);
+        let half = risen.len() / 2;
+        let (_, middle, _) = risen.select_nth_unstable_by_key(half, |one| one.rise_max);
+        self.boundary = self.boundary.max(middle.rise_max);
+
+        let members = Rc::make_mut(&mut self.members);
+        members.clear();
+        for one in risen.iter().filter(|one| one.rise_max > self.boundary) {
+            members.insert_unique(one.key.second(), one.member(), |member| member.key.second());
         }
     }
+}
+
+impl Risen {
+    fn member(&self) -> SliceMember {
+        SliceMember { key: self.key, low: self.low, high: self.high }
+    }
+}
+
+/// Keeps the `keys_max` keys that may have risen most. Ties are broken in any way.
+fn keep_highest(risen: &mut Vec<Risen>, keys_max: usize) {
+    if risen.len() > keys_max {
+        risen.select_nth_unstable_by_key(keys_max, |one| Reverse(one.rise_max));
+        risen.truncate(keys_max);
+    }
+}
+
+/// At most `members_max` members that rose most, in ascending order, and the floor of the other keys.
+fn best(mut risen: Vec<Risen>, mut floor: u64, members_max: usize) -> (Vec<SliceMember>, u64) {
+    if risen.len() > members_max {
+        let (_, highest_left, _) = risen.select_nth_unstable_by_key(members_max, |one| Reverse(one.rise_max));
+        let highest_left = highest_left.rise_max;
+        risen.retain(|one| one.rise_max > highest_left);
+        floor = if mutant!("floors-without-dropped-members") { floor } else { floor.max(highest_left) };
+    }
+    let mut members: Vec<SliceMember> = risen.iter().map(Risen::member).collect();
+    members.sort_unstable();
+    (members, floor)
 }
 
 impl Ring {
@@ -458,6 +569,7 @@ struct Merge {
     keys: HashTable<MergedKey>,
     /// The sum of the floors.
     floors: u128,
+    members_added: usize,
 }
 
 struct MergedKey {
@@ -476,6 +588,7 @@ impl Merge {
     fn add(&mut self, floor: u64, members: impl Iterator<Item = SliceMember>) {
         let (before, after) = (self.floors, self.floors + u128::from(floor));
         for SliceMember { key, low, high } in members {
+            self.members_added += 1;
             match self.keys.entry(key.second(), |known| known.key == key, |known| known.key.second()) {
                 Entry::Occupied(mut known) => {
                     let known = known.get_mut();
@@ -491,34 +604,26 @@ impl Merge {
         self.floors = after;
     }
 
-    /// How each key changed, in no particular order, and by how much all others rose at most.
-    fn finish(mut self, table: &Table, lowest: i64) -> (Vec<Risen>, u64) {
+    /// How each key changed, in no particular order, and by how much all others rose at most. `old_count` returns the
+    /// count at the end of the newest slice, if that is not the present one.
+    fn finish(
+        mut self,
+        table: &Table,
+        lowest: i64,
+        old_count: impl Fn(MemberHashes) -> Option<i64>,
+    ) -> (Vec<Risen>, u64) {
         self.keys.iter_mut().for_each(|known| known.lacks(self.floors));
         let merged: Vec<MergedKey> = self.keys.drain().collect();
         let keys: Vec<MemberHashes> = merged.iter().map(|known| known.key).collect();
         let found = table.look_up(&keys);
         let risen = merged.iter().zip(found).map(|(known, entry_ref)| {
-            let count = entry_ref.map_or(0, |entry_ref| table.entry(entry_ref).count);
+            let present = entry_ref.map_or(0, |entry_ref| table.entry(entry_ref).count);
+            let count = old_count(known.key).unwrap_or(present);
             let low = known.low.min(i128::from(count) - known.unseen as i128).max(i128::from(lowest)) as i64;
             let high = known.high.min(count);
             Risen { key: known.key, entry_ref, low, high, rise: rise(count, high), rise_max: rise(count, low) }
         });
         (risen.collect(), u64::try_from(self.floors).unwrap_or(u64::MAX))
-    }
-
-    /// At most `members_max` members that rose most, in ascending order, and the floor of the other keys.
-    fn best(self, table: &Table, lowest: i64, members_max: usize) -> (Vec<SliceMember>, u64) {
-        let (mut risen, mut floor) = self.finish(table, lowest);
-        if risen.len() > members_max {
-            let (_, highest_left, _) = risen.select_nth_unstable_by_key(members_max, |one| Reverse(one.rise_max));
-            let highest_left = highest_left.rise_max;
-            risen.retain(|one| one.rise_max > highest_left);
-            floor = if mutant!("floors-without-dropped-members") { floor } else { floor.max(highest_left) };
-        }
-        let member = |one: &Risen| SliceMember { key: one.key, low: one.low, high: one.high };
-        let mut members: Vec<SliceMember> = risen.iter().map(member).collect();
-        members.sort_unstable();
-        (members, floor)
     }
 }
 

@@ -424,7 +424,11 @@ impl Store {
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.cluster.map().routing_seed;
         let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
-        if replica.machine.counting().is_some_and(|shard| shard.tables.has_memory_to_free()) {
+        if replica
+            .machine
+            .counting()
+            .is_some_and(|shard| shard.tables.has_memory_to_free() || shard.tables.has_trend_work())
+        {
             self.checkpoints.unfinished_tables.insert(replica.shard);
         }
         self.memory.update(replica);

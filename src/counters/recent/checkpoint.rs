@@ -1,10 +1,13 @@
 //! Saves the sketch of recent rises to a checkpoint, and restores it.
 
+use std::iter;
+use std::rc::Rc;
+
 use hashbrown::HashTable;
 
-use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, Recent, Ring, SPANS, SliceMember};
+use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, Recent, SPANS, SliceMember};
 use crate::archive::SlicePiece;
-use crate::counters::table::MemberHashes;
+use crate::counters::table::{MemberHashes, Table};
 use crate::types::ids::{KeyHash, UnixSeconds};
 
 /// A ring never has more slices than this.
@@ -52,7 +55,16 @@ fn of_closed(keys: &KeyList, length: usize, slice: &ClosedSlice) -> SlicePiece {
 
 impl Recent {
     /// The sketch as it is now, the open slice first. Nothing if there was no entry with a time yet.
-    pub(in crate::counters) fn pieces(&self) -> impl Iterator<Item = SlicePiece> + use<> {
+    ///
+    /// The call takes constant time, unless a merge is not finished. The iterator unpacks a slice at a time.
+    pub(in crate::counters) fn pieces(&self, table: &Table) -> impl Iterator<Item = SlicePiece> + use<> {
+        let mut copy = self.clone();
+        copy.finish_merges(table);
+        iter::once(copy).flat_map(Recent::into_pieces)
+    }
+
+    fn into_pieces(mut self) -> impl Iterator<Item = SlicePiece> {
+        self.take_share();
         let open = self.open.as_ref().map(|open| {
             let mut piece = SlicePiece {
                 start: open.start.0,
@@ -67,17 +79,15 @@ impl Recent {
                 dropped: self.rings.each_ref().map(|ring| u8::from(ring.has_dropped)),
                 ..SlicePiece::default()
             };
-            let mut members: Vec<SliceMember> = open.members.iter().copied().collect();
-            members.sort_unstable();
-            members.iter().for_each(|member| piece.push(member));
+            open.sorted_members().iter().for_each(|member| piece.push(member));
             piece
         });
-        let of_ring =
-            |(at, ring): (usize, &Ring)| ring.slices.iter().map(move |slice| (at + 1, slice.clone())).collect();
-        let closed: Vec<Vec<_>> = self.rings.iter().enumerate().map(of_ring).collect();
-        let keys = self.keys.clone();
-        open.into_iter()
-            .chain(closed.into_iter().flatten().map(move |(length, slice)| of_closed(&keys, length, &slice)))
+        let Recent { rings, keys, .. } = self;
+        let places = (0..SPANS.len()).flat_map(|ring| (0..rings[ring].slices.len()).map(move |slice| (ring, slice)));
+        let places: Vec<(usize, usize)> = places.collect();
+        let closed =
+            places.into_iter().map(move |(ring, slice)| of_closed(&keys, ring + 1, &rings[ring].slices[slice]));
+        open.into_iter().chain(closed)
     }
 
     /// The opposite of [`Recent::pieces`].
@@ -97,7 +107,7 @@ impl Recent {
             open: Some(OpenSlice {
                 start: UnixSeconds(head.start),
                 sum_before: head.sum_before(),
-                members,
+                members: Rc::new(members),
                 boundary: head.floor,
             }),
             step_bits: head.step_bits,
@@ -106,10 +116,11 @@ impl Recent {
             second: UnixSeconds(head.last_second),
             ..Recent::new(members_max)
         };
+        let rings = Rc::make_mut(&mut recent.rings);
         let mut before = 0;
         let members = closed.iter().map(SlicePiece::members).collect::<Result<Vec<_>, _>>()?;
         for (piece, members) in closed.iter().zip(recent.keys.pack(&members)) {
-            let ring = usize::from(piece.length).checked_sub(1).and_then(|at| recent.rings.get_mut(at));
+            let ring = usize::from(piece.length).checked_sub(1).and_then(|at| rings.get_mut(at));
             let ring = ring.filter(|ring| piece.length >= before && ring.slices.len() < SLICES_MAX);
             let slice = ClosedSlice {
                 start: UnixSeconds(piece.start),
@@ -120,7 +131,7 @@ impl Recent {
             ring.ok_or("there are too many slices, or they are out of order")?.slices.push_back(slice);
             before = piece.length;
         }
-        for (ring, (merged, dropped)) in recent.rings.iter_mut().zip(head.merged.into_iter().zip(head.dropped)) {
+        for (ring, (merged, dropped)) in rings.iter_mut().zip(head.merged.into_iter().zip(head.dropped)) {
             (ring.merged, ring.has_dropped) = (merged as usize, dropped != 0);
             if ring.merged > ring.slices.len() {
                 return Err("more slices were merged than there are");

@@ -4,39 +4,80 @@
 //!
 //! Each child's share of the sum at the beginning of a slice is unknown. So the upper child takes its present sum for all
 //! slices, and the lower child the rest. The totals of a window are then right for both together.
+//!
+//! The split itself copies nothing. A child takes its share before it first changes or reads the sketch, and skips the
+//! packed members of its sibling until they are removed in the background.
+
+use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use hashbrown::HashTable;
 
-use super::{OpenSlice, Recent, SliceMember};
+use super::deferred::SEQUENTIAL_PER_UNIT;
+use super::{CLOSED_DIVISOR, Recent};
 use crate::counters::CountersConfig;
+use crate::counters::table::Table;
 use crate::mutant::mutant;
+use crate::types::ids::KeyHash;
+
+/// What a child owns of its parent's sketch.
+#[derive(Clone)]
+pub(super) struct Division {
+    hashes: RangeInclusive<KeyHash>,
+    is_upper: bool,
+    /// The sum of the upper child's counts at the split.
+    upper_sum: i128,
+}
+
+impl Division {
+    /// The child's share of the sum at the beginning of a slice.
+    fn share(&self, sum: i128) -> i128 {
+        match self.is_upper {
+            _ if mutant!("window-sums-not-divided") => sum,
+            true => self.upper_sum,
+            false => sum.saturating_sub(self.upper_sum),
+        }
+    }
+}
 
 impl Recent {
-    /// The sketches of the lower and the upper child. `upper_sum` is the sum of the upper child's counts.
-    pub(in crate::counters) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Recent; 2] {
-        let upper_sum = if mutant!("window-sums-not-divided") { None } else { Some(upper_sum) };
-        [
-            self.of_child(&children[0], |sum| sum.saturating_sub(upper_sum.unwrap_or(0))),
-            self.of_child(&children[1], |sum| upper_sum.unwrap_or(sum)),
-        ]
+    /// Finishes the deferred work that cannot wait until after a split: a merge needs the counts of both children.
+    pub(in crate::counters) fn prepare_division(&mut self, table: &Table) {
+        self.take_share();
+        self.finish_merges(table);
     }
 
-    fn of_child(&self, config: &CountersConfig, share: impl Fn(i128) -> i128) -> Recent {
-        let is_own = |member: &&SliceMember| config.hashes.contains(&member.key.hash);
-        let open = self.open.as_ref().map(|open| {
+    /// The sketches of the lower and the upper child. `upper_sum` is the sum of the upper child's counts.
+    pub(in crate::counters) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Recent; 2] {
+        assert!(self.division.is_none() && !self.is_merging(), "a division is prepared");
+        let child = |config: &CountersConfig, is_upper| Recent {
+            members_max: config.sketch_members_max.max(CLOSED_DIVISOR),
+            division: self.open.is_some().then(|| Division { hashes: config.hashes.clone(), is_upper, upper_sum }),
+            // The children share this memory.
+            closed_bytes: self.closed_bytes / 2,
+            work: if is_upper { 0 } else { self.work },
+            ..self.clone()
+        };
+        [child(&children[0], false), child(&children[1], true)]
+    }
+
+    /// Takes the child's share of the sums and of the open slice, if the sketch is still that of the parent.
+    pub(super) fn take_share(&mut self) {
+        let Some(division) = self.division.take() else { return };
+        if let Some(open) = &mut self.open {
             let mut members = HashTable::new();
-            for member in open.members.iter().filter(is_own) {
+            for member in open.members.iter().filter(|member| division.hashes.contains(&member.key.hash)) {
                 members.insert_unique(member.key.second(), *member, |member| member.key.second());
             }
-            OpenSlice { sum_before: share(open.sum_before), members, ..*open }
-        });
-        let members_max = Recent::new(config.sketch_members_max).members_max;
-        let mut child = Recent { members_max, open, rings: self.rings.clone(), keys: self.keys.clone(), ..*self };
-        for slice in child.rings.iter_mut().flat_map(|ring| &mut ring.slices) {
-            slice.sum_before = share(slice.sum_before);
+            self.work += open.members.len() / SEQUENTIAL_PER_UNIT;
+            open.members = Rc::new(members);
+            open.sum_before = division.share(open.sum_before);
         }
-        child.retain_keys(|key| config.hashes.contains(&key.hash));
-        child.count_closed_bytes();
-        child
+        for slice in Rc::make_mut(&mut self.rings).iter_mut().flat_map(|ring| &mut ring.slices) {
+            slice.sum_before = division.share(slice.sum_before);
+            self.work += 1;
+        }
+        self.keys.restrict(division.hashes);
+        self.has_unused_keys = true;
     }
 }

@@ -8,20 +8,42 @@
 //!
 //! That is 3 to 6 bytes with counts below a million. The numbers appear in no file and no answer.
 
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
 
 use hashbrown::HashTable;
 
 use super::SliceMember;
 use crate::counters::table::MemberHashes;
+use crate::types::ids::KeyHash;
 
 /// The keys of a table's closed slices, by number. A clone is cheap, and does not see later changes.
 #[derive(Clone, Default)]
-pub(super) struct KeyList(Arc<Vec<MemberHashes>>);
+pub(super) struct KeyList {
+    keys: Rc<Vec<MemberHashes>>,
+    /// After a split: the hashes of the shard. Members with other hashes are skipped until [`KeyList::compact`] removes
+    /// them.
+    own_hashes: Option<RangeInclusive<KeyHash>>,
+}
 
 /// The members of a closed slice. A clone is cheap.
 #[derive(Clone)]
-pub(super) struct PackedMembers(Arc<[u8]>);
+pub(super) enum Members {
+    /// Not known yet: the merge that selects them is not finished.
+    Merging,
+    /// Not packed yet.
+    Plain(Rc<[SliceMember]>),
+    Packed(Rc<[u8]>),
+}
+
+/// A position in [`Members`]. The default is the beginning.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ReadPosition {
+    /// In plain members or in packed bytes.
+    offset: usize,
+    /// The number of the last packed key.
+    number: i64,
+}
 
 /// A member with the number of its key.
 struct Numbered {
@@ -33,12 +55,12 @@ struct Numbered {
 impl KeyList {
     /// Packs the members of slices, in their order, and adds the keys that are new. It reads the whole list once: an index would
     /// save little time, and take memory.
-    pub(super) fn pack(&mut self, slices: &[Vec<SliceMember>]) -> Vec<PackedMembers> {
+    pub(super) fn pack(&mut self, slices: &[Vec<SliceMember>]) -> Vec<Members> {
         let mut numbers: HashTable<(MemberHashes, Option<usize>)> = HashTable::new();
         for &SliceMember { key, .. } in slices.iter().flatten() {
             numbers.entry(key.second(), |known| known.0 == key, |known| known.0.second()).or_insert((key, None));
         }
-        for (number, key) in self.0.iter().enumerate() {
+        for (number, key) in self.keys.iter().enumerate() {
             if let Some(known) = numbers.find_mut(key.second(), |known| known.0 == *key) {
                 known.1 = Some(number);
             }
@@ -48,69 +70,142 @@ impl KeyList {
             let known = numbers.find_mut(key.second(), |known| known.0 == key).expect("it was inserted above");
             let number = *known.1.get_or_insert_with(|| {
                 new_keys.push(key);
-                self.0.len() + new_keys.len() - 1
+                self.keys.len() + new_keys.len() - 1
             });
             Numbered { number, low, high }
         };
         let packed = slices.iter().map(|members| members.iter().map(&mut numbered).collect()).collect();
         if !new_keys.is_empty() {
-            let keys = Arc::make_mut(&mut self.0);
+            let keys = Rc::make_mut(&mut self.keys);
             keys.reserve_exact(new_keys.len());
             keys.extend(new_keys);
         }
         packed
     }
 
-    pub(super) fn unpack(&self, members: &PackedMembers) -> impl Iterator<Item = SliceMember> {
-        members.iter().map(|Numbered { number, low, high }| SliceMember { key: self.0[number], low, high })
+    pub(super) fn unpack(&self, members: &Members) -> impl Iterator<Item = SliceMember> {
+        let mut position = ReadPosition::default();
+        std::iter::from_fn(move || self.read(members, &mut position))
     }
 
-    /// Removes the keys that are in no slice or are not wanted, with their members. `slices` are all that use the list.
-    pub(super) fn retain(&mut self, slices: Vec<&mut PackedMembers>, is_wanted: impl Fn(MemberHashes) -> bool) {
-        let mut is_used = vec![false; self.0.len()];
-        slices.iter().flat_map(|members| members.iter()).for_each(|member| is_used[member.number] = true);
+    /// Reads the next member, and advances the position.
+    #[inline]
+    pub(super) fn read(&self, members: &Members, position: &mut ReadPosition) -> Option<SliceMember> {
+        loop {
+            let member = match members {
+                Members::Merging => unreachable!("a merge is finished before its slice is read"),
+                Members::Plain(plain) => {
+                    let member = *plain.get(position.offset)?;
+                    position.offset += 1;
+                    member
+                }
+                Members::Packed(bytes) => {
+                    let Numbered { number, low, high } = read_packed(bytes, position)?;
+                    SliceMember { key: self.keys[number], low, high }
+                }
+            };
+            if self.is_own(member.key) {
+                return Some(member);
+            }
+        }
+    }
+
+    /// Skips the members with other hashes from now on.
+    pub(super) fn restrict(&mut self, hashes: RangeInclusive<KeyHash>) {
+        self.own_hashes = Some(hashes);
+    }
+
+    fn is_own(&self, key: MemberHashes) -> bool {
+        self.own_hashes.as_ref().is_none_or(|hashes| hashes.contains(&key.hash))
+    }
+
+    /// Removes the keys that are in no slice or belong to another shard, with their members. `slices` are all that use
+    /// the list, and are packed. Returns how many keys and members it has visited.
+    pub(super) fn compact(&mut self, slices: Vec<&mut Members>) -> usize {
+        let mut visited = self.keys.len();
+        let mut is_used = vec![false; self.keys.len()];
+        for member in slices.iter().flat_map(|members| members.numbered()) {
+            is_used[member.number] = true;
+            visited += 1;
+        }
+
         let mut keys = Vec::new();
         let new_number = |(&key, is_used): (&MemberHashes, bool)| {
-            (is_used && is_wanted(key)).then(|| {
+            (is_used && self.is_own(key)).then(|| {
                 keys.push(key);
                 keys.len() - 1
             })
         };
-        let numbers: Vec<Option<usize>> = self.0.iter().zip(is_used).map(new_number).collect();
-        if keys.len() == self.0.len() {
-            return;
+        let numbers: Vec<Option<usize>> = self.keys.iter().zip(is_used).map(new_number).collect();
+        self.own_hashes = None;
+        if keys.len() == self.keys.len() {
+            return visited;
         }
+
+        let renumbered = |old: Numbered| Some(Numbered { number: numbers[old.number]?, ..old });
         for members in slices {
-            *members =
-                members.iter().filter_map(|old| Some(Numbered { number: numbers[old.number]?, ..old })).collect();
+            *members = members.numbered().filter_map(renumbered).collect();
         }
         keys.shrink_to_fit();
-        self.0 = Arc::new(keys);
+        self.keys = Rc::new(keys);
+        visited
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.0.capacity() * size_of::<MemberHashes>()
+        self.keys.capacity() * size_of::<MemberHashes>()
     }
 }
 
-impl PackedMembers {
-    fn iter(&self) -> impl Iterator<Item = Numbered> {
-        let (mut rest, mut number) = (&self.0[..], 0);
-        std::iter::from_fn(move || {
-            number += take_varint(&mut rest)?;
-            let low = take_varint(&mut rest)?;
-            Some(Numbered { number: number as usize, low, high: low.wrapping_add(take_varint(&mut rest)?) })
-        })
+impl Members {
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(self, Members::Plain(_))
+    }
+
+    fn numbered(&self) -> impl Iterator<Item = Numbered> {
+        let Members::Packed(bytes) = self else { unreachable!("all slices are packed before keys are renumbered") };
+        let mut position = ReadPosition::default();
+        std::iter::from_fn(move || read_packed(bytes, &mut position))
     }
 
     /// Bytes allocated, with the two reference counts.
     pub(super) fn heap_bytes(&self) -> usize {
-        2 * size_of::<usize>() + self.0.len()
+        match self {
+            Members::Merging => 0,
+            Members::Plain(plain) => 2 * size_of::<usize>() + size_of_val(&plain[..]),
+            Members::Packed(bytes) => 2 * size_of::<usize>() + bytes.len(),
+        }
     }
 }
 
-impl FromIterator<Numbered> for PackedMembers {
-    fn from_iter<I: IntoIterator<Item = Numbered>>(members: I) -> PackedMembers {
+#[inline]
+fn read_packed(bytes: &[u8], position: &mut ReadPosition) -> Option<Numbered> {
+    let mut rest = &bytes[position.offset..];
+    let number = position.number + take_varint(&mut rest)?;
+    let low = take_varint(&mut rest)?;
+    let high = low.wrapping_add(take_varint(&mut rest)?);
+    *position = ReadPosition { offset: bytes.len() - rest.len(), number };
+    #[cfg(test)]
+    MEMBERS_READ.set(MEMBERS_READ.get() + 1);
+    Some(Numbered { number: number as usize, low, high })
+}
+
+#[cfg(test)]
+std::thread_local! {
+    static MEMBERS_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// How many packed members this thread has read since the last call.
+#[cfg(test)]
+pub(crate) fn take_members_read() -> usize {
+    MEMBERS_READ.take()
+}
+
+impl FromIterator<Numbered> for Members {
+    fn from_iter<I: IntoIterator<Item = Numbered>>(members: I) -> Members {
         let (mut bytes, mut last) = (Vec::new(), 0);
         for Numbered { number, low, high } in members {
             for value in [number as i64 - last, low, high.wrapping_sub(low)] {
@@ -118,7 +213,7 @@ impl FromIterator<Numbered> for PackedMembers {
             }
             last = number as i64;
         }
-        PackedMembers(bytes.into())
+        Members::Packed(bytes.into())
     }
 }
 
@@ -147,7 +242,6 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use crate::counters::recent::packed::*;
-    use crate::types::ids::KeyHash;
 
     #[test]
     fn any_counts_survive_packing_and_the_removal_of_other_keys() {
@@ -158,9 +252,10 @@ mod tests {
         let packed_old = keys.pack(std::slice::from_ref(&old)).remove(0);
         let snapshot = keys.clone();
         let mut packed_new = keys.pack(std::slice::from_ref(&new)).remove(0);
-        assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.0.len()), (new.clone(), 4));
-        keys.retain(vec![&mut packed_new], |key| key.hash != KeyHash(4));
-        assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.0.len()), (new[..2].to_vec(), 2));
+        assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.len()), (new.clone(), 4));
+        keys.restrict(KeyHash(0)..=KeyHash(4));
+        keys.compact(vec![&mut packed_new]);
+        assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.len()), (vec![new[0], new[2]], 2));
         assert_eq!(snapshot.unpack(&packed_old).collect::<Vec<_>>(), old);
     }
 }

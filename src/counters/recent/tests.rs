@@ -1,9 +1,13 @@
 //! The sketch of recent rises, compared with the whole history.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::archive::EnvelopeContent;
 use crate::counters::checkpoint::CountersRestore;
-use crate::counters::{Counters, CountersConfig, HashSecret, Increment, RecentTop};
+use crate::counters::{Counters, CountersConfig, HashSecret, Increment, RecentTop, take_members_read};
 use crate::mutant;
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::prng::Prng;
@@ -52,6 +56,11 @@ impl World {
     }
 
     fn entry(&mut self) {
+        self.entry_within(&(KeyHash(0)..=KeyHash(u64::MAX)));
+    }
+
+    /// An entry of the shard that owns `hashes`.
+    fn entry_within(&mut self, hashes: &RangeInclusive<KeyHash>) {
         self.second += self.prng.below(2 * self.pace);
         self.index += 1;
         self.counters.begin_entry(Index(self.index), Some(UnixSeconds(self.second)));
@@ -60,6 +69,9 @@ impl World {
         }
         for _ in 0..self.prng.below(8) {
             let key = format!("key {}", self.prng.below(self.keys)).into_bytes();
+            if !hashes.contains(&KeyHash::of(0, &key)) {
+                continue;
+            }
             let (old, delta) = (self.counts.get(&key).copied(), self.prng.below(self.spread) as i64);
             let (update, delta) = match self.prng.below(16) {
                 0 => (Update::Delete, 0),
@@ -274,6 +286,7 @@ fn bytes_per_key(minutes: impl Iterator<Item = u64>, first_key: fn(u64) -> u64) 
         for key in (first_key(minute)..).take(KEYS).map(u64::to_le_bytes) {
             counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1_000 }], &mut Vec::new());
         }
+        finish_steps(&mut counters);
         counters.recent.memory_bytes() / KEYS
     };
     minutes.map(count).collect()
@@ -298,4 +311,129 @@ fn a_trending_key_takes_a_few_bytes_a_minute() {
 fn the_keys_of_dropped_slices_are_forgotten() {
     let bytes = bytes_per_key((0..130).map(|day| day * 24 * 60), |minute| minute);
     assert!(bytes[129] <= bytes[65] + 16, "{bytes:?}");
+}
+
+/// A hash of the slices and of some windows, in worlds that are split twice. `between` is called between the entries.
+fn digest_of_worlds(between: impl Fn(&mut Counters, &mut Prng)) -> u64 {
+    let mut digest = 0;
+    for seed in 0..40 {
+        let mut world = World::new(seed);
+        let mut schedule = Prng::new(seed);
+        let mut config = setup(world.counters.recent.members_max);
+        for entry in 1..=300 {
+            world.entry_within(&config.hashes);
+            between(&mut world.counters, &mut schedule);
+            if entry % 120 == 0 {
+                let middle = KeyHash(config.hashes.start().0.midpoint(config.hashes.end().0) + 1);
+                let children = config.of_children(middle);
+                let side = world.prng.below(2) as usize;
+                world.counters = world.counters.divide(&children).into_iter().nth(side).expect("there are two");
+                config = children[side].clone();
+            }
+            if entry % 10 == 0 {
+                let from = world.some_window();
+                let top = world.counters.top_recent(9, from..=UnixSeconds(u64::MAX));
+                let mut bytes = format!("{:?}", (top.rises, top.errors, top.unlisted_max, top.total)).into_bytes();
+                for slice in world.counters.slices().filter(|_| entry % 30 == 0) {
+                    bytes.extend_from_slice(&slice.archive());
+                }
+                digest = xxh3_64_with_seed(&bytes, digest);
+            }
+        }
+    }
+    digest
+}
+
+fn finish_steps(counters: &mut Counters) {
+    while counters.has_trend_work() {
+        counters.run_trend_step();
+    }
+}
+
+/// What version 0.3.0 computes, which defers nothing. Replicas of all versions must have the same slices.
+const DIGEST_OF_WORLDS: u64 = 16_403_828_770_556_614_394;
+
+fn steps_never_run() {
+    assert_eq!(digest_of_worlds(|_, _| {}), DIGEST_OF_WORLDS);
+}
+
+#[test]
+fn no_result_depends_on_when_deferred_steps_run() {
+    steps_never_run();
+    assert_eq!(digest_of_worlds(|counters, _| finish_steps(counters)), DIGEST_OF_WORLDS);
+    let some_steps = |counters: &mut Counters, prng: &mut Prng| {
+        (0..prng.below(3)).for_each(|_| _ = counters.run_trend_step());
+    };
+    assert_eq!(digest_of_worlds(some_steps), DIGEST_OF_WORLDS);
+}
+
+#[test]
+fn merges_that_read_later_counts_are_noticed() {
+    mutant::assert_caught("merges-read-later-counts", steps_never_run);
+}
+
+const BUSY_KEYS: u64 = 250;
+
+fn add_one(counters: &mut Counters, number: u64) {
+    let key = number.to_le_bytes();
+    counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1 }], &mut Vec::new());
+}
+
+/// A table of one of 4 shards in the last minute of a day, after an hour with 250 of 5,000 keys in each minute.
+fn after_a_busy_hour() -> (Counters, CountersConfig) {
+    let config = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let mut counters = Counters::new(config.clone());
+    let mut prng = Prng::new(1);
+    for minute in 23 * 60..24 * 60 {
+        counters.begin_entry(Index(minute), Some(UnixSeconds(60 * minute)));
+        (0..BUSY_KEYS).for_each(|_| add_one(&mut counters, prng.below(5_000)));
+        finish_steps(&mut counters);
+    }
+    counters.take_trend_work();
+    take_members_read();
+    (counters, config)
+}
+
+#[test]
+fn the_full_hour_is_merged_in_bounded_steps() {
+    let (mut counters, _) = after_a_busy_hour();
+    counters.begin_entry(Index(2_000), Some(UnixSeconds(86_400)));
+    assert_eq!(take_members_read(), 0, "the entry merges nothing");
+    assert!((200..400).contains(&counters.take_trend_work()));
+
+    let read = |counters: &Counters, from| counters.top_recent(20, UnixSeconds(from)..=UnixSeconds(86_400));
+    let before = read(&counters, 0);
+    let mut total = 0;
+    while counters.has_trend_work() {
+        take_members_read();
+        let is_merging = counters.is_merging_trends();
+        let work = counters.run_trend_step();
+        assert!(work <= 2_600 && (!is_merging || take_members_read() <= 2 * 60 * 33), "{work}");
+        total += work;
+    }
+    assert!(total > 14_000, "every member is charged: {total}");
+    assert_eq!(read(&counters, 0), before);
+}
+
+#[test]
+fn increments_finish_a_merge_before_it_saves_many_counts() {
+    let (mut counters, _) = after_a_busy_hour();
+    counters.begin_entry(Index(2_000), Some(UnixSeconds(86_400)));
+    (0..15_000).for_each(|number| add_one(&mut counters, number));
+    assert!(!counters.is_merging_trends());
+}
+
+#[test]
+fn a_split_rewrites_no_slice_and_its_children_free_their_siblings_keys_later() {
+    let (counters, config) = after_a_busy_hour();
+    let bytes = counters.recent.memory_bytes();
+    let mut children = counters.divide(&config.of_children(KeyHash(1 << 63)));
+    for child in &mut children {
+        child.begin_entry(Index(2_000), Some(UnixSeconds(86_399)));
+    }
+    assert_eq!(take_members_read(), 0);
+    for child in &mut children {
+        finish_steps(child);
+        assert!(child.recent.memory_bytes() < bytes * 6 / 10);
+    }
 }

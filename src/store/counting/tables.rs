@@ -12,6 +12,7 @@ mod dropped;
 mod retention;
 #[cfg(test)]
 mod tests;
+mod trends;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -65,6 +66,8 @@ pub(crate) struct Tables {
     expiring: BTreeSet<TableKey>,
     /// The tables in `others` that have pages to repack. Not part of the replicated state.
     fragmented: BTreeSet<TableKey>,
+    /// The tables in `others` whose trends have deferred work. Not part of the replicated state.
+    with_trend_work: BTreeSet<TableKey>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
@@ -161,6 +164,11 @@ impl Tables {
             others_saved_bytes: tables.values().map(|table| table.saved_bytes).sum(),
             expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
             fragmented: tables.iter().filter(|(_, one)| one.counters.needs_repack()).map(|(key, _)| *key).collect(),
+            with_trend_work: tables
+                .iter()
+                .filter(|(_, one)| one.counters.has_trend_work())
+                .map(|(key, _)| *key)
+                .collect(),
             entry_millis: None,
             new_ids: EarliestDeadline::default(),
             others: tables,
@@ -278,7 +286,7 @@ impl Tables {
         table
     }
 
-    /// Notes the memory and the work of a table after a change, and whether it has deadlines or gaps.
+    /// Notes the memory and the work of a table after a change, and whether it has deadlines, gaps or deferred work.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
         if key != DEFAULT_TABLE
@@ -297,6 +305,10 @@ impl Tables {
             match table.counters.needs_repack() {
                 false => self.fragmented.remove(&key),
                 true => self.fragmented.insert(key),
+            };
+            match table.counters.has_trend_work() {
+                true => self.with_trend_work.insert(key),
+                false => self.with_trend_work.remove(&key),
             };
         }
     }
@@ -327,6 +339,7 @@ impl Tables {
             self.others_bytes -= table.bytes;
             self.others_saved_bytes -= table.saved_bytes;
             self.expiring.remove(&key);
+            self.with_trend_work.remove(&key);
             self.fragmented.remove(&key);
             self.work += self.dropped.push(table.counters, table.ids);
         }
@@ -468,7 +481,9 @@ impl Tables {
             return true;
         }
         self.charge(self.others.len() / PASSED_TABLES_PER_WORK);
-        let Some((key, _)) = self.iter().find(|(_, table)| table.counters.needs_maintenance()) else { return false };
+        let Some((key, _)) = self.iter().find(|(_, table)| table.counters.needs_maintenance()) else {
+            return self.run_trend_step();
+        };
         if let Some(table) = self.get_mut(key) {
             table.counters.run_maintenance_slice();
             *scanned_keys += table.counters.take_scanned_keys();

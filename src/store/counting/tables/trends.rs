@@ -1,0 +1,33 @@
+//! Runs the work that the trends of a shard's tables have deferred. No result depends on when it runs.
+
+use super::{DEFAULT_TABLE, TableKey, Tables};
+
+impl Tables {
+    /// Whether the trends of a table have deferred work. [`Tables::run_maintenance_slice`] does it.
+    #[inline]
+    pub(crate) fn has_trend_work(&self) -> bool {
+        self.default.counters.has_trend_work() || !self.with_trend_work.is_empty()
+    }
+
+    /// Does one step of the deferred work. Returns false if there was none.
+    pub(super) fn run_trend_step(&mut self) -> bool {
+        let default = self.default.counters.has_trend_work().then_some(DEFAULT_TABLE);
+        let Some(key) = default.or(self.with_trend_work.first().copied()) else { return false };
+        self.run_trend_step_of(key);
+        true
+    }
+
+    /// Does one step of an unfinished merge, and returns its work. `None` if there is no such merge. A checkpoint or a
+    /// split would have to finish all of them at once, so it calls this first.
+    pub(crate) fn run_merge_step(&mut self) -> Option<usize> {
+        let mut keys = std::iter::once(DEFAULT_TABLE).chain(self.with_trend_work.iter().copied());
+        let key = keys.find(|key| self.get(*key).is_some_and(|table| table.counters.is_merging_trends()))?;
+        Some(self.run_trend_step_of(key))
+    }
+
+    fn run_trend_step_of(&mut self, key: TableKey) -> usize {
+        let work = self.get_mut(key).map_or(0, |table| table.counters.run_trend_step());
+        self.account(key);
+        work
+    }
+}
