@@ -203,8 +203,10 @@ impl Store {
         let (total_disk_bytes, disk_full) = (self.wal.total_disk_bytes(), self.wal.is_disk_full());
         let shard_to_write = checkpoints.scheduler.shard_to_write(self.now, total_disk_bytes, disk_full);
         if let Some(position) = shard_to_write.and_then(|shard| self.position_of(shard)) {
-            let replica = &self.replicas[position];
-            self.checkpoints.scheduler.grow(&replica.machine, replica.group.applied_entry_id(), self.cluster.level());
+            let replica = &mut self.replicas[position];
+            let at = replica.group.applied_entry_id();
+            self.checkpoints.scheduler.grow(&mut replica.machine, at, self.cluster.level());
+            self.memory.update(replica);
         }
     }
 

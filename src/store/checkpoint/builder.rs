@@ -1,6 +1,9 @@
 //! Writing a checkpoint, one piece at a time. `CheckpointBuilder::step` is called between two log entries, so each piece is
 //! consistent in itself.
 
+#[cfg(test)]
+mod tests;
+
 use std::iter;
 
 use super::envelope::{EnvelopeCursor, EnvelopeKind, Preamble};
@@ -19,7 +22,7 @@ use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, Recording};
-use crate::store::counting::tables::{Table, TableKey};
+use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey};
 use crate::store::machine::StateMachine;
 use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, KeyHash, Revision};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOCK_BYTES};
@@ -28,6 +31,14 @@ use crate::wal::{AlignedBuffer, CheckpointRef};
 
 /// A write has at most this many times [`CHECKPOINT_WRITE_BYTES`].
 const WRITE_UNITS_MAX: usize = 4;
+/// The work after which [`CheckpointBuilder::advance`] stops. A unit takes about as long as an increment in a batch.
+const ADVANCE_WORK_MAX: usize = 4_096;
+/// The work of a step without content.
+const STEP_WORK: usize = 8;
+/// Copying this many keys of a page is a unit of work.
+const KEYS_PER_UNIT: usize = 8;
+/// Encoding this many bytes is a unit of work.
+const BYTES_PER_UNIT: usize = 64;
 
 /// A checkpoint that is being written.
 pub struct CheckpointBuilder {
@@ -42,7 +53,7 @@ pub struct CheckpointBuilder {
     pages: u64,
     keys: u64,
     proportion: DirectorySizeCheck,
-    /// Number of pages that the table had when the last one was copied.
+    /// Number of pages that the current table had when the last one was copied.
     pages_seen: usize,
     page: DeadlinePagePiece,
     image: PageImage,
@@ -108,12 +119,18 @@ fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
     all
 }
 
-/// The trends of all tables.
-fn slices(shard: &CountingShard) -> Vec<SessionPiece> {
-    let of_table = |((namespace, _), table): (TableKey, &Table)| {
-        table.counters.slices().map(move |slice| SessionPiece::Slice(SlicePiece { namespace: namespace.0, ..slice }))
-    };
-    shard.tables.iter().flat_map(of_table).collect()
+/// The trends of all tables as they are now. They are copied on write, and unpacked a slice at a time.
+fn slices(shard: &CountingShard) -> impl Iterator<Item = SessionPiece> + use<> {
+    let with_trends = shard.tables.iter().filter(|(_, table)| table.periods.is_none());
+    let copies: Vec<_> = with_trends.map(|((namespace, _), table)| (namespace.0, table.counters.slices())).collect();
+    copies
+        .into_iter()
+        .flat_map(|(namespace, slices)| slices.map(move |slice| SessionPiece::Slice(SlicePiece { namespace, ..slice })))
+}
+
+/// Number of pages of a table, with counters or with event ids.
+fn page_count(table: &Table) -> usize {
+    table.counters.page_count() + table.ids.page_count()
 }
 
 /// The session state of a counting shard.
@@ -157,9 +174,9 @@ impl CheckpointBuilder {
             StateMachine::Meta(meta) => {
                 meta.registry.put_into(&mut head);
                 head.map = meta.map.as_ref().map(|map| map.encode()).unwrap_or_default();
-                let registry = meta.registry.pieces().into_iter().map(SessionPiece::SessionRegistry);
-                let ended = meta.registry.ended_pieces().into_iter().map(SessionPiece::Ended);
-                let inputs = meta.registry.inputs_pieces().into_iter().map(SessionPiece::Inputs);
+                let registry = meta.registry.pieces().map(SessionPiece::SessionRegistry);
+                let ended = meta.registry.ended_pieces().map(SessionPiece::Ended);
+                let inputs = meta.registry.inputs_pieces().map(SessionPiece::Inputs);
                 Box::new(registry.chain(ended).chain(inputs).chain(cluster_pieces(&meta.cluster)))
             }
         };
@@ -175,7 +192,7 @@ impl CheckpointBuilder {
             pages: 0,
             keys: 0,
             proportion: DirectorySizeCheck::default(),
-            pages_seen: machine.page_count(),
+            pages_seen: machine.counting().and_then(|shard| shard.tables.get(DEFAULT_TABLE)).map_or(0, page_count),
             page: DeadlinePagePiece::default(),
             image: PageImage::default(),
             images: 0,
@@ -185,6 +202,35 @@ impl CheckpointBuilder {
         };
         builder.seal(EnvelopeKind::CheckpointHeader, &head);
         builder
+    }
+
+    /// Encodes the next piece, and up to `more_pieces` after it, but does a bounded amount of work. `spend` is told the
+    /// bytes of each piece, and returns whether another one may follow. Returns the work.
+    pub(crate) fn advance(
+        &mut self,
+        machine: &mut StateMachine,
+        (at, level): (EntryId, FormatLevel),
+        more_pieces: usize,
+        mut spend: impl FnMut(usize) -> bool,
+    ) -> usize {
+        // Pages may split faster than this is called, and the walk has to make progress all the same.
+        let mut pieces_left = 1 + more_pieces.max(self.pages_gained(machine));
+        let mut work = 0;
+        while pieces_left > 0 && work < ADVANCE_WORK_MAX && !self.is_whole() {
+            // The step that takes the trends of all tables would otherwise finish their merges at once.
+            let takes_trends = matches!(self.stage, Stage::Table) && self.tables.len() <= 1;
+            if takes_trends && let Some(merged) = machine.counting_mut().and_then(|shard| shard.tables.run_merge_step())
+            {
+                work += STEP_WORK + merged;
+                continue;
+            }
+
+            let keys_before = self.keys;
+            let bytes = self.step(machine, at, level);
+            work += STEP_WORK + ((self.keys - keys_before) as usize / KEYS_PER_UNIT).max(bytes / BYTES_PER_UNIT);
+            pieces_left = if spend(bytes) { pieces_left - 1 } else { 0 };
+        }
+        work
     }
 
     /// Encodes the next piece. The shard's state is as of entry `at`, and the cluster has format `level`. Returns the number of
@@ -229,9 +275,9 @@ impl CheckpointBuilder {
     fn next_page(&mut self, shard: &CountingShard, cursor: PageCursor, applied: Index, level: FormatLevel) -> Stage {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         match same_table(shard, *key, piece) {
-            Some(Table { counters, ids, .. }) => {
+            Some(table @ Table { counters, ids, .. }) => {
                 let after = if ids.is_empty() { Stage::Table } else { Stage::Ids(IdKey::FIRST) };
-                self.take_page(counters, shard.tables.page_count(), cursor, applied, level).map_or(after, Stage::Pages)
+                self.take_page(counters, page_count(table), cursor, applied, level).map_or(after, Stage::Pages)
             }
             // It has gone since its last page. There may be another one of the same namespace by now.
             None => {
@@ -245,7 +291,7 @@ impl CheckpointBuilder {
     fn next_ids(&mut self, shard: &CountingShard, from: IdKey) -> Stage {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         // If the table has gone, replay drops it before B.
-        let Some(Table { ids: map, .. }) = same_table(shard, *key, piece) else { return Stage::Table };
+        let Some(table @ Table { ids: map, .. }) = same_table(shard, *key, piece) else { return Stage::Table };
         let (mut rest, mut ids) = (map.iter_from(from), Vec::new());
         // Replay writes the later ids.
         for id in rest.by_ref().take(map.slice_ids()) {
@@ -257,7 +303,7 @@ impl CheckpointBuilder {
             let (TablePiece { namespace, period, .. }, ttl_seconds_max) = (piece.clone(), map.ttl_seconds_max());
             self.seal(EnvelopeKind::EventIds, &EventIdsPiece { namespace, period, ttl_seconds_max, ids });
         }
-        self.pages_seen = shard.tables.page_count();
+        self.pages_seen = page_count(table);
         rest.next().map_or(Stage::Table, |next| Stage::Ids(next.key()))
     }
 
@@ -272,7 +318,9 @@ impl CheckpointBuilder {
             let pieces = verdicts.chain(pieces.into_iter().flatten()).chain(slices(shard));
             return Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0);
         };
-        let is_same = same_table(shard, *key, piece).is_some();
+        let table = same_table(shard, *key, piece);
+        let is_same = table.is_some();
+        self.pages_seen = table.map_or(0, page_count);
         self.seal(EnvelopeKind::Table, &TablePiece { is_gone: u8::from(!is_same), ..piece.clone() });
         if is_same { Stage::Pages(PageCursor::START) } else { Stage::Table }
     }
@@ -328,9 +376,10 @@ impl CheckpointBuilder {
         self.position.seal(kind, content, &mut self.file);
     }
 
-    /// How many pages the table has gained since the last one was copied.
-    pub(crate) fn pages_gained(&self, machine: &StateMachine) -> usize {
-        machine.page_count().saturating_sub(self.pages_seen)
+    /// How many pages the current table has gained since the last one was copied.
+    fn pages_gained(&self, machine: &StateMachine) -> usize {
+        let table = self.tables.last().and_then(|(key, piece)| same_table(machine.counting()?, *key, piece));
+        table.map_or(0, page_count).saturating_sub(self.pages_seen)
     }
 
     /// How many pages were saved as images.

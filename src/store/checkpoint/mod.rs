@@ -65,7 +65,7 @@
 //! sweeps, so the map is exact at B.
 //!
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the
-//! table has gained since the last.
+//! table has gained since the last, up to a bound. A table that grows even faster does so only until memory is full.
 //!
 //! *Top-k.* The candidate set is a function of all counters at *one* time, so it is not saved. It is selected from all
 //! keys while the pages are loaded, and replay updates it like any other change of counts (rule C2). It may differ from
@@ -104,9 +104,9 @@
 //!
 //! # Limits
 //!
-//! The session state is captured between two entries. That is cheap for the deduplication table, which is copied on
-//! write. The meta shard's registry is copied at once. Checkpoints are not incremental: each contains all pages,
-//! changed or not.
+//! The session state and the trends are captured between two entries. That is cheap, because the deduplication table,
+//! the meta shard's registry and the trends are copied on write. Checkpoints are not incremental: each contains all
+//! pages, changed or not.
 
 pub mod builder;
 pub mod check;

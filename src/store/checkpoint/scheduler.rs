@@ -567,20 +567,18 @@ impl CheckpointScheduler {
     }
 
     /// Encodes the next piece of the running checkpoint, from its shard's state as of entry `at`. Encodes one more for
-    /// each page that the table has gained since the last call.
-    pub(crate) fn grow(&mut self, machine: &StateMachine, at: EntryId, level: FormatLevel) {
-        let Some(running) = &mut self.running else { return };
-        // Pages may split faster than this is called, and the walk has to make progress all the same.
-        for _ in 0..=running.builder.pages_gained(machine).max(self.turn_pages as usize) {
-            self.rate_limit.spend(running.builder.step(machine, at, level));
-            if running.builder.is_whole() || !self.rate_limit.has_tokens() {
-                break;
-            }
-        }
+    /// each page that the table has gained since the last call, up to a bound. Returns the work.
+    pub(crate) fn grow(&mut self, machine: &mut StateMachine, at: EntryId, level: FormatLevel) -> usize {
+        let Some(running) = &mut self.running else { return 0 };
+        let work = running.builder.advance(machine, (at, level), self.turn_pages as usize, |bytes| {
+            self.rate_limit.spend(bytes);
+            self.rate_limit.has_tokens()
+        });
         if running.builder.is_whole() && !running.builder.is_in_proportion() {
             let why = "the table grew too much while the checkpoint was written".to_string();
             self.abandon(self.rate_limit.at(), why, self.op.is_some());
         }
+        work
     }
 
     /// Whether the running checkpoint has work that the rate limit allows now.
