@@ -3,7 +3,7 @@
 import asyncio
 import os
 
-from dkc._native import CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
+from dkc._native import ABANDONED, CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
 from dkc._types import T
 
@@ -34,12 +34,18 @@ class Multiplexer:
 
     def detach(self) -> None:
         """Ends all calls, and stops watching the descriptor."""
-        if self._handle.interrupted:
+        if self._handle.is_usable:
+            if self._handle.interrupted:
+                self._drain()
+            for tag in list(self._futures):
+                self._handle.cancel(tag)
             self._drain()
-        for tag in self._futures:
-            self._handle.cancel(tag)
-        self._drain()
-        if not self.loop.is_closed():
+
+        # Calls are left only if a finalizer closes the client. Another drain would free the result that is being read.
+        for tag in list(self._futures):
+            self._deliver(tag, ABANDONED)
+
+        if self._descriptor >= 0 and not self.loop.is_closed():
             self.loop.remove_reader(self._descriptor)
             self._room.set()
         self._descriptor = -1
@@ -61,6 +67,8 @@ class Multiplexer:
         rejection = self._handle.submit(request, tag)
         if rejection is None:
             self._futures[tag] = future
+            if self._descriptor < 0:
+                self._deliver(tag, ABANDONED)
         elif rejection.status == lib.DKC_FULL:
             return False
         else:

@@ -126,6 +126,7 @@ class Reply:
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
+ABANDONED = Reply(lib.DKC_UNKNOWN, "the client was closed before the reply came")
 QUEUE_TIMEOUT = Reply(lib.DKC_UNREACHABLE, "not sent: too many other requests were in flight until the timeout")
 
 
@@ -172,6 +173,9 @@ def copy_settings(result: CData) -> list[tuple[Any, ...]]:
 class Handle:
     """Owns a `dkc_client`. One thread at a time may use it.
 
+    The garbage collector may close the handle at any time: before a finalizer that still uses it, or in the middle of
+    a method. So every method may be called after `close`, and the C client is freed only when no method is running.
+
     Attributes:
         busy: Whether a thread may be inside the library; the drivers set it. If a forked child finds it set, the C
             client may have been copied in the middle of a call, and must be neither used nor closed.
@@ -179,6 +183,8 @@ class Handle:
 
     def __init__(self, options: Options) -> None:
         self._client: CData = None
+        self._is_closed = False
+        self._is_in_call = False
         self.busy = False
         if options.credentials is not None:
             # A child may open the file again, in another working directory.
@@ -213,14 +219,26 @@ class Handle:
 
     @property
     def closed(self) -> bool:
-        """Whether `close` was called. No other method may be called then."""
-        return self._client is None
+        """Whether `close` was called."""
+        return self._is_closed
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the handle is open, and the caller is no finalizer that has interrupted one of its methods."""
+        return not (self._is_closed or self._is_in_call)
 
     def close(self) -> None:
-        """Frees the C client."""
-        client, self._client = self._client, None
-        if client is not None:
-            lib.dkc_close(client)
+        """Frees the C client, at the latest when the running method returns."""
+        self._is_closed = True
+        if not self._is_in_call:
+            client, self._client = self._client, None
+            if client is not None:
+                lib.dkc_close(client)
+
+    def _end_call(self) -> None:
+        self._is_in_call = False
+        if self._is_closed:
+            self.close()
 
     def after_fork(self) -> "Handle":
         """The handle for a forked child. The library itself replaces the connections of an inherited one."""
@@ -230,21 +248,38 @@ class Handle:
 
     def fileno(self) -> int:
         """The descriptor that is readable when `drain` has work."""
-        descriptor: int = lib.dkc_fd(self._client)
-        if descriptor < 0:
-            raise Error(read_string(lib.dkc_error(self._client).text))
-        return descriptor
+        try:
+            self._is_in_call = True
+            if self._is_closed:
+                raise Error(CLOSED.text)
+            descriptor: int = lib.dkc_fd(self._client)
+            if descriptor < 0:
+                raise Error(read_string(lib.dkc_error(self._client).text))
+            return descriptor
+        finally:
+            self._end_call()
 
     def submit(self, request: Request, tag: int) -> Reply | None:
         """Submits a request. Returns a reply only if it was not accepted."""
         request.options.timeout_us = math.ceil(request.timeout * 1e6)
-        if request.function(self._client, *request.arguments, request.options, tag):
-            return copy_result(lib.dkc_error(self._client))
-        return None
+        try:
+            self._is_in_call = True
+            if self._is_closed:
+                return CLOSED
+            if request.function(self._client, *request.arguments, request.options, tag):
+                return copy_result(lib.dkc_error(self._client))
+            return None
+        finally:
+            self._end_call()
 
     def cancel(self, tag: int) -> None:
         """Ends a request. The next `drain` delivers its result."""
-        lib.dkc_cancel(self._client, tag)
+        try:
+            self._is_in_call = True
+            if not self._is_closed:
+                lib.dkc_cancel(self._client, tag)
+        finally:
+            self._end_call()
 
     @property
     def interrupted(self) -> bool:
@@ -258,12 +293,16 @@ class Handle:
         it is taken and stored in one step that runs no bytecode, and is removed only after its delivery.
         """
         undelivered = self._undelivered
-        while True:
-            if not undelivered:
-                undelivered.extend(itertools.islice(self._results, 1))
-            result = undelivered[0]
-            if result:
-                deliver(result.tag, copy_result(result))
-            undelivered.clear()
-            if not result:
-                return
+        try:
+            self._is_in_call = True
+            while not self._is_closed:
+                if not undelivered:
+                    undelivered.extend(itertools.islice(self._results, 1))
+                result = undelivered[0]
+                if result:
+                    deliver(result.tag, copy_result(result))
+                undelivered.clear()
+                if not result:
+                    return
+        finally:
+            self._end_call()
