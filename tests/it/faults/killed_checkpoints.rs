@@ -18,7 +18,7 @@ use dkc::client::core::{Answer, Delivery, Op};
 use dkc::runtime::disk::checkpoint_dir::CheckpointDirectory;
 use dkc::runtime::disk::segment_dir::LogDirectory;
 use dkc::store::checkpoint::CheckpointDir;
-use dkc::types::ids::StoreId;
+use dkc::types::ids::{ShardId, StoreId};
 use dkc::types::prng::{Prng, mix};
 use dkc::wal::LogSummary;
 use dkc::wal::inspection::read_headers;
@@ -99,14 +99,21 @@ fn has_unnamed_checkpoint(data: &Path) -> bool {
     files.expect("they are listed").iter().any(|file| !named(file))
 }
 
-/// Waits until a random part of a checkpoint has been written, up to `bytes_max`. False if the worker has failed.
-fn wait_for_checkpoint(server: &Server, prng: &mut Prng, bytes_max: u64, failed: impl Fn() -> bool) -> bool {
+/// Waits until a random part of a checkpoint has been written. False if the worker has failed.
+fn wait_for_checkpoint(server: &Server, prng: &mut Prng, failed: impl Fn() -> bool) -> bool {
     let mut connection = server.connect();
-    let wanted = prng.below(bytes_max);
+    let percent = prng.below(75);
     let began = Instant::now();
     while !failed() {
+        let store = connection.status().expect("the server answers").stores.remove(0);
+
+        // The size of a checkpoint depends on shards and compression, so the earlier checkpoints tell it.
+        let sizes =
+            store.shards.iter().filter(|shard| shard.shard != ShardId::META).map(|shard| shard.checkpoint_bytes);
+        let wanted = sizes.min().expect("there are counting shards") * percent / 100;
         assert!(began.elapsed() < TEST_TIMEOUT, "no checkpoint comes to {wanted} bytes");
-        let checkpoints = connection.status().expect("the server answers").stores.remove(0).checkpoints;
+
+        let checkpoints = store.checkpoints;
         if checkpoints.running.is_some() && checkpoints.running_bytes > 0 && checkpoints.running_bytes >= wanted {
             return true;
         }
@@ -129,10 +136,8 @@ fn sums_are_exact_through_kills_while_checkpoints_are_written() {
         move || work(client, &stop, &acknowledged)
     });
     let mut hits = 0;
-    // A checkpoint has some three million bytes. The short form kills earlier.
-    let bytes_max = (kills << 17).min(3 << 20);
     for kill in 0..kills {
-        if !wait_for_checkpoint(&server, &mut prng, bytes_max, || worker.is_finished()) {
+        if !wait_for_checkpoint(&server, &mut prng, || worker.is_finished()) {
             break;
         }
         server.kill();
