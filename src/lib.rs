@@ -34,63 +34,64 @@
 //! The modules from `wal` to `peer_wire` are deterministic: they do no I/O and read no clock. Time and randomness are
 //! inputs, and the I/O to be done is an output. `mutant` injects known bugs, to check that the tests find them.
 
+// Only rustdoc sees `hidden`, so that the lint for missing documentation still covers these modules.
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod archive;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod backup;
 pub mod client;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod counters;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod gateway;
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod mutant;
 #[cfg(feature = "node-file")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod node_file;
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod output_file;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod peer_wire;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod raft;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod redis;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod sessions;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod store;
 #[cfg(feature = "tls")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod tls;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod turn;
 pub mod types;
 #[cfg(feature = "engine")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod wal;
 pub mod wire;
 
 pub use types::{error, ids, limits};
 
 #[cfg(feature = "server")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod runtime;
 #[cfg(feature = "sim")]
-#[doc(hidden)]
+#[cfg_attr(doc, doc(hidden))]
 pub mod sim;
 #[cfg(any(test, feature = "sim"))]
 #[doc(hidden)]

@@ -18,7 +18,7 @@ pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
 pub use network::{NETWORK, SICK_NODES};
 pub use splits::SPLITS;
-pub use turn::TURN;
+pub use turn::{BUDGET, TURN};
 
 /// An injected bug, and what it breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -746,6 +746,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         CORE,
         CORE_CAUGHT_BY_TESTS,
         SPLITS,
+        BUDGET,
         COMPRESSION,
         ID_BACKUPS,
         CAUGHT_BY_TESTS,

@@ -5,22 +5,26 @@
 //! | 1 | calls [`Core::begin_turn`] |
 //! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
 //! | 3 | calls [`Core::tick`] and [`Core::run`] |
-//! | 4 | calls [`Core::run_background_work`], when everything urgent is on its way |
+//! | 4 | calls [`Core::run_background_work`], when everything urgent is on its way; again while [`Core::may_continue_background_work`] |
 //! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
 //!
 //! Effects leave through a [`Host`], in the order of [`Core::run`]. It is a trait, and no returned struct, so that the
 //! disk can write while the store applies entries.
+//!
+//! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest waits
+//! for the next turn.
 
 use crate::gateway::{Gateway, GatewayOutput, Timing};
 use crate::mutant::mutant;
 use crate::store::Store;
+use crate::store::budget::Job;
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NodeId};
-use crate::types::limits::SUSPENDED_MICROS_MIN;
+use crate::types::limits::{SUSPENDED_MICROS_MIN, TURN_WORK_MAX};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
@@ -67,6 +71,8 @@ pub struct Core {
     pub store: Store,
     /// The requests of clients.
     pub gateway: Gateway,
+    /// The work budget of a turn: [`TURN_WORK_MAX`] except in tests.
+    pub work_max: usize,
     store_deadline: Option<Micros>,
     gateway_deadline: Option<Micros>,
     has_background_work: bool,
@@ -82,6 +88,7 @@ impl Core {
         Core {
             store,
             gateway,
+            work_max: TURN_WORK_MAX,
             store_deadline: None,
             gateway_deadline: Some(now),
             has_background_work: false,
@@ -92,19 +99,22 @@ impl Core {
 
     /// Begins a turn. `wall_clock` is the machine's clock, if it was read again.
     pub fn begin_turn(&mut self, now: Micros, wall_clock: Option<WallClock>) {
-        let before = std::mem::replace(&mut self.last_turn, now);
+        self.store.begin_turn(self.work_max);
+
         // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
         // process is paused repeatedly, requests must time out.
+        let before = std::mem::replace(&mut self.last_turn, now);
         if before.plus(SUSPENDED_MICROS_MIN) < now && self.timeouts_extended_until <= before {
             self.timeouts_extended_until = now.plus(SUSPENDED_MICROS_MIN);
             self.gateway.extend_timeouts(self.timeouts_extended_until);
         }
+
         if let Some(wall_clock) = wall_clock {
             self.store.set_wall_clock(wall_clock);
             // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start again.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
-            // If large writes excused a long latency, the throttle would admit more, and make them larger still.
+            // Use the fsync time of small writes. That of large writes would make the throttle admit still larger ones.
             let sync_micros = self.store.latencies().base_sync_micros();
             let round_trip_micros = timing.round_trip_micros;
             self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros });
@@ -163,11 +173,11 @@ impl Core {
     /// while committed entries are applied; then messages; then parts for other stores, whose cores may be idle; then
     /// replies. The gateway turns replies into frames and further parts in the next round. Each round finishes parts of
     /// requests under way, so there are few rounds.
-    ///
-    /// If `may_read`, long reads continue once, after new parts have reached the store. Returns whether there were any.
-    pub fn run(&mut self, now: Micros, mut may_read: bool, host: &mut impl Host) -> bool {
-        let (here, mut has_read) = (self.store.location(), false);
+    pub fn run(&mut self, now: Micros, host: &mut impl Host) {
+        let here = self.store.location();
+        let mut has_read = false;
         loop {
+            // The gateway's parts for this store go straight to it, so they can join this turn's log write.
             let mut front = self.gateway.take_output();
             self.gateway_deadline = front.deadline.filter(|_| !mutant!("gateway-never-woken"));
             let is_idle = front.parts.is_empty() && front.frames.is_empty() && front.audit.is_empty();
@@ -179,24 +189,29 @@ impl Core {
                     remote_parts.push((to, part));
                 }
             }
-            if std::mem::take(&mut may_read) {
-                has_read = self.store.has_reads_waiting();
-                self.store.step(if has_read { host.current_time(now) } else { now }, Input::RunLongReads);
+
+            // Long reads get one step in a turn. A local read reports the age of its state, so it needs the current time.
+            if !std::mem::replace(&mut has_read, true) {
+                let now = if self.store.has_reads_waiting() { host.current_time(now) } else { now };
+                self.store.step(now, Input::RunLongReads);
             }
+
+            // The disk writes the new entries while the store applies the committed ones.
             self.store.take_log_ops().into_iter().for_each(|op| host.submit(op));
             let mut output = self.store.take_output();
             if is_idle && output.is_empty() {
                 self.note_deadline(&output);
                 self.gateway.recycle(front);
-                return has_read;
+                return;
             }
+
             self.perform(now, &mut output, remote_parts, host);
             host.reply_to_clients(now, self, &front);
             self.gateway.recycle(front);
         }
     }
 
-    /// Does a bounded piece of background work.
+    /// Gives each background job a step, as far as the budget allows.
     pub fn run_background_work(&mut self, now: Micros, host: &mut impl Host) {
         self.store.step(now, Input::Idle);
         let mut output = self.store.take_output();
@@ -211,10 +226,10 @@ impl Core {
         self.perform(now, &mut output, Vec::new(), host);
     }
 
-    /// Skips the background work of this turn. Only that work finds out whether a rate limit allows more, so its
-    /// deadline would make the core spin.
-    pub fn postpone_background_work(&mut self, until: Micros) {
-        self.store_deadline = self.store_deadline.map(|deadline| deadline.max(until));
+    /// Whether [`Core::run_background_work`] has more to do, and the budget of this turn allows that.
+    #[must_use]
+    pub fn may_continue_background_work(&self) -> bool {
+        self.has_background_work && self.store.budget().allows(Job::Checkpoints)
     }
 
     /// When the next turn must begin, if no input arrives.
@@ -229,10 +244,13 @@ impl Core {
         self.has_background_work
     }
 
-    /// Whether a turn is due without any input: for a deadline, long reads or background work.
+    /// Whether a turn is due without any input: for a deadline, or for work that the last turn has left.
     #[must_use]
     pub fn has_work(&self, now: Micros) -> bool {
-        self.has_background_work || self.store.has_reads_waiting() || self.deadline().is_some_and(|at| at <= now)
+        self.has_background_work
+            || self.store.has_backlog()
+            || self.store.has_reads_waiting()
+            || self.deadline().is_some_and(|at| at <= now)
     }
 
     fn note_deadline(&mut self, output: &Output) {

@@ -591,7 +591,7 @@ impl Counters {
     /// lookups, scans and searches for due keys count these themselves.
     #[inline]
     pub fn take_work(&mut self) -> usize {
-        self.table.take_work()
+        self.table.take_work() + self.recent.take_work()
     }
 
     /// Whether [`Counters::run_maintenance_slice`] has work. Even a read that was answered may leave some.

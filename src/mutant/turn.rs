@@ -2,6 +2,19 @@
 
 use super::Mutant;
 
+/// Bugs in the work budget, and in what depends on a pause in applying. Each is named in the test that finds it.
+pub const BUDGET: &[Mutant] = &[
+    Mutant { name: "steps-ignore-the-budget", what: "jobs go on although the budget of the turn is spent" },
+    Mutant {
+        name: "splits-before-applying",
+        what: "a replica that is told of a split divides before it has applied its log",
+    },
+    Mutant {
+        name: "sole-voters-read-before-applying",
+        what: "a sole voter answers reads while committed entries wait",
+    },
+];
+
 /// The simulator must find them in slow worlds.
 pub const TURN: &[Mutant] = &[
     Mutant { name: "gateway-never-woken", what: "the deadlines of a gateway cause neither a turn nor a tick" },

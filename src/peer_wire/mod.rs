@@ -490,7 +490,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                 Some(errors) => {
                     expect_length("errors", errors.len(), keys.len())?;
                     let (since, unlisted_max) = (UnixSeconds(table.since()), table.unlisted_max());
-                    Some(TopWindow { since, errors: errors.iter().collect(), unlisted_max })
+                    Some(Box::new(TopWindow { since, errors: errors.iter().collect(), unlisted_max }))
                 }
             };
             PartAnswer::Top {

@@ -217,7 +217,11 @@ fn answers() -> Vec<PartAnswer> {
         PartAnswer::Top {
             index,
             age_micros: 0,
-            window: Some(TopWindow { since: UnixSeconds(60), errors: vec![u64::MAX; counts.len()], unlisted_max: 9 }),
+            window: Some(Box::new(TopWindow {
+                since: UnixSeconds(60),
+                errors: vec![u64::MAX; counts.len()],
+                unlisted_max: 9,
+            })),
             keys,
             counts,
             exhausted: true,

@@ -86,6 +86,14 @@ impl Group {
         self.age.at(self.applied).filter(|_| self.applied >= self.consistent_from)
     }
 
+    /// A sole voter asks nobody what is committed. It notes that before each commit, so its state has an age also while
+    /// applying lags.
+    pub(super) fn note_age_if_sole_voter(&mut self, now: Micros) {
+        if self.leads_alone() {
+            self.age.learn(self.applied, self.commit, now);
+        }
+    }
+
     /// Notes that nothing after `index` was committed when this replica asked.
     pub(super) fn learn_age(&mut self, now: Micros, index: Index, asked_at: Micros) {
         let at = if mutant!("ages-count-from-arrival") { now } else { asked_at };

@@ -51,6 +51,11 @@ impl Log {
         self.entries.get(position as usize)
     }
 
+    /// The size of the entries after one index, up to another.
+    pub(super) fn bytes_between(&self, after: Index, up_to: Index) -> usize {
+        (after.0..up_to.0).filter_map(|index| self.get(Index(index + 1))).map(bytes_of).sum()
+    }
+
     /// The term of an entry, if it is known: the entry is in memory, or just before those that are.
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.before.index {

@@ -272,6 +272,8 @@ pub struct Group {
     round: Round,
     commit: Index,
     applied: Index,
+    /// The size of the entries that are committed and not applied.
+    unapplied_bytes: usize,
     consistent_from: Index,
     incoming: Option<CheckpointReceiver>,
     /// Reads that this replica's owner has asked for.
@@ -295,6 +297,7 @@ impl Group {
         let log = Log::new(before, entries);
         // The replica that made a checkpoint had applied all entries up to its end, so they are committed.
         let commit = commit.max(applied).max(consistent_from.min(log.last().index));
+        let unapplied_bytes = log.bytes_between(applied, commit);
         let mut group = Group {
             shard: setup.shard,
             me: setup.replica,
@@ -319,6 +322,7 @@ impl Group {
             round: Round(0),
             commit,
             applied,
+            unapplied_bytes,
             consistent_from,
             incoming: None,
             pending,
@@ -370,6 +374,9 @@ impl Group {
         // No number of elections leads to such a term, and after the last term there could be no election.
         if envelope.term > Term(u64::MAX / 2) {
             return;
+        }
+        if envelope.from == self.me {
+            self.note_age_if_sole_voter(now);
         }
         if self.check_term(now, &envelope, effects) {
             self.dispatch(now, envelope, effects);
@@ -484,7 +491,8 @@ impl Group {
         own.into_iter().chain(self.pending.deadline()).min()
     }
 
-    /// Returns the next committed entry that has not been applied, and counts it as applied.
+    /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave entries for
+    /// later: nothing here expects that all committed entries are applied.
     pub fn next_committed(&mut self) -> Option<Entry> {
         if self.applied == self.commit && !(mutant!("applied-before-committed") && self.applied < self.log.last().index)
         {
@@ -492,6 +500,7 @@ impl Group {
         }
         let entry = self.log.get(self.applied.next()).expect("entries above applied are in memory").clone();
         self.applied = entry.index;
+        self.unapplied_bytes = self.unapplied_bytes.saturating_sub(log::bytes_of(&entry));
         self.trim(log::bytes_of(&entry));
         Some(entry)
     }
@@ -583,7 +592,9 @@ impl Group {
     /// Raises the commit index.
     fn commit_to(&mut self, index: Index) {
         if index > self.commit {
-            self.commit = index.min(self.log.last().index);
+            let commit = index.min(self.log.last().index);
+            self.unapplied_bytes += self.log.bytes_between(self.commit.max(self.applied), commit);
+            self.commit = commit;
         }
     }
 

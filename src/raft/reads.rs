@@ -234,8 +234,8 @@ impl Group {
     /// learner may have applied it already, and shown it to readers.
     #[must_use]
     pub fn read_index(&self) -> Option<Index> {
-        let knows = self.has_applied_own_term() && self.applied == self.commit;
-        (knows && self.history.latest().1.is_sole_voter(self.me)).then_some(self.applied)
+        let is_applied = self.applied == self.commit || mutant!("sole-voters-read-before-applying");
+        (is_applied && self.leads_alone()).then_some(self.applied)
     }
 
     /// Begins a round for the reads that have gathered, unless one has just begun.

@@ -453,6 +453,7 @@ impl Group {
             self.history = ConfigurationHistory::new(chunk.configuration.0, (*chunk.configuration.1).clone());
         }
         (self.commit, self.applied, self.consistent_from) = (chunk.from.index, chunk.from.index, chunk.to.index);
+        self.unapplied_bytes = 0;
         if !self.is_promotable() {
             // It may have been campaigning. Without a vote it has no deadline any more, so nothing would end the
             // campaign.

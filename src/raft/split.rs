@@ -85,7 +85,7 @@ impl Group {
     }
 
     /// The owner has learned that this split entry is committed. If this replica was a member then, commits all entries
-    /// before it and returns true. Otherwise the replica is out of date, and its state must not be divided.
+    /// before it and returns true. The owner has to apply them before it divides. Otherwise the replica is out of date, and its state must not be divided.
     pub fn commit_before_split(&mut self, split: EntryId) -> bool {
         // The leader that proposed the split had appended an entry of its own term before.
         let previous = EntryId { index: Index(split.index.0.saturating_sub(1)), term: split.term };

@@ -153,6 +153,18 @@ impl Group {
         self.commit
     }
 
+    /// The size of the entries that are committed and not applied yet.
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> usize {
+        self.unapplied_bytes
+    }
+
+    /// Whether this replica leads, has applied an entry of its own term, and needs no other replica to commit.
+    #[must_use]
+    pub fn leads_alone(&self) -> bool {
+        self.history.latest().1.is_sole_voter(self.me) && self.has_applied_own_term()
+    }
+
     /// The applied index: the highest index that the owner has applied.
     #[must_use]
     pub fn applied(&self) -> Index {

@@ -8,6 +8,7 @@
 //! store's thread, as in Redis, is no faster either.
 
 mod host;
+mod long_turns;
 mod pauses;
 mod shard_events;
 mod slow_log;
@@ -21,7 +22,6 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use crate::cluster::ClusterMap;
-use crate::raft::Message;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
@@ -50,6 +50,7 @@ use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::types::warning::Warning;
 use crate::wal::DiskDone;
+use long_turns::LongTurnLog;
 use pauses::{PauseMeter, thread_cpu_micros};
 use slow_log::SlowLog;
 use warning_log::WarningLog;
@@ -121,6 +122,7 @@ pub struct LoopState {
     metrics: Metrics,
     warnings: WarningLog,
     slow_log: SlowLog,
+    long_turns: LongTurnLog,
     pauses: PauseMeter,
     zones: ZoneReader,
     zone_check: ZoneCheck,
@@ -202,6 +204,7 @@ impl Driver {
         }
     }
 
+    /// Takes the input that is ready, steps the engine with it, and carries out what the engine has decided.
     fn turn(&mut self, core: &mut Core) {
         let now = self.clock.now();
         let reads_clock = self.state.clock_read_at.is_none_or(|at| at.plus(WALL_CLOCK_MICROS) <= now);
@@ -210,8 +213,8 @@ impl Driver {
             self.links.set_timing(core.store.latencies().timing());
         }
         core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
-        let mut allowance = TurnBudget::of_a_turn();
-        // Before clients: most of them wait for a log write to end, and the next write can start in this turn.
+
+        // Disks and other stores come before clients: most clients wait for them, and the next log write can start in this turn.
         self.take_disk_results(now, core);
         self.take_mail(now, core);
         self.take_arrived(now, core);
@@ -220,6 +223,40 @@ impl Driver {
             let Some(source) = self.inbox.next_link() else { break };
             self.handle_source(now, source, &mut of_links, core);
         }
+        let has_light_client = self.take_requests(now, core);
+
+        // Timers come after the input, which may make them needless.
+        self.run_timers(now, core);
+
+        // Each socket is written once, with all that the engine has for it.
+        core.run(now, self);
+        self.links.flush(now);
+        self.clients.flush(now, has_light_client, &mut core.gateway);
+
+        // Everything urgent is on its way now.
+        self.run_background_work(now, core);
+        while let Some((ticket, zone)) = core.gateway.zone_reads.as_mut().and_then(Vec::pop) {
+            let mailbox = Arc::clone(&self.mailbox);
+            let id = self.id;
+            self.state.zones.read(zone, move |offsets| mailbox.send(id, MeshMessage::Zone(ticket, offsets)));
+        }
+
+        // Sending may have found broken links; the next turn handles that.
+        if self.links.has_arrived() {
+            self.inbox.wake(Source::Continue);
+        }
+        self.measure_turn(now, core);
+        self.state.wake_at = self.next_turn_at(now, core);
+        if self.state.warnings.is_due(now) {
+            self.check_warnings(now, core);
+        }
+        self.report_to_main_thread(core);
+    }
+
+    /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
+    fn take_requests(&mut self, now: Micros, core: &mut Core) -> bool {
+        // Light connections go first.
+        let mut allowance = TurnBudget::of_a_turn();
         self.clients.receive_ahead();
         while allowance.is_left() {
             let Some(source) = self.inbox.next() else { break };
@@ -228,7 +265,8 @@ impl Driver {
                 source => self.handle_source(now, source, &mut allowance, core),
             }
         }
-        // Some deferred connections are served in each turn, however much the others ask for.
+
+        // Some deferred connections are served in each turn, however much the light ones ask for.
         allowance = allowance.or_a_share();
         let turn_deadline = self.state.scheduler.turn_deadline(now);
         while let Some(source) = self.inbox.next_deferred() {
@@ -237,7 +275,13 @@ impl Driver {
                 break;
             }
         }
+
         self.clients.advance_handshake(now, &mut core.gateway);
+        turn_deadline.is_some()
+    }
+
+    /// Runs the timers of the engine, the listeners, the clients and the links that are due.
+    fn run_timers(&mut self, now: Micros, core: &mut Core) {
         core.tick(now);
         self.clients.check_contact(now, || core.store.last_contact(now), &mut core.gateway);
         self.state.listeners().for_each(|listener| listener.retry(now, &self.inbox));
@@ -248,40 +292,33 @@ impl Driver {
             self.links.tick(now);
             self.take_arrived(now, core);
         }
-        let has_read = core.run(now, now >= self.state.scheduler.long_reads_from(), self);
-        self.links.flush(now);
-        self.clients.flush(now, turn_deadline.is_some(), &mut core.gateway);
-        self.run_background_work(now, core);
-        while let Some((ticket, zone)) = core.gateway.zone_reads.as_mut().and_then(Vec::pop) {
-            let (mailbox, id) = (Arc::clone(&self.mailbox), self.id);
-            self.state.zones.read(zone, move |offsets| mailbox.send(id, MeshMessage::Zone(ticket, offsets)));
-        }
-        // Sending may have found broken links; the next turn handles that.
-        if self.links.has_arrived() {
-            self.inbox.wake(Source::Continue);
-        }
+    }
+
+    /// Counts the turn that `began`, and reports it if it was long.
+    fn measure_turn(&mut self, began: Micros, core: &mut Core) {
         let ended = self.clock.now();
-        self.state.metrics.turns += 1;
-        self.state.metrics.busy_micros += ended.0 - now.0;
-        let due_at = now.min(self.state.wake_at);
+        let micros = ended.0 - began.0;
+        self.state.metrics.turns.record(micros);
+
+        // A turn in which the thread did not run is a pause. It says something about the machine, not about a job.
+        let due_at = began.min(self.state.wake_at);
         self.state.slow_log.note_turn(due_at, ended);
         if let Some(micros) = self.state.pauses.note_turn(due_at, ended, thread_cpu_micros) {
-            core.store.step(now, Input::Paused(micros));
+            core.store.step(began, Input::Paused(micros));
+        } else if let Some(turn) = self.state.long_turns.note(ended, micros, || core.store.budget().costliest_job()) {
+            turn.log(self.id);
         }
-        let long_reads_from = self.schedule_long_reads(now, ended, has_read, core);
+    }
+
+    /// When the next turn must begin, if no input arrives.
+    fn next_turn_at(&self, now: Micros, core: &Core) -> Micros {
         let deadlines = [
-            core.deadline(),
+            if core.has_work(now) { Some(now) } else { core.deadline() },
             self.clients.deadline(),
-            long_reads_from,
-            core.has_background_work().then(|| self.state.scheduler.background_from()),
             self.links.deadline(),
             self.state.listeners().filter_map(Listener::deadline).min(),
         ];
-        self.state.wake_at = deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min);
-        if self.state.warnings.is_due(now) {
-            self.check_warnings(now, core);
-        }
-        self.report_to_main_thread(core);
+        deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min)
     }
 
     /// Gives the store what the disk has finished.
@@ -392,7 +429,7 @@ impl Driver {
                 self.links.visit_incoming(now, id, allowance);
                 self.take_arrived(now, core);
             }
-            // Each turn continues long reads and background work.
+            // It only causes a turn.
             Source::Continue => {}
         }
     }
@@ -401,12 +438,7 @@ impl Driver {
     fn take_arrived(&mut self, now: Micros, core: &mut Core) {
         for arrived in self.links.take_arrived() {
             match arrived {
-                LinkEvent::Message(from, message) => {
-                    if matches!(&message, PeerMessage::Raft(one) if matches!(one.message, Message::Append { .. })) {
-                        self.state.scheduler.note_append(now);
-                    }
-                    core.store.step(now, Input::Peer(from, message));
-                }
+                LinkEvent::Message(from, message) => core.store.step(now, Input::Peer(from, message)),
                 LinkEvent::Part(part) => {
                     self.state.scheduler.note_light_request(now);
                     core.take_part(now, part, self);
@@ -422,33 +454,21 @@ impl Driver {
         }
     }
 
-    /// Lets background work continue, now that everything urgent of this turn is on its way.
+    /// Lets the background jobs use their share of the turn.
     fn run_background_work(&mut self, now: Micros, core: &mut Core) {
-        let began = self.clock.now();
-        if began < self.state.scheduler.background_from() {
-            return core.postpone_background_work(self.state.scheduler.background_from());
+        // A round without a step ends the loop, so it is bounded by the budget.
+        loop {
+            let spent = core.store.budget().spent();
+            core.run_background_work(now, self);
+            if core.store.budget().spent() == spent || !core.may_continue_background_work() {
+                break;
+            }
         }
-        core.run_background_work(now, self);
-        self.state.scheduler.note_background_work(began, self.clock.now());
+
         // A decoded chunk of a snapshot is acknowledged now.
         if self.links.has_queued() {
             self.links.flush(now);
         }
-    }
-
-    /// Called at the end of a turn. Returns when the long reads that still wait may continue.
-    fn schedule_long_reads(&mut self, began: Micros, now: Micros, has_read: bool, core: &Core) -> Option<Micros> {
-        if has_read {
-            self.state.scheduler.note_long_reads(began, now);
-        }
-        let long_reads_from = self.state.scheduler.long_reads_from();
-        if !core.store.has_reads_waiting() {
-            return None;
-        }
-        if long_reads_from <= now {
-            self.inbox.wake(Source::Continue);
-        }
-        Some(long_reads_from)
     }
 
     /// Tells the links of a new leader.

@@ -117,6 +117,7 @@ report! {
     jumping_worlds: "worlds of the newest level in which a clock jumped by years",
     clock_jumps: "jumps of the server's clock",
     suspensions: "processes suspended",
+    backlogs: "turns that left committed entries for later",
     slow_worlds: "slow worlds without faults",
     sick_nodes: "sick nodes",
     disk_stalls: "stalls of all disks",

@@ -6,6 +6,7 @@ use std::ops::Bound;
 
 use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::CheckpointId;
+use crate::store::budget::{Job, WorkBudget};
 use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::checkpoint::scheduler::CheckpointCandidate;
 use crate::store::checkpoint::{CheckpointScheduler, ChunkResult, FileDone, Transfers};
@@ -170,7 +171,13 @@ impl Checkpoints {
     }
 
     /// Scans one page of a table for its highest counts, repacks a page, or frees a few pages of a dropped table.
-    pub(super) fn maintain_tables(&mut self, replicas: &mut [Replica], memory: &mut MemoryUse, scanned_keys: &mut u64) {
+    pub(super) fn maintain_tables(
+        &mut self,
+        replicas: &mut [Replica],
+        memory: &mut MemoryUse,
+        budget: &mut WorkBudget,
+        scanned_keys: &mut u64,
+    ) {
         // Shards take turns, so that a long scan does not delay the freeing of memory.
         let mut later = self.unfinished_tables.range((Bound::Excluded(self.last_maintained), Bound::Unbounded));
         let Some(&shard) = later.next().or(self.unfinished_tables.first()) else { return };
@@ -183,29 +190,40 @@ impl Checkpoints {
         if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice(scanned_keys)) {
             self.unfinished_tables.remove(&shard);
         }
+        budget.charge(Job::Tables, replica.machine.take_work());
         memory.update(replica);
     }
 }
 
 impl Store {
-    /// Does a bounded piece of the work on checkpoints.
-    pub(super) fn run_checkpoints(&mut self) {
-        if self.shutdown.is_some() || self.wal.poisoned().is_some() {
+    /// Begins the checkpoint that is due, and refills its rate limit. That is cheap, and needs no budget: the budget learns
+    /// only this way that a checkpoint waits.
+    pub(super) fn plan_checkpoints(&mut self) {
+        let checkpoints = &mut self.checkpoints;
+        checkpoints.transfers.give_up_idle(self.now);
+        checkpoints.request_reserve(self.memory.replica_bytes() + self.memory.saved_bytes(), &self.replicas);
+        checkpoints.begin(&self.wal, self.now, &self.replicas);
+        checkpoints.scheduler.refill(self.now, self.wal.total_disk_bytes(), self.wal.is_disk_full());
+    }
+
+    /// Decodes about a page of the snapshot that arrives, if one does.
+    pub(super) fn decode_snapshot(&mut self) {
+        if !self.checkpoints.transfers.is_decoding() {
             return;
         }
         if let Some(decoded) = self.checkpoints.transfers.decode_slice(self.now) {
             self.handle_chunk(decoded);
         }
-        let checkpoints = &mut self.checkpoints;
-        checkpoints.transfers.give_up_idle(self.now);
-        checkpoints.request_reserve(self.memory.replica_bytes() + self.memory.saved_bytes(), &self.replicas);
-        checkpoints.begin(&self.wal, self.now, &self.replicas);
-        let (total_disk_bytes, disk_full) = (self.wal.total_disk_bytes(), self.wal.is_disk_full());
-        let shard_to_write = checkpoints.scheduler.shard_to_write(self.now, total_disk_bytes, disk_full);
-        if let Some(position) = shard_to_write.and_then(|shard| self.position_of(shard)) {
+        self.budget.charge(Job::Snapshots, self.config.page_keys_max / 2);
+    }
+
+    /// Encodes the next piece of the running checkpoint, if its rate limit allows that.
+    pub(super) fn encode_checkpoint(&mut self) {
+        let scheduler = &mut self.checkpoints.scheduler;
+        if let Some(position) = scheduler.shard_to_write().and_then(|shard| position_of(&self.replicas, shard)) {
             let replica = &mut self.replicas[position];
             let at = replica.group.applied_entry_id();
-            self.checkpoints.scheduler.grow(&mut replica.machine, at, self.cluster.level());
+            self.budget.charge(Job::Checkpoints, scheduler.grow(&mut replica.machine, at, self.cluster.level()));
             self.memory.update(replica);
         }
     }

@@ -90,10 +90,11 @@ impl Store {
     }
 
     /// Handles a Raft message for a replica here.
-    fn receive_raft(&mut self, from: StoreLocation, mut envelope: Envelope) {
+    pub(super) fn receive_raft(&mut self, from: StoreLocation, mut envelope: Envelope) {
         let shard = envelope.shard;
         let known = self.position_of(shard).filter(|&position| self.replicas[position].group.replica() >= envelope.to);
         if known.is_none() && !self.splits.allow_replica(&self.cluster, &self.replicas, shard) {
+            self.keep_for_child(from, envelope);
             return self.send_all(self.splits.tell(&self.cluster, from, shard));
         }
         if let Message::Chunk(chunk) = &envelope.message {
@@ -126,11 +127,7 @@ impl Store {
         let group = &mut self.replicas[position].group;
         group.set_timing(self.latencies.timing());
         group.receive(self.now, envelope, &mut self.effects);
-        self.apply(position);
-        self.handle_effects(position);
-        if let Some(entry) = self.replicas[position].split_entry {
-            self.split_replica(position, entry);
-        }
+        self.apply_or_queue(position);
     }
 
     /// Whether a leader's entries can be accepted. On a full disk the remaining room is for records that free space,
@@ -190,6 +187,7 @@ impl Store {
         let shard = replica.shard;
         replica.give_up_parts(&mut self.output.replies);
         self.memory.forget(&replica);
+        self.backlog.forget(&replica);
         self.checkpoints.transfers.forget(shard);
         self.proposing.retain(|other| *other != shard);
         self.schedule.forget(&replica);
@@ -264,10 +262,11 @@ impl Store {
                 self.run_maintenance(position);
             }
             if self.replicas[position].sweep_at().is_some_and(|at| at <= self.now) {
-                self.run_sweep(position);
+                self.schedule.queue_sweep(&mut self.replicas[position]);
             }
             self.handle_effects(position);
         }
+        self.run_sweeps();
     }
 
     /// Flushes the touched groups at the end of a loop iteration, until nothing is left that could leave now.
@@ -286,9 +285,12 @@ impl Store {
         self.outbox.flush(self.now, (disk_full, memory_full), &mut self.output.peers);
     }
 
-    /// Delivers the messages whose position in the log has become durable, to replicas here or elsewhere.
+    /// Delivers the messages whose position in the log has become durable, to replicas here or elsewhere. While the
+    /// backlog is full they wait, as for a slow disk: without acknowledgements, leaders stop sending entries.
     pub(super) fn release_synced(&mut self) {
-        while let Some(envelope) = self.outbox.next_synced(self.wal.durable()) {
+        while !self.backlog.is_full(&self.budget)
+            && let Some(envelope) = self.outbox.next_synced(self.wal.durable())
+        {
             let Some(position) = self.position_of(envelope.shard) else { continue };
             let me = self.replicas[position].group.replica();
             if envelope.from != me {
@@ -335,11 +337,12 @@ impl Store {
                 shutdown.note_leader(self.now, self.latencies.timing(), replica.shard);
             }
         }
+        self.backlog.update(replica);
         self.schedule.note_campaign(replica);
         self.schedule.set_timer(self.now, replica);
     }
 
-    fn notice(&mut self, position: usize, notice: Notice) {
+    pub(super) fn notice(&mut self, position: usize, notice: Notice) {
         let replica = &mut self.replicas[position];
         let shard = replica.shard;
         match notice {
@@ -407,59 +410,5 @@ impl Store {
             CheckpointWork::MarkCorrupt { number } => self.checkpoints.mark_corrupt(&mut self.wal, shard, number),
             CheckpointWork::Adopt { checkpoint, from: _ } => self.adopt(position, checkpoint),
         }
-    }
-
-    /// Applies the entries that a group has committed.
-    pub(super) fn apply(&mut self, position: usize) {
-        // A change of the role takes effect before the entries that came with it.
-        let notices = std::mem::take(&mut self.effects.notices);
-        notices.into_iter().for_each(|notice| self.notice(position, notice));
-        let replica = &mut self.replicas[position];
-        let was_configured = replica.group.configuration_at(replica.group.applied()).0;
-        let lacked_map = replica.machine.lacks_map();
-        let has_led = replica.group.has_applied_own_term();
-        #[cfg(any(test, feature = "sim"))]
-        let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries.push((shard, entry.clone()));
-        #[cfg(not(any(test, feature = "sim")))]
-        let mut watch = |_, _: &crate::raft::Entry| {};
-        let seed = self.cluster.map().routing_seed;
-        let applied = replica.apply_committed(seed, &mut self.output.replies, &mut watch);
-        if replica
-            .machine
-            .counting()
-            .is_some_and(|shard| shard.tables.has_memory_to_free() || shard.tables.has_trend_work())
-        {
-            self.checkpoints.unfinished_tables.insert(replica.shard);
-        }
-        self.memory.update(replica);
-        self.memory.repack_while_full(replica, self.config.memory_bytes_max);
-        if let Err(error) = applied {
-            let index = replica.group.applied();
-            self.wal.poison(format!("entry {index} of shard {} cannot be applied: {error}", replica.shard));
-            return;
-        }
-        if lacked_map && replica.machine.contradicts(&self.config.founding_map) {
-            return self.wal.poison(super::OpenError::ClusterMapMismatch.to_string());
-        }
-        if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {
-            self.output.broadcast(Broadcast::SessionsExpired(replica.expired_up_to()));
-        }
-        replica.schedule_sweep(self.now);
-        replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
-        if !replica.checks.applied.is_empty() {
-            self.handle_applied_checks(position);
-        }
-        self.write_map(position);
-        let group = &self.replicas[position].group;
-        if group.is_leader() && group.configuration_at(group.applied()).0 != was_configured {
-            self.replicas[position].notify_removed(&mut self.output.peers);
-            self.step_membership(position);
-            self.report_load();
-        } else if group.has_applied_own_term() && !has_led {
-            // Otherwise the controller would take the shard for one without a leader until its next poll.
-            self.report_load();
-            self.run_checks(position);
-        }
-        self.cluster_changed(position);
     }
 }

@@ -18,9 +18,9 @@ use crate::types::location::StoreLocation;
 pub enum Input {
     /// Time has passed. Needed at the deadline of the last output; at any other time it does no harm.
     Tick,
-    /// Continue the long reads by a bounded piece. They were deferred so that nothing else waits for them.
+    /// Continue the long reads, as far as the budget allows. They were deferred so that nothing else waits for them.
     RunLongReads,
-    /// Everything urgent of this loop iteration is on its way: there is time for a bounded piece of background work.
+    /// Everything urgent of this loop iteration is on its way: each background job may do a step.
     Idle,
     /// A gateway sends a part of a request, for a shard of this store.
     Part(PartRequest),

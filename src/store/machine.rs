@@ -155,6 +155,11 @@ impl StateMachine {
         if let StateMachine::Counters(shard) = self { Some(shard) } else { None }
     }
 
+    /// The keys that a counting shard has touched since the last call.
+    pub(super) fn take_work(&mut self) -> usize {
+        self.counting_mut().map_or(0, CountingShard::take_work)
+    }
+
     /// The state, if this is the meta shard.
     pub(super) fn meta(&self) -> Option<&MetaShard> {
         if let StateMachine::Meta(meta) = self { Some(meta) } else { None }

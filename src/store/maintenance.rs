@@ -2,6 +2,7 @@
 
 use crate::mutant::mutant;
 use crate::store::Store;
+use crate::store::budget::Job;
 use crate::store::counting::checks::AppliedCheck;
 use crate::store::counting::expiry::SweepConditions;
 use crate::store::health::followers::Followers;
@@ -10,6 +11,11 @@ use crate::store::shutdown::Shutdown;
 use crate::types::cluster::Placement;
 use crate::types::ids::{FormatLevel, ShardId};
 use crate::types::limits::ENTRY_BYTES_TARGET;
+
+/// A sweep visits this many keys in one unit of work: it reads only their deadlines.
+const SWEEP_VISITS_PER_UNIT: usize = 16;
+/// The work of deleting a key that a sweep has named.
+const SWEPT_KEY_WORK: usize = 2;
 
 impl Store {
     /// Runs the periodic maintenance of one replica.
@@ -131,8 +137,28 @@ impl Store {
         self.send_all(message);
     }
 
+    /// Runs the sweeps that are due, a slice each, as far as the budget allows.
+    pub(super) fn run_sweeps(&mut self) {
+        while self.budget.allows(Job::Sweeps)
+            && let Some(shard) = self.schedule.next_sweep()
+        {
+            let Some(position) = self.position_of(shard) else { continue };
+            self.replicas[position].is_sweep_queued = false;
+            let scanned_before = self.sweeps.scanned_keys;
+            let named_before = self.sweeps.keys;
+            self.run_sweep(position);
+            self.handle_effects(position);
+
+            // Sweeps also pay for their entries. Otherwise many shards would fill the backlog with them.
+            let scanned = (self.sweeps.scanned_keys - scanned_before) as usize;
+            let named = (self.sweeps.keys - named_before) as usize;
+            self.budget.charge(Job::Sweeps, (scanned + named) / SWEEP_VISITS_PER_UNIT);
+            self.budget.bill(Job::Sweeps, named * SWEPT_KEY_WORK);
+        }
+    }
+
     /// Runs one slice of each sweep of a replica that is due.
-    pub(super) fn run_sweep(&mut self, position: usize) {
+    fn run_sweep(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
         let conditions = SweepConditions {
             time: self.clock.at(self.now, &self.cluster),

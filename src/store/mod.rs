@@ -21,7 +21,11 @@
 //! | `recovery` | what a start finds, and which checkpoint it uses |
 //! | `calls` | which handler a control request has, and when it runs |
 //! | `salvage/` | what is left in a stopped store that may be damaged |
+//! | `budget` | how much work a turn does, and which job gets it |
+//! | `bulk` | when the parts of bulk loads may go on to the log |
 //! | `proposals` | which parts become entries |
+//! | `applying` | when committed entries are applied |
+//! | `background` | which background job runs next |
 //! | `reads` | when a read may be answered, and which reads wait |
 //! | `groups` | what happens to a group's effects, and which replicas begin and end here |
 //! | `split` | when a shard splits, and when its files are freed |
@@ -45,6 +49,10 @@
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
 
+mod applying;
+mod background;
+pub mod budget;
+mod bulk;
 mod calls;
 pub mod checkpoint;
 mod checkpoints;
@@ -100,6 +108,9 @@ use crate::types::ids::{ClusterId, FormatLevel, Index, Lsn, Micros, NodeId, Shar
 use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
+use applying::Backlog;
+use budget::{Job, WorkBudget};
+use bulk::BulkWindow;
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::id_backups::OlderBackups;
@@ -247,6 +258,11 @@ pub struct Store {
     /// Sorted by shard.
     replicas: Vec<Replica>,
     outbox: Outbox,
+    budget: WorkBudget,
+    bulk: BulkWindow,
+    backlog: Backlog,
+    /// The background job that runs first next time.
+    next_job: Job,
     /// Shards that have parts to propose, each once.
     proposing: VecDeque<ShardId>,
     reads: Reads,
@@ -331,6 +347,10 @@ impl Store {
             splits: Splits::new(&opened.log.groups, retained),
             announcements: Announcements::default(),
             outbox: Outbox::default(),
+            budget: WorkBudget::default(),
+            bulk: BulkWindow::default(),
+            backlog: Backlog::default(),
+            next_job: Job::Snapshots,
             proposing: VecDeque::new(),
             reads: Reads::default(),
             schedule: Schedule::default(),
@@ -368,6 +388,18 @@ impl Store {
         Ok((store, opened))
     }
 
+    /// Begins a turn that may do this much work. Until the first call there is no limit.
+    pub fn begin_turn(&mut self, work_max: usize) {
+        let waits = [self.has_backlog(), self.reads.has_long(), self.schedule.has_sweeps(), self.has_background_work()];
+        self.budget.begin_turn(work_max, waits);
+    }
+
+    /// The budget of this turn.
+    #[must_use]
+    pub fn budget(&self) -> &WorkBudget {
+        &self.budget
+    }
+
     /// Handles one event. Time never goes back: an earlier `now` counts as the latest one.
     pub fn step(&mut self, now: Micros, input: Input) {
         self.now = self.now.max(now);
@@ -382,20 +414,8 @@ impl Store {
                 self.send_all(announcements);
                 self.reads.end_idle_scans(self.now, &mut self.replicas, &mut self.memory);
             }
-            Input::RunLongReads => {
-                self.run_long_reads();
-            }
-            Input::Idle => {
-                self.continue_repairs();
-                self.run_checkpoints();
-                self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
-                self.checkpoints.maintain_tables(
-                    &mut self.replicas,
-                    &mut self.memory,
-                    &mut self.reads.top_scanned_keys,
-                );
-                self.memory.reclaim(self.config.memory_bytes_max, &mut self.replicas);
-            }
+            Input::RunLongReads => self.run_long_reads(),
+            Input::Idle => self.run_background_jobs(),
             Input::Checkpoint(done) => {
                 self.checkpoint_file(done);
                 self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
@@ -425,6 +445,8 @@ impl Store {
     pub fn take_output(&mut self) -> Output {
         if self.wal.poisoned().is_none() {
             self.release_synced();
+            self.apply_backlog();
+            self.bulk.adapt(self.has_backlog(), &self.budget);
         }
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
@@ -442,9 +464,8 @@ impl Store {
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
-        output.has_background_work = self.shutdown.is_none()
-            && (self.checkpoints.has_work() || self.memory.can_reclaim(self.config.memory_bytes_max));
-        let own = self.schedule.deadline();
+        output.has_background_work = self.has_background_work();
+        let own = self.schedule.deadline(self.now);
         let (commit_updates, checkpoints) = (
             self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody")),
             self.checkpoints.deadline(self.now, self.shutdown.is_some()),
@@ -512,13 +533,19 @@ impl Store {
         self.reads.has_long()
     }
 
+    /// Whether committed entries wait to be applied. [`Store::take_output`] continues with them in the next turn.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty() && self.wal.poisoned().is_none()
+    }
+
     /// Whether every shard here can be read and written, as far as that depends on this store alone.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let ready = |replica: &Replica| {
             let lacks_state =
                 replica.machine.lacks_map() || (replica.shard == ShardId::META && self.cluster.awaits_users());
-            replica.has_peers() || (replica.group.read_index().is_some() && !lacks_state)
+            replica.has_peers() || (replica.group.leads_alone() && !lacks_state)
         };
         self.wal.poisoned().is_none() && self.replicas.iter().all(ready)
     }
@@ -535,6 +562,7 @@ impl Store {
         let hands_over = |replica| self.shutdown.is_some() && self.followers(replica).successor().is_some();
         self.wal.is_all_durable()
             && self.reads.is_empty()
+            && !self.bulk.has_held()
             && self.replicas.iter().all(|replica| replica.is_quiet() && !hands_over(replica))
             && self.lingers_until().is_none()
     }
@@ -587,7 +615,17 @@ impl Store {
         replica::position_of(&self.replicas, shard)
     }
 
+    /// Takes a part from a gateway.
     fn part(&mut self, request: PartRequest) {
+        if !BulkWindow::is_large(&request, &self.budget) {
+            self.route_part(request);
+        } else if let Some(request) = self.bulk.admit(request, &self.replicas, &self.budget) {
+            self.route_part(request);
+        }
+    }
+
+    /// Answers a part, or gives it to its replica.
+    fn route_part(&mut self, request: PartRequest) {
         let PartRequest { ticket, shard, body } = request;
         let PartSpec { target, is_read, .. } = body.spec();
         if target == Target::Store {

@@ -368,7 +368,7 @@ pub enum PartAnswer {
         /// How many of its keys have a deadline.
         expiring: u64,
         /// If it is about a window: the counts are then by how much the keys rose.
-        window: Option<TopWindow>,
+        window: Option<Box<TopWindow>>,
         /// The highest count of the due keys that were left out. It is below the part's floor.
         highest_due: Option<i64>,
     },

@@ -50,6 +50,7 @@
 //! | M11 | no child begins beside its parent, and a split shard never begins again | `children-begin-beside-their-parent` `split-shards-begin-again` |
 //! | M12 | a parent's files stay until each child has a checkpoint or has left the store | `parents-freed-at-once` `grandparents-freed-early` |
 //! | M13 | at a start only the record of a split divides, and it commits all entries before the split entry | `split-record-commits-nothing` `a_crash_after_any_log_write_of_a_split_loses_nothing` |
+//! | M14 | a replica divides only after it has applied every entry before the split entry | `splits-before-applying` |
 //! | X1 | every write first deletes its key if that is due at the time of its entry | `due-keys-are-incremented` `namespaces-keep-due-keys` |
 //! | X2 | only entries delete keys | `replicas-expire-by-their-clocks` |
 //! | X3 | the time of entries may go back | `entry-time-never-goes-back` |

@@ -16,6 +16,8 @@ use crate::wal::record::RECORD_HEADER_BYTES;
 
 /// Bytes of an entry besides its parts, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 16;
+/// An entry adds at most about this many bytes of memory for each of its bytes. Short new keys come closest.
+const MEMORY_PER_ENTRY_BYTE: u64 = 8;
 /// A replica can take over the leadership if it has answered within this time.
 const ANSWERED_MICROS_MAX: u64 = 1_000_000;
 
@@ -91,15 +93,28 @@ impl Store {
         Ok(())
     }
 
+    /// Lets the held parts of bulk loads go on, as far as their window has room.
+    fn release_bulk(&mut self) {
+        while let Some(part) = self.bulk.release(&self.replicas, &self.budget) {
+            self.route_part(part);
+        }
+    }
+
     /// Turns waiting parts into entries, one entry per shard in turn, for as long as the log has room.
     pub(super) fn propose_waiting(&mut self) {
+        if self.bulk.has_held() {
+            self.release_bulk();
+        }
         if self.proposing.is_empty() {
             return;
         }
         let target = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 2);
         let mut blocked = VecDeque::new();
-        // Nothing is applied within this loop, so it stays true.
+        // Nothing is applied within this loop, so memory use cannot change.
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
+        let backlog_memory = MEMORY_PER_ENTRY_BYTE * self.backlog.bytes() as u64;
+        let backlog_may_fill_memory =
+            backlog_memory > 0 && self.memory.is_full(self.config.memory_bytes_max.saturating_sub(backlog_memory));
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
         let routing_seed = self.cluster.map().routing_seed;
         let clock = self.clock.at(self.now, &self.cluster);
@@ -126,7 +141,9 @@ impl Store {
             let replica = &self.replicas[position];
             // No follower waits for the entry, so it takes all parts that come until the next write can begin.
             let gathers = self.wal.is_writing() && !replica.has_peers();
-            if gathers || replica.group.is_splitting() {
+            // Whether there is memory for a part must not depend on where applying has paused.
+            let awaits_backlog = backlog_may_fill_memory && replica.group.unapplied_bytes() > 0;
+            if gathers || awaits_backlog || replica.group.is_splitting() {
                 blocked.push_back(shard);
                 continue;
             }

@@ -8,8 +8,8 @@
 //!
 //! In a shard with deadlines, a linearizable read may also wait for a sweep (`counting/expiry/mod.rs`).
 //!
-//! Long reads (top-k, scans and calls) are queued before they get to the state, and continue once per loop iteration. For
-//! fairness, each gets a bounded piece of time.
+//! Long reads (top-k, scans and calls) are queued before they get to the state, and take turns within the budget
+//! (`budget.rs`). Each gets one step in a turn at most.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use crate::mutant::mutant;
 use crate::raft::Refusal;
 use crate::raft::reads::ReadAnswer;
 use crate::store::Store;
+use crate::store::budget::Job;
 use crate::store::counting::expiry::{ConfirmedRead, ReadOutcome};
 use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
@@ -26,7 +27,7 @@ use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ReadToken, ShardId, UnixMillis, UnixSeconds};
-use crate::types::limits::{SCAN_PIECE_KEYS_MAX, TURN_LONG_READ_KEYS_MAX};
+use crate::types::limits::SCAN_PAGES_MAX;
 use crate::types::namespace::PartScope;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::ScanRequest;
@@ -279,71 +280,93 @@ impl Store {
         self.output.replies.extend(self.reads.take_of(shard).into_iter().map(redirect));
     }
 
-    /// Continues the long reads until the limit for a loop iteration is reached, but at least one. A top-k read that
-    /// has to go through the shard's table does a piece of that, and then goes to the end of the queue.
+    /// Gives the waiting long reads a step each, as far as the budget allows.
     pub(super) fn run_long_reads(&mut self) {
-        let mut keys_left = TURN_LONG_READ_KEYS_MAX;
-        while keys_left > 0 {
-            let Some(LongRead { shard, scope, ticket, what, mut time }) = self.reads.long.pop_front() else { return };
-            let Some(position) = self.position_of(shard) else { continue };
-            let (clock, replica) = (self.clock.at(self.now, &self.cluster), &self.replicas[position]);
-            let until = clock.entry_time();
-            let obstacle =
-                what.consistency().and_then(|reading| ReadObstacle::find(clock, &replica.machine, scope, reading));
-            if !replica.is_readable() {
-                // A checkpoint has replaced its state since, and is not consistent yet.
-                let body = replica.redirect(what.body().within(scope));
-                self.output.replies.push(PartReply { ticket, shard, body });
-                continue;
+        for _ in 0..self.reads.long.len() {
+            if !self.budget.allows(Job::LongReads) {
+                return;
             }
-            if let Some(obstacle) = obstacle {
-                let body = obstacle.reply(replica, what.body().within(scope));
-                self.output.replies.push(PartReply { ticket, shard, body });
-                continue;
-            }
-            if replica.has_deadlines() && what.consistency() == Some(ReadConsistency::Linearizable) {
-                let read = ConfirmedRead::new(ticket, scope, what.clone().body(), time);
-                let Some(read) = self.admit_read(position, read) else {
-                    // The check of a range read costs as much as the read.
-                    keys_left = if matches!(what, LongReadKind::Call(_)) { 0 } else { keys_left - 1 };
-                    continue;
-                };
-                time = read.time;
-            }
-            let replica = &mut self.replicas[position];
-            let (body, keys) = match what {
-                LongReadKind::Top { k, reading, .. } => {
-                    let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
-                    if let Some(counters) =
-                        replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope))
-                    {
-                        self.reads.top_scanned_keys += counters.take_scanned_keys();
-                        self.checkpoints.unfinished_tables.extend(counters.needs_maintenance().then_some(shard));
-                    }
-                    (answer, k.max(1) as usize)
-                }
-                LongReadKind::TopRecent { k, from, reading } => {
-                    let age_micros = replica.age_micros(self.now, reading);
-                    let window = from..=until.unwrap_or(from);
-                    (Some(replica.top_recent(scope, k, window, age_micros)), TURN_LONG_READ_KEYS_MAX)
-                }
-                LongReadKind::Scan(scan) => {
-                    let answer = replica.scan(self.now, scope, &scan);
-                    self.reads.set_scanning(shard, replica.scans.deadline().is_some());
-                    (Some(answer), SCAN_PIECE_KEYS_MAX)
-                }
-                LongReadKind::Call(ref call) => (Some(self.read_call(position, call)), TURN_LONG_READ_KEYS_MAX),
-            };
-            self.memory.update(&mut self.replicas[position]);
-            keys_left = keys_left.saturating_sub(keys);
-            match body {
-                Some(body) if matches!(what, LongReadKind::Top { floor: Some(_), .. }) => {
-                    self.reply_without_due_keys(position, ConfirmedRead::new(ticket, scope, what.body(), time), body);
-                }
-                Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
-                None => return self.reads.long.push_back(LongRead { shard, scope, ticket, what, time }),
-            }
+            let Some(read) = self.reads.long.pop_front() else { return };
+            let Some(position) = self.position_of(read.shard) else { continue };
+
+            // The check of a range read for due keys costs as much as the read.
+            let check_work = if matches!(read.what, LongReadKind::Call(_)) { self.config.page_keys_max } else { 0 };
+            let work =
+                self.check_long_read(position, read).map_or(check_work, |read| self.step_long_read(position, read));
+            self.budget.charge(Job::LongReads, work);
         }
+    }
+
+    /// Returns a long read if the present state can serve it. The state may have changed while the read was queued.
+    fn check_long_read(&mut self, position: usize, read: LongRead) -> Option<LongRead> {
+        let LongRead { shard, scope, ticket, time, .. } = read;
+        let replica = &self.replicas[position];
+
+        // A snapshot has replaced the state, and is not consistent yet.
+        if !replica.is_readable() {
+            let body = replica.redirect(read.what.body().within(scope));
+            self.output.replies.push(PartReply { ticket, shard, body });
+            return None;
+        }
+
+        // The namespace or the period is not here, or no longer.
+        let clock = self.clock.at(self.now, &self.cluster);
+        let reading = read.what.consistency();
+        if let Some(obstacle) = reading.and_then(|reading| ReadObstacle::find(clock, &replica.machine, scope, reading))
+        {
+            let body = obstacle.reply(replica, read.what.body().within(scope));
+            self.output.replies.push(PartReply { ticket, shard, body });
+            return None;
+        }
+
+        // A linearizable read shows no due key, so it may have to wait for a sweep.
+        if replica.has_deadlines() && reading == Some(ReadConsistency::Linearizable) {
+            let admitted =
+                self.admit_read(position, ConfirmedRead::new(ticket, scope, read.what.clone().body(), time))?;
+            return Some(LongRead { time: admitted.time, ..read });
+        }
+        Some(read)
+    }
+
+    /// Answers a long read, or does one step of it and queues it again. Returns the work of the step.
+    fn step_long_read(&mut self, position: usize, read: LongRead) -> usize {
+        let LongRead { shard, scope, ticket, .. } = read;
+        let page_work = self.config.page_keys_max;
+        let replica = &mut self.replicas[position];
+
+        // A TopK counts its own work. Other reads visit a page or a few.
+        let (body, work) = match read.what {
+            LongReadKind::Top { k, reading, .. } => {
+                let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
+                if let Some(counters) = replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope)) {
+                    self.reads.top_scanned_keys += counters.take_scanned_keys();
+                    self.checkpoints.unfinished_tables.extend(counters.needs_maintenance().then_some(shard));
+                }
+                (answer, 0)
+            }
+            LongReadKind::TopRecent { k, from, reading } => {
+                let until = self.clock.at(self.now, &self.cluster).entry_time();
+                let age_micros = replica.age_micros(self.now, reading);
+                (Some(replica.top_recent(scope, k, from..=until.unwrap_or(from), age_micros)), page_work)
+            }
+            LongReadKind::Scan(scan) => {
+                let answer = replica.scan(self.now, scope, &scan);
+                self.reads.set_scanning(shard, replica.scans.deadline().is_some());
+                (Some(answer), SCAN_PAGES_MAX * page_work)
+            }
+            LongReadKind::Call(ref call) => (Some(self.read_call(position, call)), page_work),
+        };
+        self.memory.update(&mut self.replicas[position]);
+
+        match body {
+            Some(body) if matches!(read.what, LongReadKind::Top { floor: Some(_), .. }) => {
+                let read = ConfirmedRead::new(ticket, scope, read.what.body(), read.time);
+                self.reply_without_due_keys(position, read, body);
+            }
+            Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
+            None => self.reads.long.push_back(read),
+        }
+        work + self.replicas[position].machine.take_work()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Which replicas of a store have something to do, and when.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::store::replica::Replica;
 use crate::types::ids::{Micros, ShardId};
@@ -14,6 +14,8 @@ pub(super) struct Schedule {
     timers: BTreeSet<(Micros, ShardId)>,
     /// Shards whose replicas here are candidates.
     campaigning: BTreeSet<ShardId>,
+    /// Shards whose sweeps are due, each once. They take turns within the budget.
+    sweeps: VecDeque<ShardId>,
 }
 
 impl Schedule {
@@ -51,6 +53,23 @@ impl Schedule {
         self.timers.pop_first().map(|(_, shard)| shard)
     }
 
+    /// Queues a replica whose sweep is due.
+    pub(super) fn queue_sweep(&mut self, replica: &mut Replica) {
+        if !std::mem::replace(&mut replica.is_sweep_queued, true) {
+            self.sweeps.push_back(replica.shard);
+        }
+    }
+
+    /// Takes out the shard whose sweep has waited longest.
+    pub(super) fn next_sweep(&mut self) -> Option<ShardId> {
+        self.sweeps.pop_front()
+    }
+
+    /// Whether sweeps wait for the budget.
+    pub(super) fn has_sweeps(&self) -> bool {
+        !self.sweeps.is_empty()
+    }
+
     /// Notes whether a replica is a candidate.
     pub(super) fn note_campaign(&mut self, replica: &Replica) {
         if replica.group.campaigns() {
@@ -68,14 +87,15 @@ impl Schedule {
     /// A replica is dropped.
     pub(super) fn forget(&mut self, replica: &Replica) {
         self.touched.retain(|other| *other != replica.shard);
+        self.sweeps.retain(|other| *other != replica.shard);
         self.campaigning.remove(&replica.shard);
         if let Some(at) = replica.timer {
             self.timers.remove(&(at, replica.shard));
         }
     }
 
-    /// When the first timer is due.
-    pub(super) fn deadline(&self) -> Option<Micros> {
-        self.timers.first().map(|(at, _)| *at)
+    /// When the first timer or sweep is due.
+    pub(super) fn deadline(&self, now: Micros) -> Option<Micros> {
+        if self.has_sweeps() { Some(now) } else { self.timers.first().map(|(at, _)| *at) }
     }
 }

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
 use crate::mutant::mutant;
-use crate::raft::PeerView;
+use crate::raft::{Envelope, PeerView};
 use crate::store::Store;
 use crate::store::checkpoint::CheckpointScheduler;
 use crate::store::groups::setup;
@@ -37,7 +37,7 @@ use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::store::output::ReplicaEvent;
 use crate::store::part::PartAnswer;
 use crate::store::replica::{Replica, position_of};
-use crate::types::ids::{EntryId, FormatLevel, Micros, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, FormatLevel, Index, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
 use crate::wal::{GroupState, Record, Wal};
@@ -46,6 +46,8 @@ use crate::wal::{GroupState, Record, Wal};
 const SPLIT_PAUSE_MICROS_MIN: u64 = 1_000_000;
 /// The longest pause between two attempts.
 const SPLIT_PAUSE_MICROS_MAX: u64 = 60_000_000;
+/// How many messages for its children a parent keeps while it applies its last entries.
+const EARLY_MESSAGES_MAX: usize = 16;
 
 /// The splits of a store's replicas.
 pub(super) struct Splits {
@@ -55,6 +57,19 @@ pub(super) struct Splits {
     retained: BTreeMap<ShardId, ReplicaId>,
     /// Whether the cluster state may have splits that the replicas here have not been compared with.
     pub(super) has_news: bool,
+}
+
+/// A committed split of a replica that has not divided yet.
+pub(super) struct PendingSplit {
+    entry: EntryId,
+    /// Messages for the children, from members that have divided already. Lost vote requests would cost an election timeout.
+    early_messages: Vec<(StoreLocation, Envelope)>,
+}
+
+impl PendingSplit {
+    pub(super) fn new(entry: EntryId) -> PendingSplit {
+        PendingSplit { entry, early_messages: Vec::new() }
+    }
 }
 
 /// A leader's attempts to split its shard.
@@ -166,7 +181,10 @@ impl Store {
             let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
             has_room && self.followers(replica).keeps_up(peer.replica)
         };
+        // Dividing would finish the merges of all tables in one step.
+        let is_merging = replica.machine.counting().is_some_and(|shard| shard.tables.is_merging_trends());
         is_allowed
+            && !is_merging
             && replica.split_attempts.next_at <= self.now
             && !(self.shutdown.is_some() || self.is_disk_full() || self.is_read_only())
             && (!replica.knows_mismatch() || mutant!("split-despite-a-mismatch"))
@@ -189,27 +207,53 @@ impl Store {
     fn learn_split(&mut self, shard: ShardId, entry: EntryId, may_end: bool) {
         let can_split = self.config.founding_map.children_of(shard).is_some();
         let Some(position) = self.position_of(shard).filter(|_| can_split) else { return };
-        let group = &mut self.replicas[position].group;
-        if group.commit_before_split(entry) {
-            self.apply(position);
-            self.handle_effects(position);
-            #[cfg(any(test, feature = "sim"))]
-            if self.replicas[position].split_entry.is_none() {
-                let payload = crate::raft::configuration::SPLIT.to_vec().into();
-                let entry = crate::raft::Entry { term: entry.term, index: entry.index, payload };
-                self.applied_entries.push((shard, entry));
-            }
-            self.split_replica(position, entry);
+        let replica = &mut self.replicas[position];
+        if replica.group.commit_before_split(entry) {
+            replica.split.get_or_insert(PendingSplit::new(entry));
+            self.apply_or_queue(position);
         } else if may_end {
-            let replica = group.replica();
-            self.end_replica(shard, replica);
+            let id = replica.group.replica();
+            self.end_replica(shard, id);
         }
     }
 
-    /// Replaces a replica with those of its children. It has applied all entries before the split entry, and none after it.
+    /// Keeps a message for a shard that is not here, if its parent is about to divide.
+    pub(super) fn keep_for_child(&mut self, from: StoreLocation, envelope: Envelope) {
+        let parent = self.config.founding_map.parent_of(envelope.shard).and_then(|parent| self.position_of(parent));
+        if let Some(split) = parent.and_then(|position| self.replicas[position].split.as_mut())
+            && split.early_messages.len() < EARLY_MESSAGES_MAX
+        {
+            split.early_messages.push((from, envelope));
+        }
+    }
+
+    /// Splits a replica with a pending split, once it has applied all entries before the split entry.
     #[cold]
-    pub(super) fn split_replica(&mut self, position: usize, entry: EntryId) {
+    pub(super) fn split_if_applied(&mut self, position: usize) {
+        let Replica { group, split, .. } = &mut self.replicas[position];
+        let is_applied = |split: &mut PendingSplit| {
+            let last = Index(split.entry.index.0.saturating_sub(1)).min(group.commit());
+            group.applied() >= last || mutant!("splits-before-applying")
+        };
+        let Some(PendingSplit { entry, early_messages }) = split.take_if(is_applied) else { return };
+
+        #[cfg(any(test, feature = "sim"))]
+        if group.applied() < entry.index {
+            let payload = crate::raft::configuration::SPLIT.to_vec().into();
+            self.applied_entries
+                .push((group.shard(), crate::raft::Entry { term: entry.term, index: entry.index, payload }));
+        }
+        self.split_replica(position, entry);
+        early_messages.into_iter().for_each(|(from, envelope)| self.receive_raft(from, envelope));
+    }
+
+    /// Replaces a replica with those of its children. It has applied all entries before the split entry, and none after it.
+    fn split_replica(&mut self, position: usize, entry: EntryId) {
         let Replica { shard, ref group, ref machine, .. } = self.replicas[position];
+        assert!(
+            group.applied().next() >= entry.index.min(group.commit().next()),
+            "M14: a replica divides only after it has applied every entry before the split entry"
+        );
         let replica = group.replica();
         let children = self.config.founding_map.children_of(shard).filter(|_| machine.is_consistent());
         let Some(children) = children.filter(|_| self.wal.poisoned().is_none()) else {

@@ -213,8 +213,8 @@ pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
-/// Fairness: how many keys TopK reads may ask a store for in one loop iteration, give or take one read.
-pub const TURN_LONG_READ_KEYS_MAX: usize = 4_096;
+/// The work budget of a turn, in keys touched: about a millisecond (`store/budget.rs`).
+pub const TURN_WORK_MAX: usize = 4_096;
 /// How long a stopping server gives the requests that it has accepted.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 
@@ -265,6 +265,10 @@ pub const SHARDS_MAX: usize = 4_096;
 
 /// Group commit: when its payload has this many bytes, a log entry takes no further requests.
 pub const ENTRY_BYTES_TARGET: usize = 256 << 10;
+/// Applying pauses only between entries. So an entry takes no further requests beyond this many keys.
+pub const ENTRY_KEYS_TARGET: usize = TURN_WORK_MAX / 4;
+/// Nor beyond this many tables besides the default table. Entering a table may close a slice of its trends.
+pub const ENTRY_TABLES_MAX: usize = 8;
 /// Maximum size of a session's name, bytes.
 pub const SESSION_NAME_BYTES_MAX: usize = 255;
 /// By how much a request's number may exceed the last one that the client has acknowledged. This limits how many

@@ -99,6 +99,7 @@ impl TopRound {
             PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window, highest_due }
                 if keys.len() == counts.len() && window.is_some() == self.kind.from.is_some() =>
             {
+                let window = window.map(|window| *window);
                 let list = ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window, highest_due };
                 self.tops.take(list, age_micros);
             }

@@ -58,8 +58,10 @@ const PROCESS: &[Number<ProcessUsage>] = &[
 /// Metrics from the status of a store.
 const STORES: &[Number<StoreStatus>] = &[
     ("dkc_connections", "Open client connections.", |store| store.connections.into()),
-    ("dkc_memory_bytes", "Memory used by counters and sessions, in bytes.", |store| store.memory_bytes as f64),
-    ("dkc_memory_max_bytes", "Maximum memory for counters and sessions, in bytes.", |store| {
+    ("dkc_memory_bytes", "Memory used by counters, event ids and sessions, in bytes.", |store| {
+        store.memory_bytes as f64
+    }),
+    ("dkc_memory_max_bytes", "Maximum memory for counters, event ids and sessions, in bytes.", |store| {
         store.memory_bytes_max as f64
     }),
     ("dkc_log_bytes_total", "Durable bytes appended to the log since the store was created.", |store| {
@@ -98,7 +100,9 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_connections_anonymous", "Open client connections without a login over TLS.", |report| {
         report.metrics.anonymous_connections as f64
     }),
-    ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| report.metrics.turns as f64),
+    ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| {
+        report.metrics.turns.total().0 as f64
+    }),
     ("dkc_event_loop_waits_total", "Times that the store's event loop asked the kernel for events.", |report| {
         report.metrics.waits as f64
     }),
@@ -115,7 +119,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         report.metrics.submissions as f64
     }),
     ("dkc_event_loop_busy_seconds_total", "Time that the store's event loop was busy.", |report| {
-        seconds(report.metrics.busy_micros)
+        seconds(report.metrics.turns.total().1)
     }),
     (
         "dkc_file_limit_errors_total",
@@ -468,6 +472,11 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     }
     metrics.metric("dkc_log_write_duration_seconds", "Latency of log writes until they are durable (write and fsync).");
     reports.iter().for_each(|report| metrics.durations(&label(report), &report.metrics.log_writes));
+    metrics.metric(
+        "dkc_event_loop_iteration_duration_seconds",
+        "Duration of the iterations of the store's event loop. A request waits for the one under way.",
+    );
+    reports.iter().for_each(|report| metrics.durations(&label(report), &report.metrics.turns));
 
     // Names have no control characters.
     let quoted = |name: &str| name.replace('\\', r"\\").replace('"', "\\\"");

@@ -50,6 +50,8 @@ const VISIT_INPUTS_MAX: usize = 16;
 /// Fairness: how many bytes of one connection's requests are read before the others get their turn, give or take one
 /// request.
 const VISIT_BYTES_MAX: usize = 256 << 10;
+/// Fairness: a connection is heavy if the requests of one visit and their replies are larger than this.
+const LIGHT_VISIT_BYTES_MAX: usize = 16 << 10;
 /// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
 /// size of requests does not limit this.
 const VISIT_RECEIVES_MAX: usize = 64;
@@ -108,8 +110,8 @@ impl TurnBudget {
 pub struct Visit {
     /// Whether a request was taken.
     pub asked: bool,
-    /// Whether the request was light: no long read, and no more than the connection's share of a turn. False while the
-    /// store catches up with its sockets.
+    /// Whether the request was light: no long read, no large batch, and no more than the connection's share of a turn.
+    /// False while the store catches up with its sockets.
     pub is_light: bool,
     /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
     /// nothing is taken from it.
@@ -350,6 +352,7 @@ impl Clients {
             wake_deferred(&self.inbox, id, connection);
             visit.is_light = false;
         }
+        visit.is_light &= share.bytes - left.bytes <= LIGHT_VISIT_BYTES_MAX;
         if visit.asked && !visit.is_light {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
         }

@@ -124,10 +124,8 @@ pub struct Metrics {
     pub certificate_seconds_left: Option<i64>,
     /// The time until any certificate of its chain expires.
     pub chain_seconds_left: Option<i64>,
-    /// Iterations of the store's event loop.
-    pub turns: u64,
-    /// Time that they took.
-    pub busy_micros: u64,
+    /// How long the turns of the event loop took.
+    pub turns: DurationHistogram,
     /// How often the event loop has asked the kernel for events.
     pub waits: u64,
     /// System calls that received from a socket.

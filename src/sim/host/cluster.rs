@@ -355,7 +355,7 @@ impl ClusterHost {
         }
     }
 
-    /// Runs a turn of a site, and delivers its effects. Returns whether it had any, or has reads left.
+    /// Runs a turn of a site, and delivers its effects. Returns whether it had any, or has reads or entries left.
     pub fn turn(&mut self, site: usize) -> bool {
         if !self.is_running(site) {
             return false;
@@ -367,9 +367,10 @@ impl ClusterHost {
         if self.has_background_work {
             host.run_background_work(now, &mut outbox);
         }
-        let is_busy = !outbox.is_empty() || host.store.has_reads_waiting();
+        let has_work_left = host.store.has_reads_waiting() || host.store.has_backlog();
+        let is_busy = !outbox.is_empty() || has_work_left;
         let has_work = host.perform_disk_ops(now, &mut outbox)
-            || host.store.has_reads_waiting()
+            || has_work_left
             || (self.has_background_work && host.has_background_work());
         self.frames.append(&mut outbox.frames);
         self.unencoded.append(&mut outbox.unencoded);

@@ -117,7 +117,7 @@ impl CoreHost {
         self.complete_log_ops(now);
         self.parts.drain(..).for_each(|part| self.core.take_part(now, part, outbox));
         self.core.tick(now);
-        self.core.run(now, true, outbox);
+        self.core.run(now, outbox);
     }
 
     /// Performs the disk operations of a turn, and tells the store. Returns whether there were any.
@@ -141,9 +141,13 @@ impl CoreHost {
     }
 
     fn complete_log_ops(&mut self, now: Micros) {
-        if self.is_log_stalled {
-            return;
+        if !self.is_log_stalled {
+            self.finish_log_write(now);
         }
+    }
+
+    /// Performs the operations on the log that wait, also during a stall.
+    pub fn finish_log_write(&mut self, now: Micros) {
         for op in self.log_ops.drain(..) {
             let (result, buffer) = match op.action {
                 action if !self.discards_log => self.dir.perform(action),

@@ -48,7 +48,7 @@ impl Outbox {
     /// Runs the rest of a turn, after the core has got its input.
     pub fn finish_turn(&mut self, now: Micros, core: &mut Core) {
         core.tick(now);
-        core.run(now, true, self);
+        core.run(now, self);
         core.run_background_work(now, self);
     }
 

@@ -32,7 +32,7 @@ use crate::turn::Core;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, TURN_WORK_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::prng::mix;
@@ -238,7 +238,7 @@ impl World {
         let clock = core.store.clock();
         core.store.step(now, Input::Tick);
         core.gateway.tick(now);
-        core.run(now, true, &mut outbox);
+        core.run(now, &mut outbox);
         self.check_id_sweeps(site, clock)?;
         if outbox.is_empty() { Ok(()) } else { Err(format!("store {site} sleeps although it has work: {outbox:?}")) }
     }
@@ -301,8 +301,12 @@ impl World {
         }
         core.tick(now);
         self.model.clocks.note(core.store.clock(), now);
-        core.run(now, true, &mut outbox);
+        core.run(now, &mut outbox);
         (0..idle_steps).for_each(|_| core.run_background_work(now, &mut outbox));
+        if !core.store.budget().is_kept() {
+            return Err(format!("store {site} has exceeded its budget by more than a step: {:?}", core.store.budget()));
+        }
+        self.report.backlogs += u64::from(core.store.has_backlog());
         let has_rotated = core.store.segment() > segment;
         pongs.into_iter().for_each(|(to, pong)| self.send_packet(self.location(site), to, pong));
         self.note_store_clock(site);
@@ -617,6 +621,15 @@ impl World {
             .then(|| Compression::restless([1, 1, 1, 1, 2, 3, 7, 16][(of_start >> 2) as usize % 8]))
     }
 
+    /// In half of the worlds with faults, most starts of a node have a tiny budget. So applying pauses, and parts are held.
+    fn work_max(&self, node: usize) -> usize {
+        let HashSecret([of_world, seed]) = self.config.secret;
+        if (of_world >> 8).is_multiple_of(2) || self.is_slow() {
+            return TURN_WORK_MAX;
+        }
+        [4, 16, 64, TURN_WORK_MAX][mix(!seed ^ mix(self.now.0) ^ node as u64) as usize % 4]
+    }
+
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {
         let clocks = self.boot_clocks(node);
         let now = clocks.monotonic(self.now);
@@ -696,8 +709,10 @@ impl World {
             let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
             gateway.cluster_changed(&saved_cluster);
             store.keep_applied_entries();
+            let mut engine = Core::new(store, gateway, now);
+            engine.work_max = self.work_max(node);
             stores.push(SimCore {
-                engine: Core::new(store, gateway, now),
+                engine,
                 last_turn: now,
                 pings: Pings::default(),
                 inbox: VecDeque::new(),

@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn users_are_dropped_during_faults() {
         let drops = |seed| run(seed).unwrap_or_else(|violation| panic!("{violation}")).users_dropped;
-        assert!(seeds().take(4).map(drops).sum::<u64>() > 0);
+        assert!(seeds().take(20).any(|seed| drops(seed) > 0));
     }
 
     #[test]

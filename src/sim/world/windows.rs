@@ -44,7 +44,7 @@ impl World {
             keys: keys.clone(),
             counts: counts.clone(),
             totals: *totals,
-            window: Some(window.clone()),
+            window: Some((**window).clone()),
             ..TopKReply::default()
         };
         let exact_keys_max = self.config.sketch_members_max.map_or(USUAL_EXACT_KEYS, |members| members / 4);

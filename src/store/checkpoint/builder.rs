@@ -204,17 +204,16 @@ impl CheckpointBuilder {
         builder
     }
 
-    /// Encodes the next piece, and up to `more_pieces` after it, but does a bounded amount of work. `spend` is told the
-    /// bytes of each piece, and returns whether another one may follow. Returns the work.
+    /// Encodes the next piece, and one more for each page that the table has gained, but does a bounded amount of work.
+    /// `spend` is told the bytes of each piece, and returns whether another one may follow. Returns the work.
     pub(crate) fn advance(
         &mut self,
         machine: &mut StateMachine,
         (at, level): (EntryId, FormatLevel),
-        more_pieces: usize,
         mut spend: impl FnMut(usize) -> bool,
     ) -> usize {
         // Pages may split faster than this is called, and the walk has to make progress all the same.
-        let mut pieces_left = 1 + more_pieces.max(self.pages_gained(machine));
+        let mut pieces_left = 1 + self.pages_gained(machine);
         let mut work = 0;
         while pieces_left > 0 && work < ADVANCE_WORK_MAX && !self.is_whole() {
             // The step that takes the trends of all tables would otherwise finish their merges at once.

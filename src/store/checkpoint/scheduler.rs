@@ -31,13 +31,6 @@ use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, D
 
 /// When this many bytes of a checkpoint wait to be written, no further pages are added.
 const CHECKPOINT_PENDING_BYTES: usize = 1 << 20;
-/// Requests wait while pages are added to a checkpoint. So a loop iteration adds one, and more only if iterations are
-/// long anyway: a page for this many bytes of log since the last one.
-const CHECKPOINT_LOG_BYTES_PER_PAGE: u64 = 20 << 10;
-/// Or a page for this much time.
-const CHECKPOINT_MICROS_PER_PAGE: u64 = 2_000;
-/// It adds no more pages than this for these reasons.
-const CHECKPOINT_TURN_PAGES_MAX: u64 = 32;
 /// A checkpoint should be complete this fraction of the log growth before the next one is due.
 const CHECKPOINT_SLACK_DIVISOR: u64 = 8;
 /// Checkpoints of ordinary keys are about this many times smaller than the same counters in memory.
@@ -109,10 +102,6 @@ pub struct CheckpointScheduler {
     leftovers: Vec<CheckpointFile>,
     reserve: Reserve,
     rate_limit: RateLimit,
-    /// The time and the log's total size in this loop iteration.
-    turn: (Micros, u64),
-    /// How many further pages it may add to a checkpoint.
-    turn_pages: u64,
     /// Shards whose last checkpoint failed.
     failing: BTreeMap<ShardId, Failures>,
     completed: u64,
@@ -253,8 +242,6 @@ impl CheckpointScheduler {
             leftovers,
             reserve: Reserve::default(),
             rate_limit: RateLimit::new(config.bytes_per_second, now),
-            turn: (now, 0),
-            turn_pages: 0,
             failing: BTreeMap::new(),
             completed: 0,
             failed: 0,
@@ -546,15 +533,15 @@ impl CheckpointScheduler {
         self.rate_limit.set_pace(bytes, total_disk_bytes, over - over / CHECKPOINT_SLACK_DIVISOR);
     }
 
-    /// The shard whose checkpoint may write another piece now, if any.
-    #[must_use]
-    pub fn shard_to_write(&mut self, now: Micros, total_disk_bytes: u64, disk_is_full: bool) -> Option<ShardId> {
-        let (before, log_bytes_before) = std::mem::replace(&mut self.turn, (now, total_disk_bytes));
-        let for_log = total_disk_bytes.saturating_sub(log_bytes_before) / CHECKPOINT_LOG_BYTES_PER_PAGE;
-        let for_time = now.0.saturating_sub(before.0) / CHECKPOINT_MICROS_PER_PAGE;
-        self.turn_pages = for_log.max(for_time).min(CHECKPOINT_TURN_PAGES_MAX);
+    /// Gives the rate limit its tokens for the time and the growth of the log since the last call.
+    pub fn refill(&mut self, now: Micros, total_disk_bytes: u64, disk_is_full: bool) {
         let is_awaited = disk_is_full || !self.urgent.is_empty() || !self.repairs.is_empty() || self.has_children();
         self.rate_limit.refill(now, total_disk_bytes, is_awaited);
+    }
+
+    /// The shard whose checkpoint may write another piece now, if any.
+    #[must_use]
+    pub fn shard_to_write(&self) -> Option<ShardId> {
         let running = self.running.as_ref()?;
         (self.can_write() && self.rate_limit.has_tokens()).then_some(running.file.shard)
     }
@@ -570,7 +557,7 @@ impl CheckpointScheduler {
     /// each page that the table has gained since the last call, up to a bound. Returns the work.
     pub(crate) fn grow(&mut self, machine: &mut StateMachine, at: EntryId, level: FormatLevel) -> usize {
         let Some(running) = &mut self.running else { return 0 };
-        let work = running.builder.advance(machine, (at, level), self.turn_pages as usize, |bytes| {
+        let work = running.builder.advance(machine, (at, level), |bytes| {
             self.rate_limit.spend(bytes);
             self.rate_limit.has_tokens()
         });

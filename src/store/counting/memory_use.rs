@@ -25,6 +25,8 @@ use crate::types::update::Update;
 use crate::wire::calls::{AnyControl, Payload};
 use defragmenter::{Defragmenter, Usage};
 
+/// Bytes of pages and frames that [`MemoryUse::reclaim`] handles, unless the store grows.
+pub(crate) const RECLAIM_BYTES_USUAL: usize = 256 << 10;
 /// So long a store counts as full after it has said so. If it dies, the others go on without it.
 const FULL_MICROS_MAX: u64 = 5_000_000;
 
@@ -140,14 +142,15 @@ impl MemoryUse {
             || self.defragmenter.has_work(Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max })
     }
 
-    /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit.
-    pub(crate) fn reclaim(&mut self, bytes_max: u64, replicas: &mut [Replica]) {
+    /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit. Returns about
+    /// how many bytes it has handled.
+    pub(crate) fn reclaim(&mut self, bytes_max: u64, replicas: &mut [Replica]) -> usize {
         if !self.dropped.is_empty() {
             self.dropped.free_slice();
-            return;
+            return RECLAIM_BYTES_USUAL;
         }
         let usage = Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max };
-        self.defragmenter.run_slice(usage, replicas);
+        self.defragmenter.run_slice(usage, replicas)
     }
 
     /// Another store says whether it has memory for new keys.

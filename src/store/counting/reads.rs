@@ -95,7 +95,7 @@ impl CountingShard {
             counts: rises,
             totals: Some(Totals { sum: total, ..totals }),
             highest_due: None,
-            window: Some(TopWindow { since, errors, unlisted_max }),
+            window: Some(Box::new(TopWindow { since, errors, unlisted_max })),
             expiring: self.counters_of(scope).map_or(0, Counters::deadline_count),
         }
     }

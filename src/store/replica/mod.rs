@@ -21,6 +21,8 @@ use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
 use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
+use crate::store::applying::BacklogShare;
+use crate::store::budget::{Job, WorkBudget, work_of_bytes};
 use crate::store::counting::batch::{overflowed, values};
 use crate::store::counting::checks::ReplicaChecks;
 use crate::store::counting::events::IdSweeper;
@@ -29,11 +31,12 @@ use crate::store::counting::idle_sessions::AppliedHistory;
 use crate::store::counting::memory_use::ReplicaMemory;
 use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
+use crate::store::counting::tables::key_of;
 use crate::store::health::commits::CommitWatch;
 use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
-use crate::store::split::SplitAttempts;
+use crate::store::split::{PendingSplit, SplitAttempts};
 use crate::store::{calls, command};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
@@ -41,7 +44,8 @@ use crate::types::ids::{
     EntryId, FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
 use crate::types::limits::{
-    CAUGHT_UP_MICROS_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX, TRANSFER_PIN_MICROS_MAX,
+    CAUGHT_UP_MICROS_MAX, ENTRY_KEYS_TARGET, ENTRY_TABLES_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX,
+    TRANSFER_PIN_MICROS_MAX,
 };
 use crate::types::location::StoreLocation;
 use crate::types::status::{PeerStatus, ShardStatus};
@@ -116,6 +120,10 @@ impl WaitingPart {
         }
     }
 
+    fn keys(&self) -> usize {
+        if let PartBody::Increment { count, .. } = self.body { count as usize } else { 0 }
+    }
+
     fn wants_values(&self) -> bool {
         matches!(self.body, PartBody::Increment { want_values: true, .. })
     }
@@ -174,8 +182,11 @@ pub(super) struct Replica {
     pub(super) sweeper: Sweeper,
     pub(super) id_sweeper: IdSweeper,
     pub(super) split_attempts: SplitAttempts,
-    /// Set when it has reached a committed split entry. The store then divides it at once.
-    pub(super) split_entry: Option<EntryId>,
+    /// Set when it knows of a committed split entry. The store divides it once the entries before that are applied.
+    pub(super) split: Option<PendingSplit>,
+    pub(super) backlog: BacklogShare,
+    /// Whether its sweep is due, and waits for the budget.
+    pub(super) is_sweep_queued: bool,
 }
 
 impl Replica {
@@ -218,7 +229,9 @@ impl Replica {
             sweeper: Sweeper::default(),
             id_sweeper: IdSweeper::default(),
             split_attempts: SplitAttempts::default(),
-            split_entry: None,
+            split: None,
+            backlog: BacklogShare::default(),
+            is_sweep_queued: false,
         }
     }
 
@@ -337,9 +350,9 @@ impl Replica {
         PartAnswer::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
     }
 
-    /// When the next slice of a sweep runs.
+    /// When the next slice of a sweep is due, unless it is queued already.
     pub(super) fn sweep_at(&self) -> Option<Micros> {
-        self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min()
+        self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min().filter(|_| !self.is_sweep_queued)
     }
 
     /// First and last hash of the shard's range.
@@ -357,6 +370,11 @@ impl Replica {
     /// Whether no accepted part waits for its answer.
     pub(super) fn is_quiet(&self) -> bool {
         self.waiting.is_empty() && self.proposed.is_empty() && !self.sweeper.has_reads()
+    }
+
+    /// The size of the parts that it has accepted, and not applied yet.
+    pub(super) fn accepted_bytes(&self) -> usize {
+        self.uncommitted_bytes
     }
 
     /// Whether a part of this size may wait as well.
@@ -450,14 +468,7 @@ impl Replica {
             }
             _ => payload = self.begin_entry(now, time),
         }
-        let (mut count, mut bytes) = (0, 0);
-        for part in &self.waiting {
-            if count > 0 && payload.len() + bytes + part.encoded.len() > bytes_target {
-                break;
-            }
-            count += 1;
-            bytes += part.encoded.len();
-        }
+        let (count, bytes) = self.next_entry_size(bytes_target.saturating_sub(payload.len()));
         let parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
         payload.reserve_exact(bytes);
         parts.iter().for_each(|part| payload.extend_from_slice(&part.encoded));
@@ -475,6 +486,29 @@ impl Replica {
                 }
             }
         }
+    }
+
+    /// How many waiting parts the next entry takes, and their bytes. Applying the entry must be a short step.
+    fn next_entry_size(&self, bytes_target: usize) -> (usize, usize) {
+        let mut tables = Vec::new();
+        let mut keys = 0;
+        let mut bytes = 0;
+        for (count, part) in self.waiting.iter().enumerate() {
+            if let Some((scope, _)) = command::scope_of_part(&part.encoded).filter(|_| part.keys() > 0)
+                && !tables.contains(&key_of(scope))
+            {
+                tables.push(key_of(scope));
+            }
+            keys += part.keys();
+            let is_too_large = bytes + part.encoded.len() > bytes_target
+                || keys > ENTRY_KEYS_TARGET
+                || tables.len() > ENTRY_TABLES_MAX;
+            if count > 0 && is_too_large {
+                return (count, bytes);
+            }
+            bytes += part.encoded.len();
+        }
+        (self.waiting.len(), bytes)
     }
 
     /// Redirects parts that were not applied, and never will be.
@@ -532,18 +566,30 @@ impl Replica {
         self.waiting.iter().chain(proposed).any(|part| matches!(part.body, PartBody::ChangeCluster(_)))
     }
 
-    /// Applies what has been committed, and answers the parts in it. `watch` is called with each entry.
+    /// Applies up to `entries_max` committed entries while the budget allows, and answers the parts in them. `watch` is
+    /// called with each entry. The meta shard never pauses: the cluster state must not wait behind counting.
     pub(super) fn apply_committed(
         &mut self,
         routing_seed: u64,
+        entries_max: usize,
+        budget: &mut WorkBudget,
         replies: &mut Vec<PartReply>,
         watch: &mut dyn FnMut(ShardId, &Entry),
     ) -> Result<(), ApplyError> {
-        while let Some(entry) = self.group.next_committed() {
+        let mut entries = 0;
+        while (self.shard == ShardId::META || (entries < entries_max && budget.allows(Job::Applying)))
+            && let Some(entry) = self.group.next_committed()
+        {
+            entries += 1;
             self.machine.apply(routing_seed, &entry, &mut self.applied)?;
             watch(self.shard, &entry);
+            if let Some(shard) = self.machine.counting_mut() {
+                budget.charge(Job::Applying, shard.take_work() + work_of_bytes(entry.payload.len()));
+            }
+
+            // The split entry is the last one of the shard. A replica check sums the state right after its entry.
             if entry.is_split() {
-                self.split_entry = Some(entry.id());
+                self.split.get_or_insert(PendingSplit::new(entry.id()));
                 if !mutant!("entries-follow-the-split") {
                     break;
                 }
@@ -551,6 +597,8 @@ impl Replica {
             if let Some(check) = self.applied.check.take() {
                 self.note_check(&entry, check, replies);
             }
+
+            // Only the replica that has proposed the entry has parts to answer.
             let Some(proposal) = self.take_proposal(entry.id(), replies) else { continue };
             debug_assert_eq!(
                 proposal.parts.len(),

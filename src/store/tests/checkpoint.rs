@@ -473,7 +473,8 @@ fn a_full_disk_is_no_end() {
         for _ in 0..3_000 {
             subject.increment(&[("a", 1)]);
             accepted += usize::from(refusals(&subject.settle()).is_empty());
-            subject.spare();
+            // A server runs many turns in a second.
+            (0..32).for_each(|_| _ = subject.spare());
             subject.pass(1_000_000);
         }
         assert!(accepted > 2_500, "{accepted} of 3,000 were accepted with checkpoints every {log_bytes} bytes");

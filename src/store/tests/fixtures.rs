@@ -76,7 +76,9 @@ impl TestGroup {
             for envelope in send_now.into_iter().chain(send_after) {
                 let replica = &mut self.replicas[envelope.to.0 as usize - 1];
                 replica.group.receive(NOW, envelope, &mut self.effects);
-                replica.apply_committed(9, &mut Vec::new(), &mut |_, _| {}).unwrap();
+                replica
+                    .apply_committed(9, usize::MAX, &mut Default::default(), &mut Vec::new(), &mut |_, _| {})
+                    .unwrap();
                 replica.schedule_sweep(NOW);
             }
         }

@@ -1,5 +1,6 @@
 //! Tests of whole stores.
 
+mod budget;
 mod calls;
 mod checkpoint;
 mod checks;

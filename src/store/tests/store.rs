@@ -20,7 +20,7 @@ use crate::types::ids::{
     StoreId, Term,
 };
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{PAGE_KEYS_MAX, SESSION_SLACK_DIVISOR, TURN_LONG_READ_KEYS_MAX};
+use crate::types::limits::{PAGE_KEYS_MAX, SESSION_SLACK_DIVISOR};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 use crate::types::session::RequestSeq;
@@ -518,18 +518,19 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
     );
 }
 
-/// Long reads are continued once per loop iteration, so that nothing waits behind several of them.
+/// Long reads stop when the budget is spent, so that nothing waits behind all of them.
 #[test]
 fn tops_take_turns_with_everything_else() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     subject.increment(&[("a", 5), ("b", 7)]);
     subject.settle();
-    let k = TURN_LONG_READ_KEYS_MAX as u32;
+    let k = 10;
     for _ in 0..3 {
         subject.ask(PartBody::TopK { k, reading: ReadConsistency::Linearizable, floor: None });
     }
     subject.increment(&[("a", 1)]);
     for left in (0..3).rev() {
+        subject.store.begin_turn(1);
         subject.store.step(subject.now, Input::RunLongReads);
         let output = subject.store.take_output();
         assert_eq!((output.replies.len(), subject.store.has_reads_waiting()), (1, left > 0));

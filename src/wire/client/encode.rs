@@ -182,20 +182,20 @@ impl Encoder {
 
     /// Asks for the `k` highest counts.
     pub fn top_k(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32, reading: ReadConsistency) {
-        self.top_k_request(out, request_id, reading, fb::TopKRequestArgs { k, ..Default::default() });
+        self.top_k_request(out, request_id, reading, &fb::TopKRequestArgs { k, ..Default::default() });
     }
 
     /// Asks for a linearizable TopK that waits only for the due keys that would be in its answer. Its totals may
     /// include other due keys.
     pub fn top_keys(&mut self, out: &mut Vec<u8>, request_id: u64, k: u32) {
         let fields = fb::TopKRequestArgs { k, keys_only: true, ..Default::default() };
-        self.top_k_request(out, request_id, ReadConsistency::Linearizable, fields);
+        self.top_k_request(out, request_id, ReadConsistency::Linearizable, &fields);
     }
 
     /// Asks for the totals of a TopK without its keys. They may include due keys while many keys expire.
     pub fn size(&mut self, out: &mut Vec<u8>, request_id: u64, reading: ReadConsistency) {
         let fields = fb::TopKRequestArgs { k: 1, size_only: true, ..Default::default() };
-        self.top_k_request(out, request_id, reading, fields);
+        self.top_k_request(out, request_id, reading, &fields);
     }
 
     fn top_k_request(
@@ -203,10 +203,10 @@ impl Encoder {
         out: &mut Vec<u8>,
         request_id: u64,
         reading: ReadConsistency,
-        fields: fb::TopKRequestArgs,
+        fields: &fb::TopKRequestArgs,
     ) {
         let (namespace, at) = (self.scope.namespace.0, self.scope_at());
-        let args = fb::TopKRequestArgs { local: reading == ReadConsistency::Local, namespace, at, ..fields };
+        let args = fb::TopKRequestArgs { local: reading == ReadConsistency::Local, namespace, at, ..*fields };
         let root = fb::TopKRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::TopK, request_id, root);
     }

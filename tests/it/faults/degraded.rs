@@ -47,7 +47,9 @@ fn set_keys(server: &Server) {
 /// Waits until the server cannot delete due keys. Then it must refuse writes, and exports and backups must have all counts.
 fn assert_counts_can_be_saved(server: &Server) {
     let mut redis = RedisClient::connect(&server.address);
-    await_that("sweeps are refused", || redis.ask("DKC.TOP 1").starts_with("-MISCONF"));
+    // Due keys have the count 1. They are in a long TopK, which must wait for their deletion, but not in a short one.
+    await_that("sweeps are refused", || redis.ask("DKC.TOP 10000").starts_with("-MISCONF"));
+    assert!(redis.ask("DKC.TOP 1").contains(&format!("lasting{}", LASTING_KEYS - 1)));
     assert!(redis.ask("INCR lasting7").starts_with("-MISCONF"));
     assert_eq!(redis.ask("GET lasting7"), "$1 7");
     let folder = tempfile::tempdir().unwrap();

@@ -2,7 +2,7 @@
 
 use crate::sim::workload::{ClientRequest, CountersAsked};
 use crate::sim::world::splits::*;
-use crate::types::limits::{SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::{SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX, TURN_WORK_MAX};
 use crate::types::update::Update;
 use crate::wire::client::Reply;
 
@@ -77,6 +77,10 @@ fn split_under_load(mut world: World) -> Result<(), String> {
     world.away.clear();
     world.repair_clocks();
     world.fast_forward("the cluster does not start", |world| world.agree() && world.is_placed())?;
+    // The limit of the wait is for the budget of a server.
+    for site in 0..world.sites() {
+        world.core(site).expect("all nodes run").work_max = TURN_WORK_MAX;
+    }
     let warm = world.now.plus(100 * STEP_MICROS);
     world.run_under_load(|world| world.now >= warm)?;
     let shards = world.splits.present.shards().len() as u64;

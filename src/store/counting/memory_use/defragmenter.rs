@@ -5,6 +5,7 @@
 //! work. A *pass* lets each page of the store move towards the front of the pool, and empty frames at the end go back to the
 //! system. No key, offset or answer changes.
 
+use super::RECLAIM_BYTES_USUAL;
 use crate::counters::{FRAME_BYTES, Pool};
 use crate::store::counting::tables::{DEFAULT_TABLE, TableKey};
 use crate::store::replica::Replica;
@@ -15,8 +16,6 @@ use crate::types::limits::BLOCK_BYTES;
 const SLACK_DIVISOR: u64 = 32;
 /// A pass was futile if it moved no more than this fraction of the limit.
 const FUTILE_DIVISOR: u64 = 256;
-/// Bytes of pages and frames that a slice handles, unless the store grows.
-const SLICE_BYTES_MIN: u64 = 256 << 10;
 /// A slice handles this many more bytes for each byte that the store has grown, so that writers cannot outrun a pass.
 const SLICE_BYTES_PER_GROWTH: u64 = 32;
 const SLICE_BYTES_MAX: u64 = 16 << 20;
@@ -88,19 +87,21 @@ impl Defragmenter {
             || usage.has_excess() && (usage.pool.can_shrink() || self.stuck.is_none_or(|stuck| stuck.is_over(usage)))
     }
 
-    /// Does a bounded piece of the work, if there is any.
-    pub(super) fn run_slice(&mut self, usage: Usage<'_>, replicas: &mut [Replica]) {
+    /// Does a bounded piece of the work, if there is any. Returns how many bytes it has handled.
+    pub(super) fn run_slice(&mut self, usage: Usage<'_>, replicas: &mut [Replica]) -> usize {
         let growth = usage.held_bytes().saturating_sub(self.last_bytes);
-        let mut bytes_left = (SLICE_BYTES_MIN + SLICE_BYTES_PER_GROWTH * growth).min(SLICE_BYTES_MAX);
-        while bytes_left > 0 && self.has_work(usage) {
+        let bytes_max = (RECLAIM_BYTES_USUAL as u64 + SLICE_BYTES_PER_GROWTH * growth).min(SLICE_BYTES_MAX) as usize;
+        let mut bytes = 0;
+        while bytes < bytes_max && self.has_work(usage) {
             // An empty page takes time too.
-            bytes_left = bytes_left.saturating_sub(self.step(usage, replicas).max(BLOCK_BYTES) as u64);
+            bytes += self.step(usage, replicas).max(BLOCK_BYTES);
         }
         if let Some(stuck) = &mut self.stuck {
             stuck.free_bytes = stuck.free_bytes.min(usage.free_bytes());
             stuck.held_bytes = stuck.held_bytes.min(usage.held_bytes());
         }
         self.last_bytes = usage.held_bytes();
+        bytes
     }
 
     /// Handles a frame or a page, and returns its size.

@@ -13,16 +13,26 @@ impl Tables {
     pub(super) fn run_trend_step(&mut self) -> bool {
         let default = self.default.counters.has_trend_work().then_some(DEFAULT_TABLE);
         let Some(key) = default.or(self.with_trend_work.first().copied()) else { return false };
-        self.run_trend_step_of(key);
+        let work = self.run_trend_step_of(key);
+        self.charge(work);
         true
     }
 
-    /// Does one step of an unfinished merge, and returns its work. `None` if there is no such merge. A checkpoint or a
-    /// split would have to finish all of them at once, so it calls this first.
+    /// Whether a merge is not finished. A split would have to finish all of them at once.
+    pub(crate) fn is_merging_trends(&self) -> bool {
+        self.merging_table().is_some()
+    }
+
+    /// Does one step of an unfinished merge, and returns its work. `None` if there is no such merge. A checkpoint would
+    /// have to finish all of them at once, so it calls this first.
     pub(crate) fn run_merge_step(&mut self) -> Option<usize> {
-        let mut keys = std::iter::once(DEFAULT_TABLE).chain(self.with_trend_work.iter().copied());
-        let key = keys.find(|key| self.get(*key).is_some_and(|table| table.counters.is_merging_trends()))?;
+        let key = self.merging_table()?;
         Some(self.run_trend_step_of(key))
+    }
+
+    fn merging_table(&self) -> Option<TableKey> {
+        let mut keys = std::iter::once(DEFAULT_TABLE).chain(self.with_trend_work.iter().copied());
+        keys.find(|key| self.get(*key).is_some_and(|table| table.counters.is_merging_trends()))
     }
 
     fn run_trend_step_of(&mut self, key: TableKey) -> usize {

@@ -128,6 +128,36 @@ fn a_new_leader_commits_the_split_entry_and_counts_nothing_behind_it() {
 }
 
 #[test]
+fn followers_with_a_backlog_apply_it_before_they_divide_and_then_vote() {
+    let test = || {
+        let mut cluster = ClusterHost::with_parent(3);
+        let [leader, one, other] = cluster.roles();
+        cluster.step_micros = 100;
+
+        // Many entries commit at once, and each follower applies one in a turn. So the children's vote requests find the parent.
+        for node in [one, other] {
+            cluster.hosts[node].work_max = 24;
+            cluster.hosts[node].is_log_stalled = true;
+        }
+        for _ in 0..30 {
+            cluster.ask_shard(leader, PARENT, cluster.increments(PARENT));
+            cluster.step();
+        }
+        [one, other].into_iter().for_each(|node| cluster.hosts[node].is_log_stalled = false);
+        cluster.run_until(|cluster| cluster.replies.len() == 30);
+        cluster.replies.clear();
+
+        cluster.order(PARENT);
+        cluster.run_until(|cluster| cluster.split_nodes() == [leader]);
+        let micros = cluster.run_until(|cluster| CHILDREN.iter().all(|child| cluster.leader(*child).is_some()));
+        assert!(micros < Timing::default().election_micros / 2, "the first election has failed");
+        (0..3).for_each(|node| cluster.assert_counts(node, &CHILDREN, 31));
+    };
+    test();
+    assert_caught("splits-before-applying", test);
+}
+
+#[test]
 fn a_new_replica_of_a_child_gets_the_counts_of_the_parent() {
     let test = || {
         let mut cluster = ClusterHost::with_parent(3);

@@ -1,0 +1,163 @@
+//! Applying committed entries within the budget of a turn.
+//!
+//! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed entries
+//! left are the *backlog*. They take turns, an entry each. What depends on a pause:
+//!
+//! | concern | rule |
+//! |---|---|
+//! | linearizable reads | they note the commit index, and wait until that is applied (`raft/reads.rs`) |
+//! | splits | a replica divides only after it has applied every entry before the split entry (`split.rs`) |
+//! | bulk loads | they wait before the log, so that the backlog stays short (`bulk.rs`) |
+//! | the size of the backlog | above its limit the store acknowledges nothing, so the windows of its leaders fill |
+//! | memory | near the limit, a leader proposes nothing until its backlog is applied (`proposals.rs`) |
+
+use std::collections::VecDeque;
+
+use crate::store::budget::{Job, WorkBudget};
+use crate::store::output::Broadcast;
+use crate::store::replica::Replica;
+use crate::store::{OpenError, Store};
+use crate::types::ids::ShardId;
+
+/// The limit of the backlog, in the bytes of this many turns. That is 1 MiB.
+const BACKLOG_TURNS_MAX: usize = 2;
+
+/// The replicas of a store that have committed entries to apply.
+#[derive(Default)]
+pub(super) struct Backlog {
+    /// Each shard once.
+    queue: VecDeque<ShardId>,
+    bytes: usize,
+}
+
+/// A replica's place in the [`Backlog`].
+#[derive(Default)]
+pub(super) struct BacklogShare {
+    is_queued: bool,
+    bytes: usize,
+}
+
+impl Backlog {
+    /// Notes what a replica has left to apply. Has to be called after each change of its group.
+    #[inline]
+    pub(super) fn update(&mut self, replica: &mut Replica) {
+        let bytes = replica.group.unapplied_bytes();
+        self.bytes = self.bytes + bytes - std::mem::replace(&mut replica.backlog.bytes, bytes);
+        if bytes > 0 && !std::mem::replace(&mut replica.backlog.is_queued, true) {
+            self.queue.push_back(replica.shard);
+        }
+    }
+
+    /// A replica is dropped.
+    pub(super) fn forget(&mut self, replica: &Replica) {
+        self.bytes -= replica.backlog.bytes;
+        self.queue.retain(|shard| *shard != replica.shard);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the store must stop acknowledging entries.
+    #[inline]
+    pub(super) fn is_full(&self, budget: &WorkBudget) -> bool {
+        self.bytes / BACKLOG_TURNS_MAX > budget.bytes_of_a_turn()
+    }
+}
+
+impl Store {
+    /// Applies what a replica has newly committed, unless it has to queue behind the backlog. Afterwards the position may
+    /// belong to another replica.
+    #[inline]
+    pub(super) fn apply_or_queue(&mut self, position: usize) {
+        self.apply(position, if self.backlog.is_empty() { usize::MAX } else { 0 });
+    }
+
+    /// Applies the backlog, as far as the budget allows.
+    #[inline]
+    pub(super) fn apply_backlog(&mut self) {
+        while !self.backlog.is_empty() && self.budget.allows(Job::Applying) && self.wal.poisoned().is_none() {
+            let Some(position) = self.backlog.queue.pop_front().and_then(|shard| self.position_of(shard)) else {
+                continue;
+            };
+            self.replicas[position].backlog.is_queued = false;
+            self.apply(position, 1);
+        }
+    }
+
+    /// Applies up to this many committed entries of a replica, and handles all that follows from them.
+    fn apply(&mut self, position: usize, entries_max: usize) {
+        self.apply_entries(position, entries_max);
+        self.handle_effects(position);
+        if self.replicas[position].split.is_some() {
+            self.split_if_applied(position);
+        }
+    }
+
+    fn apply_entries(&mut self, position: usize, entries_max: usize) {
+        // A change of the role takes effect before the entries that came with it.
+        let notices = std::mem::take(&mut self.effects.notices);
+        notices.into_iter().for_each(|notice| self.notice(position, notice));
+
+        // The later steps compare with the state before the entries.
+        let replica = &mut self.replicas[position];
+        let was_configured = replica.group.configuration_at(replica.group.applied()).0;
+        let lacked_map = replica.machine.lacks_map();
+        let has_led = replica.group.has_applied_own_term();
+
+        #[cfg(any(test, feature = "sim"))]
+        let mut watch = |shard, entry: &crate::raft::Entry| self.applied_entries.push((shard, entry.clone()));
+        #[cfg(not(any(test, feature = "sim")))]
+        let mut watch = |_, _: &crate::raft::Entry| {};
+        let seed = self.cluster.map().routing_seed;
+        let applied =
+            replica.apply_committed(seed, entries_max, &mut self.budget, &mut self.output.replies, &mut watch);
+        if replica
+            .machine
+            .counting()
+            .is_some_and(|shard| shard.tables.has_memory_to_free() || shard.tables.has_trend_work())
+        {
+            self.checkpoints.unfinished_tables.insert(replica.shard);
+        }
+        self.memory.update(replica);
+        self.memory.repack_while_full(replica, self.config.memory_bytes_max);
+
+        // Skipping an entry would give this replica other counts than its peers, so the store stops instead.
+        if let Err(error) = applied {
+            let index = replica.group.applied();
+            self.wal.poison(format!("entry {index} of shard {} cannot be applied: {error}", replica.shard));
+            return;
+        }
+        if lacked_map && replica.machine.contradicts(&self.config.founding_map) {
+            return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
+        }
+
+        // Sessions, sweeps and replica checks wait for certain entries.
+        if replica.shard == ShardId::META && replica.expired_up_to() > self.sessions.expired_up_to {
+            self.output.broadcast(Broadcast::SessionsExpired(replica.expired_up_to()));
+        }
+        replica.schedule_sweep(self.now);
+        replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
+        if !replica.checks.applied.is_empty() {
+            self.handle_applied_checks(position);
+        }
+        self.write_map(position);
+
+        // A new configuration allows the next step of a move. The controller learns it, and a new leader, at once.
+        // Otherwise it would take the shard for one without a leader until its next poll.
+        let group = &self.replicas[position].group;
+        if group.is_leader() && group.configuration_at(group.applied()).0 != was_configured {
+            self.replicas[position].notify_removed(&mut self.output.peers);
+            self.step_membership(position);
+            self.report_load();
+        } else if group.has_applied_own_term() && !has_led {
+            self.report_load();
+            self.run_checks(position);
+        }
+        self.cluster_changed(position);
+    }
+}

@@ -1,0 +1,132 @@
+//! Bulk loads queue before the log, not in it.
+//!
+//! A log is applied in order, and a linearizable read waits for all that is committed. So whatever a bulk load puts into the
+//! log delays light clients. Large parts therefore need room in a *window*: the bytes that a store has accepted and not
+//! applied yet. Small parts pass them. To everything else, a part that is held here is a message that arrives late.
+//!
+//! The window is as small as keeps the core busy. It grows when the store has nothing to apply although parts are held: then
+//! a disk or a link is the limit, and needs more in flight. Otherwise it shrinks.
+
+use std::collections::VecDeque;
+
+use crate::store::budget::WorkBudget;
+use crate::store::part::{PartBody, PartRequest};
+use crate::store::replica::{Replica, position_of};
+use crate::types::ids::ShardId;
+use crate::types::limits::SHARD_UNCOMMITTED_BYTES_MAX;
+
+/// The smallest window is this fraction of the bytes of a turn: 128 KiB, or two turns of short keys.
+const WINDOW_MIN_DIVISOR: usize = 4;
+/// A part is large from this fraction of the smallest window on: 1 KiB.
+const LARGE_PART_DIVISOR: usize = 128;
+/// The window grows by this fraction of what it has admitted. The new room is used at once, so it gains half in a round trip.
+const GROWTH_DIVISOR: usize = 3;
+/// It shrinks by this fraction of itself, each time that as much has passed and the core has stayed busy.
+const SHRINK_DIVISOR: usize = 4;
+/// Beyond this many bytes, held parts go on to their shards, which refuse what is too much.
+const HELD_BYTES_MAX: usize = SHARD_UNCOMMITTED_BYTES_MAX;
+
+/// The window of a store for large parts, and the parts that wait for it.
+#[derive(Default)]
+pub(super) struct BulkWindow {
+    /// The window's size beyond its minimum.
+    extra_bytes: usize,
+    /// What is in the window. It is counted again only when the window seems full, so it may be too high.
+    used_bytes: usize,
+    /// What was admitted since the size last changed.
+    admitted_bytes: usize,
+    /// Shards take turns. No queue is empty.
+    held: VecDeque<(ShardId, VecDeque<PartRequest>)>,
+    held_bytes: usize,
+}
+
+fn bytes_of(part: &PartRequest) -> usize {
+    if let PartBody::Increment { encoded, .. } = &part.body { encoded.len() } else { 0 }
+}
+
+fn window_bytes_min(budget: &WorkBudget) -> usize {
+    budget.bytes_of_a_turn() / WINDOW_MIN_DIVISOR
+}
+
+impl BulkWindow {
+    /// Whether parts are held.
+    #[inline]
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Whether a part needs room in the window.
+    #[inline]
+    pub(super) fn is_large(part: &PartRequest, budget: &WorkBudget) -> bool {
+        bytes_of(part) > window_bytes_min(budget) / LARGE_PART_DIVISOR
+    }
+
+    /// Returns a large part if it may go on now. Otherwise holds it.
+    pub(super) fn admit(
+        &mut self,
+        part: PartRequest,
+        replicas: &[Replica],
+        budget: &WorkBudget,
+    ) -> Option<PartRequest> {
+        if !self.has_held() && self.has_room(replicas, budget) {
+            self.note_admitted(&part);
+            return Some(part);
+        }
+        self.held_bytes += bytes_of(&part);
+        match self.held.iter_mut().find(|(shard, _)| *shard == part.shard) {
+            Some((_, parts)) => parts.push_back(part),
+            None => self.held.push_back((part.shard, VecDeque::from([part]))),
+        }
+        None
+    }
+
+    /// The next held part that may go on.
+    pub(super) fn release(&mut self, replicas: &[Replica], budget: &WorkBudget) -> Option<PartRequest> {
+        // A shard with nothing in the window needs no room: a shard without a quorum must not stop the other shards.
+        // Nor does a part that will be redirected.
+        let needs_room = |shard| {
+            let replica = position_of(replicas, shard).map(|position| &replicas[position]);
+            replica.is_some_and(|replica| replica.group.is_leader() && replica.accepted_bytes() > 0)
+        };
+        let has_room = self.held_bytes > HELD_BYTES_MAX || self.has_room(replicas, budget);
+        let position = self.held.iter().position(|(shard, _)| has_room || !needs_room(*shard))?;
+
+        let (shard, mut parts) = self.held.remove(position)?;
+        let part = parts.pop_front()?;
+        if !parts.is_empty() {
+            self.held.push_back((shard, parts));
+        }
+        self.held_bytes -= bytes_of(&part);
+        self.note_admitted(&part);
+        Some(part)
+    }
+
+    /// Adapts the window's size, after the store has applied what it could.
+    #[inline]
+    pub(super) fn adapt(&mut self, has_backlog: bool, budget: &WorkBudget) {
+        if self.admitted_bytes == 0 {
+            return;
+        }
+        let window_bytes = window_bytes_min(budget) + self.extra_bytes;
+        if self.has_held() && !has_backlog {
+            let gain = std::mem::take(&mut self.admitted_bytes).min(window_bytes) / GROWTH_DIVISOR;
+            self.extra_bytes = (self.extra_bytes + gain).min(HELD_BYTES_MAX);
+        } else if self.admitted_bytes >= window_bytes {
+            self.extra_bytes = self.extra_bytes.saturating_sub(window_bytes / SHRINK_DIVISOR);
+            self.admitted_bytes = 0;
+        }
+    }
+
+    fn has_room(&mut self, replicas: &[Replica], budget: &WorkBudget) -> bool {
+        let window_bytes = window_bytes_min(budget) + self.extra_bytes;
+        if self.used_bytes >= window_bytes {
+            self.used_bytes = replicas.iter().map(Replica::accepted_bytes).sum();
+        }
+        self.used_bytes < window_bytes
+    }
+
+    fn note_admitted(&mut self, part: &PartRequest) {
+        self.used_bytes += bytes_of(part);
+        self.admitted_bytes += bytes_of(part);
+    }
+}

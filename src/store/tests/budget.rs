@@ -1,0 +1,204 @@
+//! Tests of the work budget of a turn: pauses in applying, and bulk loads beside light clients.
+
+use crate::cluster::ClusterMap;
+use crate::mutant::assert_caught;
+use crate::raft::{Envelope, Group, Message};
+use crate::sim::host::{ClusterHost, location};
+use crate::store::StoreConfig;
+use crate::store::checkpoint::CheckpointConfig;
+use crate::store::part::{PartAnswer, PartBody, PartReply};
+use crate::store::peer::PeerMessage;
+use crate::store::tests::store::increments;
+use crate::types::consistency::ReadConsistency;
+use crate::types::error::ErrorCode;
+use crate::types::ids::{FormatLevel, Index, ShardId};
+use crate::types::keys::PackedKeys;
+use crate::types::limits::{ENTRY_KEYS_TARGET, TURN_WORK_MAX};
+use crate::wal::WalConfig;
+
+const SHARD: ShardId = ShardId(1);
+const PART_KEYS: usize = 1_000;
+
+/// A shard with this many replicas, and its leader.
+fn start(replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
+    let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
+    let map = ClusterMap::formatted(9, &founders, 1, replicas);
+    let wal = WalConfig::with_segments_of(16 << 20);
+    let mut cluster =
+        ClusterHost::of_stores(map, replicas, FormatLevel::SPLITS, |config| tune(StoreConfig { wal, ..config }));
+    cluster.run_until(|cluster| cluster.leader(SHARD).is_some());
+    let leader = cluster.leader(SHARD).expect("it was waited for");
+    (cluster, leader)
+}
+
+/// A part that adds 1 to each of these keys, which are numbers of this width.
+fn part(keys: std::ops::Range<usize>, width: usize) -> PartBody {
+    let keys: Vec<String> = keys.map(|key| format!("{key:0width$}")).collect();
+    increments(&keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>(), None)
+}
+
+fn send_bulk(cluster: &mut ClusterHost, leader: usize, parts: usize) {
+    (0..parts).for_each(|_| cluster.ask_shard(leader, SHARD, part(0..PART_KEYS, 1)));
+}
+
+fn group(cluster: &ClusterHost, node: usize) -> &Group {
+    cluster.group(node, SHARD).expect("each node has a replica")
+}
+
+fn get(reading: ReadConsistency) -> PartBody {
+    let mut keys = PackedKeys::default();
+    keys.push(b"0");
+    PartBody::Get { keys, reading }
+}
+
+/// Runs turns of a sole voter until it leaves entries for later. Returns its commit index.
+fn await_backlog(cluster: &mut ClusterHost) -> Index {
+    assert!((0..10).any(|_| cluster.turn(0) && cluster.hosts[0].store.has_backlog()), "applying never pauses");
+    group(cluster, 0).commit()
+}
+
+#[test]
+fn a_turn_applies_as_much_as_its_budget_whatever_the_backlog() {
+    let test = || {
+        let (mut cluster, _) = start(1, |config| config);
+        send_bulk(&mut cluster, 0, 60);
+        for _ in 0..200 {
+            let applied = group(&cluster, 0).applied();
+            cluster.turn(0);
+            let entries = (group(&cluster, 0).applied().0 - applied.0) as usize;
+            assert!(entries <= TURN_WORK_MAX / PART_KEYS + 1, "{entries} entries in a turn");
+            assert!(cluster.hosts[0].store.is_ready(), "readiness needs no empty backlog");
+        }
+        assert_eq!(cluster.replies.len(), 60);
+    };
+    test();
+    assert_caught("steps-ignore-the-budget", test);
+}
+
+#[test]
+fn a_sole_voter_answers_a_read_only_after_all_that_was_committed() {
+    let test = || {
+        let (mut cluster, _) = start(1, |config| config);
+        send_bulk(&mut cluster, 0, 18);
+        let commit = await_backlog(&mut cluster);
+        cluster.ask_shard(0, SHARD, get(ReadConsistency::Local));
+        cluster.ask_shard(0, SHARD, get(ReadConsistency::Linearizable));
+        cluster.settle();
+
+        let read = |reply: &PartReply| match reply.body {
+            PartAnswer::Counts { index, age_micros, .. } => Some((index >= commit, age_micros)),
+            _ => None,
+        };
+        assert_eq!(cluster.replies.iter().filter_map(read).collect::<Vec<_>>(), [(false, 0), (true, 0)]);
+    };
+    test();
+    assert_caught("sole-voters-read-before-applying", test);
+}
+
+#[test]
+fn a_light_write_passes_a_bulk_load() {
+    for replicas in [1, 3] {
+        let (mut cluster, leader) = start(replicas, |config| config);
+        send_bulk(&mut cluster, leader, 100);
+        cluster.ask_shard(leader, SHARD, increments(&[("light", 1)], None));
+        cluster.run_until(|cluster| cluster.replies.len() == 101);
+
+        let is_light =
+            |reply: &PartReply| matches!(&reply.body, PartAnswer::Incremented { values, .. } if values.len() == 1);
+        let ahead = cluster.replies.iter().position(is_light);
+        assert!(ahead.is_some_and(|parts| parts <= 30), "{ahead:?} parts were ahead of the light write");
+        cluster.replies.clear();
+        cluster.ask_shard(leader, SHARD, get(ReadConsistency::Linearizable));
+        assert!(matches!(cluster.next_reply(), PartAnswer::Counts { counts, .. } if counts == [Some(100)]));
+    }
+}
+
+#[test]
+fn a_slow_disk_gets_a_large_window() {
+    // 4 MB would take over 30 log writes with the smallest window.
+    let (mut cluster, _) = start(1, |config| config);
+    (0..200).for_each(|_| cluster.ask_shard(0, SHARD, part(0..20, 1_000)));
+    let mut writes = 0;
+    while cluster.replies.len() < 200 && writes < 100 {
+        cluster.hosts[0].is_log_stalled = true;
+        cluster.settle();
+        cluster.hosts[0].finish_log_write(cluster.now);
+        writes += 1;
+    }
+    assert!(writes <= 20, "{writes} log writes");
+}
+
+#[test]
+fn held_parts_go_back_when_their_leader_is_deposed() {
+    let (mut cluster, leader) = start(3, |config| config);
+    cluster.hosts[leader].is_cut_off = true;
+    send_bulk(&mut cluster, leader, 200);
+    cluster.run_until(|cluster| cluster.replies.len() == 200);
+    let redirects = cluster.replies.iter().filter(|reply| matches!(reply.body, PartAnswer::Redirect { .. })).count();
+    assert!(redirects >= 150, "only {redirects} parts were kept out of the log");
+}
+
+#[test]
+fn a_follower_with_a_full_backlog_acknowledges_nothing_and_catches_up() {
+    let (mut cluster, leader) = start(3, |config| config);
+    let slow = (leader + 1) % 3;
+    cluster.hosts[slow].work_max = 8;
+    send_bulk(&mut cluster, leader, 60);
+
+    let mut full_rounds = 0;
+    for _ in 0..300 {
+        let was_full = group(&cluster, slow).unapplied_bytes() > 16 << 10;
+        cluster.sent.clear();
+        cluster.round();
+        let acknowledges = cluster.sent.iter().any(|sent| {
+            sent.from == slow
+                && matches!(sent.message, PeerMessage::Raft(Envelope { message: Message::Appended { .. }, .. }))
+        });
+        assert!(!(was_full && acknowledges));
+        full_rounds += usize::from(was_full);
+    }
+    assert!(full_rounds > 10, "{full_rounds}");
+
+    // The result does not depend on the budget.
+    cluster.run_until(|cluster| group(cluster, slow).applied() == group(cluster, leader).last());
+    let digests = |node: usize| cluster.hosts[node].store.digests().collect::<Vec<_>>();
+    assert_eq!((cluster.replies.len(), digests(slow)), (60, digests(leader)));
+}
+
+#[test]
+fn a_part_is_not_accepted_while_the_backlog_may_fill_the_memory() {
+    let (mut cluster, _) = start(1, |config| StoreConfig { memory_bytes_max: 200 << 10, compression: None, ..config });
+    (0..14).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 7)));
+    await_backlog(&mut cluster);
+    cluster.ask_shard(0, SHARD, increments(&[("new", 1)], None));
+    cluster.settle();
+    assert_eq!(
+        cluster.replies.last().map(|reply| &reply.body),
+        Some(&PartAnswer::Refused { code: ErrorCode::MemoryFull })
+    );
+}
+
+#[test]
+fn entries_are_cut_by_their_keys() {
+    let (mut cluster, _) = start(1, |config| config);
+    let before = group(&cluster, 0).last();
+    (0..40).for_each(|_| cluster.ask_shard(0, SHARD, part(0..ENTRY_KEYS_TARGET / 8, 1)));
+    cluster.settle();
+    assert_eq!((cluster.replies.len(), group(&cluster, 0).last().0 - before.0), (40, 5));
+}
+
+#[test]
+fn a_checkpoint_is_written_although_applying_could_spend_every_turn() {
+    let checkpoints = |config| StoreConfig {
+        checkpoints: CheckpointConfig { log_bytes: 64 << 10, bytes_per_second: u64::MAX },
+        ..config
+    };
+    let (mut cluster, _) = start(1, checkpoints);
+    (0..150).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth % 30 * PART_KEYS..(nth % 30 + 1) * PART_KEYS, 1)));
+    while cluster.replies.len() < 140 {
+        assert!(cluster.turn(0));
+    }
+    let status = cluster.hosts[0].store.status();
+    let shard = status.shards.iter().find(|shard| shard.shard == SHARD).expect("it is here");
+    assert!(shard.checkpoint_index > Index(30), "{shard:?}");
+}
