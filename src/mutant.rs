@@ -497,6 +497,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "closed-before-all-is-known",
         what: "a client closes a session with a request whose outcome is unknown",
     },
+    Mutant { name: "slow-requests-moved-again", what: "a slow request begins again with each new connection" },
     Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
     Mutant {
         name: "stale-sessions-used",

@@ -276,12 +276,20 @@ impl Client {
         }
     }
 
+    /// An operation is moved off a stalled link only once. It may be slow by itself, like a TopK while shards move.
+    /// Then it stalls every link, and would begin again with each replacement.
     fn replace_stalled_links(&mut self, now: Micros) {
         self.links.find_stalls(now);
         let can_move = |link: &Link| {
-            link.operations.values().filter_map(|id| self.operations.get(id)).all(Pending::is_cheap_to_repeat)
+            let mut waiting = link.operations.values().filter_map(|id| self.operations.get(id));
+            waiting.all(|pending| pending.is_cheap_to_repeat() && !pending.was_moved)
         };
         for link in self.links.replaced(now, can_move) {
+            for id in self.links.get(link).into_iter().flat_map(|link| link.operations.values()) {
+                if let Some(pending) = self.operations.get_mut(id) {
+                    pending.was_moved = !mutant!("slow-requests-moved-again");
+                }
+            }
             self.break_link(now, link, TOO_LATE, true);
         }
 

@@ -144,6 +144,8 @@ pub(super) struct Pending {
     pub(super) unanswered: Vec<Attempt>,
     /// How often it was sent since it last made progress.
     pub(super) attempts: u32,
+    /// Whether it has lost an attempt because a stalled link was replaced.
+    pub(super) was_moved: bool,
     /// The last refusal. Increments do not use this.
     pub(super) refusal: Option<(ErrorCode, String)>,
     /// For an operator's change: a refusal that ends it, once its other attempts have ended.
@@ -170,6 +172,7 @@ impl Pending {
             history: AttemptHistory::default(),
             unanswered: Vec::new(),
             attempts: 0,
+            was_moved: false,
             refusal: None,
             final_refusal: None,
             was_in_doubt: false,

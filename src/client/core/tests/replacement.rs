@@ -17,6 +17,9 @@ enum Path {
 }
 
 const FAST: Path = Path::ServesAfter(0);
+/// An increment of this key takes [`SLOW_KEY_MICROS`] on every connection.
+const SLOW_KEY: &str = "slow";
+const SLOW_KEY_MICROS: u64 = 3 * SECOND;
 
 /// Three nodes. Behind the seed `balancer`, their own addresses are unreachable.
 struct Site {
@@ -58,7 +61,11 @@ impl Site {
         for link in client.links().filter(|link| !client.unsent(*link).is_empty()).collect::<Vec<_>>() {
             for (id, said) in self.script.read(link) {
                 if let Path::ServesAfter(micros) | Path::RefusesAfter(micros, _) = self.paths[&link] {
-                    let at = self.script.now.plus(if said == Said::Hello { 0 } else { micros });
+                    let at = self.script.now.plus(match &said {
+                        Said::Hello => 0,
+                        Said::Increment(_, key) if key == SLOW_KEY.as_bytes() => SLOW_KEY_MICROS,
+                        _ => micros,
+                    });
                     self.replies.push((at, link, id, said));
                 }
             }
@@ -149,6 +156,21 @@ fn lost_connections_are_replaced_whatever_the_timeout() {
     recovers(CLIENT_LINKS_MAX as u16 + 2, TIMEOUTS[1]);
     mutant::assert_caught("silent-connections-kept", || recovers(1, TIMEOUTS[1]));
     mutant::assert_caught("lost-connections-found-one-by-one", || recovers(24, TIMEOUTS[1]));
+}
+
+#[test]
+fn a_slow_request_ends_while_fast_ones_replace_its_connections() {
+    fn ends() {
+        let mut site = Site::warm("s0", 1);
+        let slow = site.script.submit(SLOW_KEY, 10 * SECOND).expect("room");
+        while site.script.done.iter().all(|(id, _)| *id != slow) {
+            (0..800 * MILLI / STEP).for_each(|_| site.step());
+            site.script.submit("fast", SECOND).expect("room");
+        }
+        assert!(site.script.done.iter().all(|(_, result)| result.is_ok()));
+    }
+    ends();
+    mutant::assert_caught("slow-requests-moved-again", ends);
 }
 
 #[test]
