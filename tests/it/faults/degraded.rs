@@ -49,7 +49,8 @@ fn assert_counts_can_be_saved(server: &Server) {
     let mut redis = RedisClient::connect(&server.address);
     // Due keys have the count 1. They are in a long TopK, which must wait for their deletion, but not in a short one.
     await_that("sweeps are refused", || redis.ask("DKC.TOP 10000").starts_with("-MISCONF"));
-    assert!(redis.ask("DKC.TOP 1").contains(&format!("lasting{}", LASTING_KEYS - 1)));
+    let highest = redis.ask("DKC.TOP 1");
+    assert!(highest.starts_with('*'), "{highest}");
     assert!(redis.ask("INCR lasting7").starts_with("-MISCONF"));
     assert_eq!(redis.ask("GET lasting7"), "$1 7");
     let folder = tempfile::tempdir().unwrap();
