@@ -5,7 +5,7 @@
 //! as a server. Each job runs in *steps*: an entry, a page, one read. A step begins only while the budget is not spent, so a
 //! turn exceeds its budget by one step at most. The budget decides when work is done, never its result.
 //!
-//! Jobs share the budget by deficit round robin (Shreedhar and Varghese, 1995). Each [`Class`] of jobs gets credit for each
+//! Jobs share the budget by deficit round robin (Shreedhar and Varghese, 1995). Each `Class` of jobs gets credit for each
 //! turn, and pays for an overdraft in later turns. So bulk loads cannot starve checkpoints or sweeps, nor the other way round.
 
 use crate::mutant::mutant;
