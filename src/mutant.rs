@@ -147,6 +147,14 @@ pub const CLUSTER: &[Mutant] = &[
         name: "lost-parts-taken-for-refused",
         what: "increments are reported as refused when the connection to the node that may have applied them breaks",
     },
+    Mutant {
+        name: "forwarder-refuses-lost-parts",
+        what: "a forwarder reports increments as refused that the remote store may have applied",
+    },
+    Mutant {
+        name: "passed-round-joins-a-running-round",
+        what: "the round of another gateway is answered by reads that began before it came (T5)",
+    },
     Mutant { name: "no-detours", what: "a store that cannot reach another one does not try a relay" },
     Mutant { name: "leaders-not-announced", what: "nodes without a replica do not learn of a shard's new leader" },
     Mutant { name: "every-read-is-local", what: "any replica answers linearizable reads from its own state" },

@@ -14,7 +14,7 @@
 //! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest waits
 //! for the next turn.
 
-use crate::gateway::{Gateway, GatewayOutput, Timing};
+use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, Timing};
 use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::budget::Job;
@@ -23,7 +23,7 @@ use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, NodeId};
+use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
 use crate::types::limits::{SUSPENDED_MICROS_MIN, TURN_WORK_MAX};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
@@ -60,6 +60,9 @@ pub trait Host {
 
     /// Sends a reply to the gateway of another core.
     fn send_reply(&mut self, reply: PartReply);
+
+    /// Sends a message to the gateway of another core of the node.
+    fn send_to_gateway(&mut self, to: StoreId, message: GatewayMessage);
 
     /// Queues the gateway's frames for clients, and logs its audit events.
     fn reply_to_clients(&mut self, now: Micros, core: &Core, output: &GatewayOutput);
@@ -181,6 +184,9 @@ impl Core {
             let mut front = self.gateway.take_output();
             self.gateway_deadline = front.deadline.filter(|_| !mutant!("gateway-never-woken"));
             let is_idle = front.parts.is_empty() && front.frames.is_empty() && front.audit.is_empty();
+            if !front.messages.is_empty() {
+                front.messages.drain(..).for_each(|(to, message)| host.send_to_gateway(to, message));
+            }
             let mut remote_parts = Vec::new();
             for (to, part) in front.parts.drain(..) {
                 if to == here {

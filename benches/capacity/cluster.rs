@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dkc::cluster::ClusterMap;
 use dkc::cluster::state::ClusterState;
+use dkc::gateway::Sharing;
 use dkc::sim::host::ClusterHost;
 use dkc::store::StoreConfig;
 use dkc::types::clock::WallClock;
@@ -18,7 +19,7 @@ const STEP_MICROS: u64 = 1_000;
 /// A cluster at the newest format level, with replication factor 3.
 pub(crate) struct Cluster {
     pub(crate) host: ClusterHost,
-    stores_per_node: u16,
+    pub(crate) stores_per_node: u16,
     founders: Arc<[NodeDescription]>,
 }
 
@@ -74,6 +75,11 @@ impl Cluster {
             // Only once, because a server does not read its wall clock in each turn.
             core.store.set_wall_clock(WallClock::showing(Micros(1), 1_800_000_000_000_000));
         }
+    }
+
+    /// Sets what the gateways of each node share.
+    pub(crate) fn set_sharing(&mut self, sharing: Sharing) {
+        self.host.hosts.iter_mut().for_each(|core| core.gateway.set_sharing(sharing));
     }
 
     /// Lets time pass, and does all the work that is due.

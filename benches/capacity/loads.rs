@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dkc::gateway::ConnectionId;
+use dkc::gateway::{ConnectionId, Sharing};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{KeyHash, Sequence, ShardId};
@@ -21,6 +21,9 @@ use crate::cluster::Cluster;
 pub(crate) const BATCH_KEYS: usize = 1_024;
 /// The `k` of a TopK.
 const TOP_KEYS: u32 = 100;
+/// The same for dashboards, and their number at each node.
+const DASHBOARD_KEYS: u32 = 10;
+const DASHBOARDS: usize = 48;
 /// Followers learn within this time that the last entries are committed, and apply them.
 const COMMIT_UPDATE_MICROS: u64 = 6_000;
 
@@ -35,6 +38,10 @@ pub(crate) enum Load {
     SingleIncrements,
     /// Linearizable TopK, sent to any gateway.
     TopK,
+    /// Linearizable top tens, with [`DASHBOARDS`] in flight at each node, spread over its stores. They decline the parts.
+    Dashboards,
+    /// The same without what the gateways of a node share, and with the parts in each reply: as in version 0.2.0.
+    DashboardsUnshared,
     /// Batches with one key of each shard.
     Parts,
 }
@@ -46,13 +53,16 @@ impl Load {
             Load::RandomBatches => "random-batches",
             Load::SingleIncrements => "single-increments",
             Load::TopK => "top-k",
+            Load::Dashboards => "top-ten",
+            Load::DashboardsUnshared => "top-ten-unshared",
             Load::Parts => "parts",
         }
     }
 
     /// Requests in flight for each store, and the least number of requests in a measurement.
-    fn sizes(self) -> (usize, usize) {
+    fn sizes(self, stores_per_node: usize) -> (usize, usize) {
         match self {
+            Load::Dashboards | Load::DashboardsUnshared => (DASHBOARDS.div_ceil(stores_per_node), 1),
             Load::BatchesByShard | Load::RandomBatches => (4, 96),
             Load::SingleIncrements => (16, 1_536),
             Load::TopK | Load::Parts => (1, 24),
@@ -124,7 +134,7 @@ impl Clients {
 
     /// Sends a load, and checks the replies.
     pub(crate) fn run(&mut self, cluster: &mut Cluster, load: Load) {
-        self.waves(load).into_iter().for_each(|wave| send(cluster, wave));
+        self.waves(cluster, load).into_iter().for_each(|wave| send(cluster, wave));
         cluster.pass(COMMIT_UPDATE_MICROS);
         take_replies(cluster);
     }
@@ -132,22 +142,21 @@ impl Clients {
     /// Sends a load twice, and has callgrind count the second time. Prints a line with the sizes of the measurement.
     /// Clients encode their requests before it, and decode the replies after it.
     pub(crate) fn measure(&mut self, cluster: &mut Cluster, load: Load) {
+        cluster.set_sharing(if load == Load::DashboardsUnshared { Sharing::NONE } else { Sharing::default() });
         self.run(cluster, load);
-        let (waves, nodes, shards) = (self.waves(load), cluster.nodes(), self.shards.len());
+        let parts_before = cluster.host.parts_taken;
+        let (waves, nodes, shards) = (self.waves(cluster, load), cluster.nodes(), self.shards.len());
         let name = format!("{}/{nodes}/{shards}", load.name());
         callgrind::profile(&name, || {
             waves.into_iter().for_each(|wave| send(cluster, wave));
             cluster.pass(COMMIT_UPDATE_MICROS);
         });
         let replies = take_replies(cluster);
-        let (mut keys, mut parts) = (BTreeMap::new(), 0);
+        let parts = cluster.host.parts_taken - parts_before;
+        let mut keys = BTreeMap::new();
         for reply in &replies {
-            match reply {
-                Reply::Increment(reply) => {
-                    parts += reply.parts.len();
-                    reply.parts.iter().for_each(|part| *keys.entry(part.shard).or_default() += u64::from(part.keys));
-                }
-                _ => parts += shards,
+            if let Reply::Increment(reply) = reply {
+                reply.parts.iter().for_each(|part| *keys.entry(part.shard).or_default() += u64::from(part.keys));
             }
         }
         println!(
@@ -160,8 +169,8 @@ impl Clients {
         );
     }
 
-    fn waves(&mut self, load: Load) -> Vec<Wave> {
-        let (in_flight, least) = load.sizes();
+    fn waves(&mut self, cluster: &Cluster, load: Load) -> Vec<Wave> {
+        let (in_flight, least) = load.sizes(cluster.stores_per_node.into());
         let in_wave = in_flight * self.sessions.len();
         let requests = match load {
             // All shards get the same number of keys.
@@ -190,8 +199,10 @@ impl Clients {
             Load::RandomBatches => {
                 (0..BATCH_KEYS).for_each(|_| keys.push(&shards[any(shards.len())].keys[any(shard.keys.len())]));
             }
-            Load::TopK => {
-                encoder.top_k(&mut frame, number as u64 + 1, TOP_KEYS, ReadConsistency::Linearizable);
+            Load::TopK | Load::Dashboards | Load::DashboardsUnshared => {
+                let k = if load == Load::TopK { TOP_KEYS } else { DASHBOARD_KEYS };
+                encoder.set_top_parts(load != Load::Dashboards);
+                encoder.top_k(&mut frame, number as u64 + 1, k, ReadConsistency::Linearizable);
                 return (*gateway, frame);
             }
         }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `grown NODES...` | the planner grows 3 nodes of one store to each of these sizes; all loads run at each size |
 //! | `founded NODES...` | the same loads on new clusters of these sizes, with 4 shards a store |
+//! | `cores STORES NODES...` | top tens with and without shared rounds, on new clusters whose nodes have this many stores, with 2 shards a store |
 //! | `parts SHARDS...` | batches with one key of each shard, and TopK, on 3 nodes of 8 stores |
 //! | `resize NODES STORES` | 3 nodes grow to this size, a twentieth of them dies, and a tenth leaves. It counts nothing |
 //!
@@ -28,7 +29,7 @@ const FEW_KEYS: usize = 32;
 
 fn measure_loads(cluster: &mut Cluster) {
     let mut clients = Clients::prepare(cluster, BATCH_KEYS);
-    for load in [Load::BatchesByShard, Load::RandomBatches, Load::SingleIncrements, Load::TopK] {
+    for load in [Load::BatchesByShard, Load::RandomBatches, Load::SingleIncrements, Load::TopK, Load::Dashboards] {
         clients.measure(cluster, load);
     }
 }
@@ -46,6 +47,13 @@ fn grown(sizes: &[usize]) {
         cluster.grow_to(*nodes);
         measure_loads(&mut cluster);
     }
+}
+
+fn cores(stores: usize, nodes: usize) {
+    let mut cluster = found(nodes, stores as u16, 2 * nodes * stores);
+    let mut clients = Clients::prepare(&mut cluster, FEW_KEYS);
+    clients.measure(&mut cluster, Load::DashboardsUnshared);
+    clients.measure(&mut cluster, Load::Dashboards);
 }
 
 fn parts(shards: usize) {
@@ -98,12 +106,14 @@ fn main() {
     match (run.as_deref(), &numbers[..]) {
         (Some("grown"), sizes) => grown(sizes),
         (Some("founded"), sizes) => sizes.iter().for_each(|nodes| measure_loads(&mut found(*nodes, 1, 4 * nodes))),
+        (Some("cores"), [stores, sizes @ ..]) => sizes.iter().for_each(|nodes| cores(*stores, *nodes)),
         (Some("parts"), sizes) => sizes.iter().copied().for_each(parts),
         (Some("resize"), [nodes, stores]) => resize(*nodes, *stores as u16),
         (Some(_), _) => panic!("the runs are listed in benches/capacity/main.rs"),
         (None, _) => {
             grown(&[4]);
             parts(24);
+            cores(2, 3);
             resize(6, 1);
         }
     }

@@ -57,6 +57,7 @@ pub struct Options {
     pub(super) timeout: Duration,
     pub(super) cluster: Option<ClusterId>,
     pub(super) token: Option<Token>,
+    pub(super) top_parts: bool,
     /// With a CA, every connection uses TLS.
     #[cfg(feature = "tls")]
     pub(super) ca: Option<TrustedCa>,
@@ -96,6 +97,14 @@ impl Options {
     #[must_use]
     pub fn client_name(mut self, name: &str) -> Options {
         name[..name.floor_char_boundary(CLIENT_NAME_BYTES_MAX)].clone_into(&mut self.config.client_name);
+        self
+    }
+
+    /// Sets whether the reply to a TopK lists the index at which each shard was read, as it does by default. The list
+    /// grows with the cluster: with 384 shards it makes a top ten 15 times as large. Servers before 0.3.0 always send it.
+    #[must_use]
+    pub fn top_parts(mut self, wants_parts: bool) -> Options {
+        self.top_parts = wants_parts;
         self
     }
 
@@ -186,6 +195,7 @@ impl From<Config> for Options {
             timeout: TIMEOUT_DEFAULT,
             cluster: None,
             token: None,
+            top_parts: true,
             #[cfg(feature = "tls")]
             ca: None,
         };

@@ -125,6 +125,7 @@ impl Pipeline {
 
     /// Introduces the client, logs in, and requests the shard map. A server of another cluster than `cluster_id` refuses.
     pub(super) fn hello(&mut self, options: &Options, cluster_id: Option<ClusterId>) -> u64 {
+        self.encoder.set_top_parts(options.top_parts);
         let client_name = &options.config.client_name;
         let hello = Hello { protocol_min: PROTOCOL_VERSION, protocol_max: PROTOCOL_VERSION, cluster_id, client_name };
         self.request(Expected::Welcome, |encoder, out, id| encoder.login(out, id, &hello, options.token))

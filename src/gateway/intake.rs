@@ -7,11 +7,12 @@ use super::access::rights::Denial;
 use super::connections::Envelope;
 use super::in_flight::parked::{Parked, Queue, Unparked};
 use super::in_flight::{OVERLOADED, Pending};
+use super::neighbours::GatewayMessage;
 use super::output::Admission;
 use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::requests::refusals::LEVEL_TOO_LOW;
-use super::top::round::Member;
+use super::top::round::{Asker, Member, PassedRound, RoundResult};
 use super::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::store::part::PartAnswer;
@@ -217,8 +218,9 @@ impl Gateway {
         let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
         let mut parts = sender.sent();
         match &state {
-            RequestState::AwaitsRound { kind, k } => {
-                self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, *kind, Member { ticket, k: *k });
+            &RequestState::AwaitsRound { kind, k, wants_parts } => {
+                let member = Member { ticket, k, asker: Asker::Client { wants_parts } };
+                self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
                 // The round stands for its parts.
                 parts = 1;
             }
@@ -244,6 +246,30 @@ impl Gateway {
             }
         }
         true
+    }
+
+    /// Lets a round of another gateway join the open round of its kind. That gateway has checked its requests, and has
+    /// reserved their memory.
+    pub(super) fn join_passed_round(&mut self, PassedRound { ticket: first, kind, k }: PassedRound) {
+        if !self.in_flight.has_room(0) {
+            let refusal = GatewayMessage::RoundEnded(first, RoundResult::refused(ErrorCode::Overloaded));
+            return self.router.neighbours.send(first.origin.store, refusal);
+        }
+
+        // It takes a slot like a request, because the round's parts may carry its ticket.
+        let ticket = self.in_flight.open(self.now);
+        let member = Member { ticket, k, asker: Asker::Gateway(first) };
+        self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
+        let envelope = Envelope::new(self.now, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
+        let pending = Pending {
+            envelope: Envelope { is_read: true, ..envelope },
+            state: RequestState::AwaitsRound { kind, k, wants_parts: false },
+            audit: None,
+            started: self.now,
+            parts_outstanding: 1,
+            redirects: BTreeMap::new(),
+        };
+        self.in_flight.insert(ticket, pending, 0);
     }
 
     /// Starts the parked writes and TopK requests that fit now. Refuses requests that have waited too long.

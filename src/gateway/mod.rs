@@ -22,6 +22,7 @@
 //! | `access` | logins and the audit trail |
 //! | `connections` | client connections and their outgoing replies |
 //! | `in_flight` | slots, timeouts, the byte budget, parked requests |
+//! | `neighbours` | messages to the node's other gateways, and which of them forwards a part |
 //! | `routing` | probable leaders and outgoing parts |
 //! | `timers` | scheduled retries |
 //! | `top` | TopK rounds, which several requests share |
@@ -31,6 +32,7 @@ mod connections;
 mod in_flight;
 mod intake;
 mod namespaces;
+mod neighbours;
 mod output;
 mod progress;
 mod redirects;
@@ -68,6 +70,7 @@ use access::login::{Identity, Login};
 pub use access::{audit, login};
 use connections::{Connections, Envelope, Responder};
 use in_flight::InFlight;
+pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded, Wait};
 use requests::RequestState;
 use requests::scan::ScanTracker;
@@ -118,6 +121,8 @@ pub struct ConnectionId(pub u64);
 impl ConnectionId {
     /// Stands for the store itself, when it checks whether it reaches any shard.
     pub const PROBE: ConnectionId = ConnectionId(u64::MAX);
+    /// Stands for another gateway of the node, which has passed a TopK round. It gets no frames.
+    const PASSED_ROUND: ConnectionId = ConnectionId(u64::MAX - 1);
 }
 
 /// The gateway of one store.
@@ -192,6 +197,7 @@ impl Gateway {
         }
         let mut output = mem::take(&mut self.spare_output);
         self.router.swap_parts(&mut output.parts);
+        self.router.neighbours.take_messages(&mut output.parts, &mut output.messages);
         self.connections.swap_replies(&mut output);
         self.access.swap_events(&mut output.audit);
         let requests = self.in_flight.deadline(self.now, self.view.clock.is_some());
@@ -203,6 +209,7 @@ impl Gateway {
     /// Takes back the buffers of an output, to reuse them.
     pub fn recycle(&mut self, mut output: GatewayOutput) {
         output.parts.clear();
+        output.messages.clear();
         output.bytes.clear();
         output.bytes.shrink_to(REQUEST_BYTES_MAX);
         output.unencoded.clear();
@@ -216,6 +223,11 @@ impl Gateway {
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
         self.router.routes.transit_micros = self.timing.transit_micros();
+    }
+
+    /// Sets what this gateway shares with the others of its node.
+    pub fn set_sharing(&mut self, sharing: Sharing) {
+        self.router.neighbours.sharing = sharing;
     }
 
     /// Sets the cluster's clock. `None` while the store does not know it.
@@ -252,6 +264,7 @@ impl Gateway {
             routes.add_splits(state.splits().keys().copied());
         }
         routes.all_stores = state.stores();
+        self.router.neighbours.learn_stores(&routes.all_stores);
         routes.has_lookups = self.view.level() >= FormatLevel::SPLITS && !mutant!("moved-shards-searched");
         routes.changes += u64::from(self.view.update_addresses());
     }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use super::ConnectionId;
 use super::access::audit::AuditEvent;
+use super::neighbours::GatewayMessage;
 use crate::store::part::PartRequest;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
-use crate::types::ids::Micros;
+use crate::types::ids::{Micros, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wire::client::{IncrementReply, Reply};
 
@@ -104,6 +105,8 @@ pub struct Admission {
 pub struct GatewayOutput {
     /// Parts to send to stores, which may be the gateway's own.
     pub parts: Vec<(StoreLocation, PartRequest)>,
+    /// Messages for other gateways of the node.
+    pub messages: Vec<(StoreId, GatewayMessage)>,
     /// Reply frames, one after another.
     pub bytes: Vec<u8>,
     /// Replies without a frame, with the ids of their requests.

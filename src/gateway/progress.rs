@@ -1,21 +1,25 @@
 //! The second half of a request's life: answers are merged, further steps begin, and it ends with a reply or a timeout.
 
-use super::Gateway;
 use super::in_flight::Pending;
+use super::neighbours::GatewayMessage;
 use super::output::Wait;
 use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::timers::Timer;
+use super::{ConnectionId, Gateway};
 use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
 use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
-use crate::types::ids::ShardId;
+use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
 use crate::wire::frame::FrameKind;
 
 impl Gateway {
     /// Handles a shard's answer to a part.
     pub fn answer(&mut self, reply: PartReply) {
+        if let Some(first) = reply.ticket.first_ticket() {
+            return self.router.neighbours.pass_back(first, reply);
+        }
         if reply.shard == ShardId::META && (self.router.take_lookup(self.now, &reply) || self.take_confirmation(&reply))
         {
             return;
@@ -41,6 +45,25 @@ impl Gateway {
             }
             PartAnswer::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
             answer => self.merge(ticket, shard, answer),
+        }
+    }
+
+    /// Handles a message from another gateway of the node.
+    pub fn receive(&mut self, now: Micros, message: GatewayMessage) {
+        self.now = self.now.max(now);
+        match message {
+            GatewayMessage::Forward(to, part) => {
+                let ticket = part.ticket.forwarded_by(self.router.routes.here.store);
+                self.router.send_to(to, PartRequest { ticket, ..part });
+            }
+            GatewayMessage::Reply(reply) => self.answer(reply),
+            GatewayMessage::Round(round) => self.join_passed_round(round),
+            GatewayMessage::RoundEnded(ticket, result) => {
+                if let Some(RequestState::TopK(round)) = self.in_flight.state(ticket) {
+                    round.take_result(result);
+                    self.finish(ticket);
+                }
+            }
         }
     }
 
@@ -133,7 +156,7 @@ impl Gateway {
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
                     let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope);
-                    round.reply(to, has_clock, close);
+                    round.reply(to, &mut self.router.neighbours, has_clock, close);
                 }
                 RequestState::AwaitsRound { .. } | RequestState::AwaitsZone(_) => unreachable!("it has a refusal"),
                 RequestState::Scan(scan) => scan.reply(to, &mut self.scans, &mut self.router),
@@ -174,6 +197,10 @@ impl Gateway {
             return self.continue_or_finish(ticket);
         }
         let Some(Pending { mut envelope, audit, .. }) = self.close(ticket) else { return };
+        // The gateway that has passed a round began to wait earlier, so it has timed out already.
+        if envelope.connection == ConnectionId::PASSED_ROUND {
+            return;
+        }
         let (code, text) = match envelope.is_read {
             true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
             false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),

@@ -4,6 +4,7 @@ mod clock;
 mod expiry;
 mod lookups;
 mod lost_nodes;
+mod neighbours;
 mod operators;
 mod overload;
 mod periods;
@@ -18,7 +19,7 @@ mod waits;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{ConnectionId, Gateway, GatewayConfig, ReplyFrame, Unencoded};
+use super::{ConnectionId, Gateway, GatewayConfig, ReplyFrame, Sharing, Unencoded};
 use crate::cluster::ClusterMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
@@ -89,7 +90,9 @@ impl Subject {
             level: FormatLevel::NEWEST,
             first_generation: 0,
         };
-        Subject { gateway: Gateway::new(config, Micros(0)), encoder: Encoder::new(), now: Micros(0) }
+        let mut gateway = Gateway::new(config, Micros(0));
+        gateway.set_sharing(Sharing::NONE);
+        Subject { gateway, encoder: Encoder::new(), now: Micros(0) }
     }
 
     fn greeted(shards: u32) -> Subject {
@@ -620,7 +623,7 @@ fn a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second() {
     subject.gateway.answer(top_answer(&first[1], 10));
     let second = subject.output().1.remove(0);
     let remote = StoreLocation { node: NodeId(2), store: StoreId(0) };
-    let mut forwarded = crate::store::peer::ForwardedParts::default();
+    let mut forwarded = crate::store::peer::RemoteParts::default();
     forwarded.sent(remote, &second);
     for answer in [top_answer(&first[0], 1_000), top_answer(&second, 1_000)] {
         if forwarded.answered(remote, &answer) {

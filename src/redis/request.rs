@@ -244,10 +244,16 @@ impl RequestScratch {
                 encoder.within(Scope { namespace, at });
                 encoder.events(frame, id, (&self.keys, &deltas()), (&self.ids, ttl_seconds), update, None);
             }
-            Call::Top { k: 0, .. } => encoder.size(frame, id, Linearizable),
-            Call::Top { k, last_seconds: None, keys_only: true, .. } => encoder.top_keys(frame, id, k),
-            Call::Top { k, last_seconds: None, .. } => encoder.top_k(frame, id, k, Linearizable),
-            Call::Top { k, last_seconds: Some(seconds), .. } => encoder.top_recent(frame, id, k, seconds, Linearizable),
+            Call::Top { k, last_seconds, keys_only, .. } => {
+                // No Redis reply lists shards.
+                encoder.set_top_parts(false);
+                match last_seconds {
+                    _ if k == 0 => encoder.size(frame, id, Linearizable),
+                    None if keys_only => encoder.top_keys(frame, id, k),
+                    None => encoder.top_k(frame, id, k, Linearizable),
+                    Some(seconds) => encoder.top_recent(frame, id, k, seconds, Linearizable),
+                }
+            }
             Call::OpenSession => encoder.open_session(frame, id, None),
             Call::Resolve(credentials, number) => encoder.resolve(frame, id, &stamp(credentials, number, 1), None),
             Call::Status => encoder.status(frame, id),

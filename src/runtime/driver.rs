@@ -22,6 +22,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use crate::cluster::ClusterMap;
+use crate::gateway::GatewayMessage;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
@@ -228,8 +229,9 @@ impl Driver {
         // Timers come after the input, which may make them needless.
         self.run_timers(now, core);
 
-        // Each socket is written once, with all that the engine has for it.
+        // Each mailbox and each socket is written once, with all that the engine has for it.
         core.run(now, self);
+        self.mesh.flush(&mut self.state.mail);
         self.links.flush(now);
         self.clients.flush(now, has_light_client, &mut core.gateway);
 
@@ -354,7 +356,7 @@ impl Driver {
             && let Some((from, message)) = self.state.mail.messages.pop_front()
         {
             // A large answer is copied several times before it is sent.
-            allowance.spend(if let MeshMessage::Reply(reply) = &message { reply.bytes() } else { 0 });
+            allowance.spend(message.reply_bytes());
             self.take_message(now, from, message, core);
         }
     }
@@ -372,15 +374,16 @@ impl Driver {
     fn take_message(&mut self, now: Micros, from: StoreId, message: MeshMessage, core: &mut Core) {
         match message {
             MeshMessage::Request(part) => {
-                if !matches!(
-                    part.body.question(),
-                    PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)
-                ) {
-                    self.state.scheduler.note_light_request(now);
-                }
+                self.note_neighbours_part(now, &part.body);
                 core.take_part(now, part, self);
             }
             MeshMessage::Reply(reply) => core.gateway.answer(reply),
+            MeshMessage::Gateway(message) => {
+                if let GatewayMessage::Forward(_, part) = &message {
+                    self.note_neighbours_part(now, &part.body);
+                }
+                core.gateway.receive(now, message);
+            }
             MeshMessage::Zone(ticket, offsets) => core.gateway.zone_read(ticket, offsets),
             MeshMessage::Broadcast(broadcast) => {
                 self.note_leader(now, &broadcast);
@@ -393,6 +396,13 @@ impl Driver {
             MeshMessage::RedisClient(client, received) => {
                 self.clients.admit_redis(now, *client, received, &mut core.gateway);
             }
+        }
+    }
+
+    /// A part of another store's gateway may be that of a light client, unless it is a long read.
+    fn note_neighbours_part(&mut self, now: Micros, body: &PartBody) {
+        if !matches!(body.question(), PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)) {
+            self.state.scheduler.note_light_request(now);
         }
     }
 
@@ -413,7 +423,7 @@ impl Driver {
                     && let Some(store) = self.mesh.next_store()
                     && let Some((client, received)) = self.clients.release(id, &mut core.gateway)
                 {
-                    self.mesh.hand_over(store, client, received);
+                    self.mesh.send(store, MeshMessage::RedisClient(Box::new(client), received));
                 }
             }
             Source::Lingering(id) => self.clients.visit_lingering(id),
@@ -465,7 +475,8 @@ impl Driver {
             }
         }
 
-        // A decoded chunk of a snapshot is acknowledged now.
+        // A decoded chunk of a snapshot is acknowledged now, and a page of a scan is sent.
+        self.mesh.flush(&mut self.state.mail);
         if self.links.has_queued() {
             self.links.flush(now);
         }

@@ -18,10 +18,11 @@ use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    FormatLevel, Index, NameVersion, NodeNumber, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis,
-    UnixSeconds,
+    FormatLevel, Index, NameVersion, NodeNumber, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, StoreId,
+    UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
+use crate::types::limits::{STORE_REQUESTS_MAX, STORES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::{InputProgress, RequestSeq};
@@ -45,6 +46,30 @@ pub struct Ticket {
     /// Number of the part within its request.
     pub part: u16,
 }
+
+impl Ticket {
+    /// A gateway's own slots are below this number. In the ticket of a forwarded part, the higher bits of the slot name the
+    /// store of the first gateway.
+    pub const SLOTS: u32 = 1 << 20;
+
+    /// The ticket under which another store of the node forwards this part.
+    #[must_use]
+    pub fn forwarded_by(self, forwarder: StoreId) -> Ticket {
+        let slot = (u32::from(self.origin.store.0) + 1) * Ticket::SLOTS + self.slot;
+        Ticket { origin: StoreLocation { store: forwarder, ..self.origin }, slot, ..self }
+    }
+
+    /// The ticket of the first gateway, if the part was forwarded.
+    #[inline]
+    #[must_use]
+    pub fn first_ticket(self) -> Option<Ticket> {
+        let store = StoreId((self.slot / Ticket::SLOTS).checked_sub(1)? as u16);
+        Some(Ticket { origin: StoreLocation { store, ..self.origin }, slot: self.slot % Ticket::SLOTS, ..self })
+    }
+}
+
+const _: () = assert!(2 * STORE_REQUESTS_MAX < Ticket::SLOTS as usize);
+const _: () = assert!(STORES_MAX < (u32::MAX / Ticket::SLOTS) as usize);
 
 /// What is asked of one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]

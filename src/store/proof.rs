@@ -36,7 +36,7 @@
 //! | T2 | boundaries rise before any member is dropped | `flags-cleared-first` |
 //! | T3 | a second list of a shard replaces the first | `second-round-left-out` `what_rose_between_the_rounds_is_where_it_is_now` |
 //! | T4 | members are identified by hashes, not by positions | `members-told-apart-by-one-hash` |
-//! | T5 | a request shares only a round whose parts are sent after it has arrived | `top-joins-a-running-round` `a_request_does_not_join_a_running_round` |
+//! | T5 | a request shares only a round whose parts are sent after it has arrived | `top-joins-a-running-round` `passed-round-joins-a-running-round` `a_request_does_not_join_a_running_round` |
 //! | M1 | a read checks who owns its keys when it is answered: a split returns all reads and parts that wait | `all_replicas_split_and_waiting_parts_go_back` |
 //! | M2 | a shard's own log decides which keys it owns and who its members are | `removed-replicas-begin-again` `removed-before-that-is-committed` |
 //! | M3 | a shard moves in steps, and in each the voters that stay can go on without the new ones | `voters-replaced-all-at-once` `every_group_gets_to_every_placement` `targets_that_were_given_up_do_not_fill_the_group` |

@@ -86,6 +86,9 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 pub const LINK_HANDSHAKE_MICROS_MAX: u64 = 2_000_000;
 /// A store closes its connection to another store when it has had nothing to send for this long.
 pub const LINK_IDLE_MICROS_MAX: u64 = 60_000_000;
+/// Each store sends its parts directly while the stores of its node and those of all other nodes form at most this many
+/// pairs, as in 3 nodes of 5 stores. In larger clusters one store of the node forwards all parts for a remote store.
+pub const DIRECT_PAIRS_MAX: usize = 64;
 /// First pause before a store reconnects to another one that it could not reach. It doubles with each failure.
 pub const LINK_BACK_OFF_MICROS_MIN: u64 = 10_000;
 /// Longest pause before a store reconnects to another one.

@@ -84,6 +84,8 @@ pub enum Request<'a> {
         reading: ReadConsistency,
         /// Whether the totals may include due keys that are too low for the answer.
         keys_only: bool,
+        /// Whether the reply lists the shards.
+        wants_parts: bool,
         /// The counters.
         scope: Scope,
     },
@@ -95,6 +97,8 @@ pub enum Request<'a> {
         last_seconds: u32,
         /// Read consistency.
         reading: ReadConsistency,
+        /// Whether the reply lists the shards.
+        wants_parts: bool,
         /// The namespace.
         namespace: NamespaceId,
     },
@@ -403,7 +407,8 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
             let table: fb::TopKRequest<'_> = root(payload, 1)?;
             let (k, scope) = (top_keys(table.k())?, scope(table.namespace(), table.at()));
             let k = if table.size_only() { 0 } else { k };
-            Ok(Request::TopK { k, reading: ReadConsistency::of(table.local()), keys_only: table.keys_only(), scope })
+            let reading = ReadConsistency::of(table.local());
+            Ok(Request::TopK { k, reading, keys_only: table.keys_only(), wants_parts: !table.without_parts(), scope })
         }
         Some(FrameKind::TopRecent) => {
             let table: fb::TopRecentRequest<'_> = root(payload, 1)?;
@@ -412,7 +417,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
                 0 => Err(PayloadError::malformed("the window has 0 seconds, but must have at least 1")),
                 1..=TOP_RECENT_SECONDS_MAX => {
                     let (reading, namespace) = (ReadConsistency::of(table.local()), NamespaceId(table.namespace()));
-                    Ok(Request::TopRecent { k, last_seconds, reading, namespace })
+                    Ok(Request::TopRecent { k, last_seconds, reading, wants_parts: !table.without_parts(), namespace })
                 }
                 seconds => {
                     let (seconds, max) = (seconds as usize, TOP_RECENT_SECONDS_MAX as usize);

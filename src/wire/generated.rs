@@ -7161,6 +7161,7 @@ impl<'a> TopKRequest<'a> {
   pub const VT_AT: ::flatbuffers::VOffsetT = 10;
   pub const VT_SIZE_ONLY: ::flatbuffers::VOffsetT = 12;
   pub const VT_KEYS_ONLY: ::flatbuffers::VOffsetT = 14;
+  pub const VT_WITHOUT_PARTS: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7175,6 +7176,7 @@ impl<'a> TopKRequest<'a> {
     builder.add_at(args.at);
     builder.add_namespace(args.namespace);
     builder.add_k(args.k);
+    builder.add_without_parts(args.without_parts);
     builder.add_keys_only(args.keys_only);
     builder.add_size_only(args.size_only);
     builder.add_local(args.local);
@@ -7231,6 +7233,14 @@ impl<'a> TopKRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(TopKRequest::VT_KEYS_ONLY, Some(false)).unwrap()}
   }
+  /// Asks for an empty list of `parts`, so that the reply does not grow with the shards. An older server sends the list.
+  #[inline]
+  pub fn without_parts(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopKRequest::VT_WITHOUT_PARTS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopKRequest<'_> {
@@ -7245,6 +7255,7 @@ impl ::flatbuffers::Verifiable for TopKRequest<'_> {
      .visit_field::<u64>("at", Self::VT_AT, false)?
      .visit_field::<bool>("size_only", Self::VT_SIZE_ONLY, false)?
      .visit_field::<bool>("keys_only", Self::VT_KEYS_ONLY, false)?
+     .visit_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
      .finish();
     Ok(())
   }
@@ -7256,6 +7267,7 @@ pub struct TopKRequestArgs {
     pub at: u64,
     pub size_only: bool,
     pub keys_only: bool,
+    pub without_parts: bool,
 }
 impl<'a> Default for TopKRequestArgs {
   #[inline]
@@ -7267,6 +7279,7 @@ impl<'a> Default for TopKRequestArgs {
       at: 0,
       size_only: false,
       keys_only: false,
+      without_parts: false,
     }
   }
 }
@@ -7301,6 +7314,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopKRequestBuilder<'a, 'b, A>
     self.fbb_.push_slot::<bool>(TopKRequest::VT_KEYS_ONLY, keys_only, false);
   }
   #[inline]
+  pub fn add_without_parts(&mut self, without_parts: bool) {
+    self.fbb_.push_slot::<bool>(TopKRequest::VT_WITHOUT_PARTS, without_parts, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopKRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopKRequestBuilder {
@@ -7324,6 +7341,7 @@ impl ::core::fmt::Debug for TopKRequest<'_> {
       ds.field("at", &self.at());
       ds.field("size_only", &self.size_only());
       ds.field("keys_only", &self.keys_only());
+      ds.field("without_parts", &self.without_parts());
       ds.finish()
   }
 }
@@ -7382,7 +7400,7 @@ impl<'a> TopKReply<'a> {
 
 
   /// The index at which each shard was read; all shards are in the list. `keys` says how many of the shard's keys are
-  /// in the answer.
+  /// in the answer. Empty after `without_parts`.
   #[inline]
   pub fn parts(&self) -> ::flatbuffers::Vector<'a, Part> {
     // Safety:
@@ -7632,6 +7650,7 @@ impl<'a> TopRecentRequest<'a> {
   pub const VT_LAST_SECONDS: ::flatbuffers::VOffsetT = 6;
   pub const VT_LOCAL: ::flatbuffers::VOffsetT = 8;
   pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 10;
+  pub const VT_WITHOUT_PARTS: ::flatbuffers::VOffsetT = 12;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -7646,6 +7665,7 @@ impl<'a> TopRecentRequest<'a> {
     builder.add_namespace(args.namespace);
     builder.add_last_seconds(args.last_seconds);
     builder.add_k(args.k);
+    builder.add_without_parts(args.without_parts);
     builder.add_local(args.local);
     builder.finish()
   }
@@ -7683,6 +7703,14 @@ impl<'a> TopRecentRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(TopRecentRequest::VT_NAMESPACE, Some(0)).unwrap()}
   }
+  /// As in TopKRequest.
+  #[inline]
+  pub fn without_parts(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopRecentRequest::VT_WITHOUT_PARTS, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopRecentRequest<'_> {
@@ -7695,6 +7723,7 @@ impl ::flatbuffers::Verifiable for TopRecentRequest<'_> {
      .visit_field::<u32>("last_seconds", Self::VT_LAST_SECONDS, false)?
      .visit_field::<bool>("local", Self::VT_LOCAL, false)?
      .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .visit_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
      .finish();
     Ok(())
   }
@@ -7704,6 +7733,7 @@ pub struct TopRecentRequestArgs {
     pub last_seconds: u32,
     pub local: bool,
     pub namespace: u32,
+    pub without_parts: bool,
 }
 impl<'a> Default for TopRecentRequestArgs {
   #[inline]
@@ -7713,6 +7743,7 @@ impl<'a> Default for TopRecentRequestArgs {
       last_seconds: 0,
       local: false,
       namespace: 0,
+      without_parts: false,
     }
   }
 }
@@ -7739,6 +7770,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopRecentRequestBuilder<'a, '
     self.fbb_.push_slot::<u32>(TopRecentRequest::VT_NAMESPACE, namespace, 0);
   }
   #[inline]
+  pub fn add_without_parts(&mut self, without_parts: bool) {
+    self.fbb_.push_slot::<bool>(TopRecentRequest::VT_WITHOUT_PARTS, without_parts, false);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopRecentRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopRecentRequestBuilder {
@@ -7760,6 +7795,7 @@ impl ::core::fmt::Debug for TopRecentRequest<'_> {
       ds.field("last_seconds", &self.last_seconds());
       ds.field("local", &self.local());
       ds.field("namespace", &self.namespace());
+      ds.field("without_parts", &self.without_parts());
       ds.finish()
   }
 }

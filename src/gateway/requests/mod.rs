@@ -57,11 +57,12 @@ use zones::ZoneCall;
 pub(crate) enum RequestState {
     Increment(PendingIncrement),
     Get(PendingGet),
-    TopK(TopRound),
+    TopK(Box<TopRound>),
     /// A TopK without parts of its own: its round has not begun, or another request carries it.
     AwaitsRound {
         kind: RoundKind,
         k: u32,
+        wants_parts: bool,
     },
     Scan(PendingScan),
     Register(PendingRegister),
@@ -96,14 +97,14 @@ impl RequestState {
             }
             Request::Operate(request) => Self::Increment(PendingIncrement::start_operations(sender, &request, scope)),
             Request::Get(request) => Self::Get(PendingGet::start(sender, view, &request, scope)),
-            Request::TopK { k, reading, keys_only, .. } => {
+            Request::TopK { k, reading, keys_only, wants_parts, .. } => {
                 let kind = RoundKind::new(scope, None, reading, k);
                 let has_floor = keys_only && view.level() >= FormatLevel::TOP_FLOORS;
-                Self::AwaitsRound { kind: if has_floor { kind.with_floor() } else { kind }, k }
+                Self::AwaitsRound { kind: if has_floor { kind.with_floor() } else { kind }, k, wants_parts }
             }
-            Request::TopRecent { k, last_seconds, reading, .. } => {
+            Request::TopRecent { k, last_seconds, reading, wants_parts, .. } => {
                 let from = window_start(view.unix_time(sender.now), last_seconds);
-                Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k }
+                Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k, wants_parts }
             }
             Request::Scan { request, prefix, .. } => Self::Scan(PendingScan::start(sender, request, scope, prefix)),
             Request::OpenSession { named, tracks_input } => {

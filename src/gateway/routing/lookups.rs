@@ -20,7 +20,7 @@ const LOOKUP_RETRY_MICROS: u64 = 10_000;
 /// How often a lookup is sent at most, unless the gateway needs it again.
 const LOOKUP_ATTEMPTS_MAX: u32 = 200;
 /// The slot in the ticket of a lookup. No request has it.
-const LOOKUP_SLOT: u32 = u32::MAX - 1;
+const LOOKUP_SLOT: u32 = Ticket::SLOTS - 2;
 
 /// The state of a gateway's lookups.
 #[derive(Default)]

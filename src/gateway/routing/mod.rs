@@ -11,6 +11,7 @@ pub(crate) mod split;
 
 use std::mem;
 
+use super::neighbours::Neighbours;
 use crate::cluster::PresentMap;
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::ids::{Index, Micros, NamespaceId, ShardId};
@@ -27,6 +28,7 @@ pub(crate) const SECOND_ROUND_PART: u16 = u16::MAX;
 /// The routes, and the parts that wait for the runtime.
 pub(crate) struct Router {
     pub(crate) routes: Routes,
+    pub(crate) neighbours: Neighbours,
     lookups: Lookups,
     split: Split,
     parts: Vec<(StoreLocation, PartRequest)>,
@@ -34,7 +36,8 @@ pub(crate) struct Router {
 
 impl Router {
     pub(crate) fn new(routes: Routes) -> Router {
-        Router { routes, lookups: Lookups::default(), split: Split::default(), parts: Vec::new() }
+        let neighbours = Neighbours::new(routes.here, &routes.all_stores);
+        Router { routes, neighbours, lookups: Lookups::default(), split: Split::default(), parts: Vec::new() }
     }
 
     #[inline]

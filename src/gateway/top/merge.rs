@@ -67,10 +67,14 @@ impl ShardTop {
 
     /// If a window was asked about: by how much each key rose at most that is not listed before this position.
     fn rise_max_from(&self, position: usize) -> u64 {
-        let Some(window) = &self.window else { return 0 };
-        let rises = self.counts.iter().zip(&window.errors).skip(position);
-        rises.map(|(least, error)| least.unsigned_abs().saturating_add(*error)).fold(window.unlisted_max, u64::max)
+        self.window.as_ref().map_or(0, |window| rise_max_from(window, &self.counts, position))
     }
+}
+
+/// By how much each key of a window rose at most that is not listed before `position`. `least` has the listed rises.
+fn rise_max_from(window: &TopWindow, least: &[i64], position: usize) -> u64 {
+    let rises = least.iter().zip(&window.errors).skip(position);
+    rises.map(|(least, error)| least.unsigned_abs().saturating_add(*error)).fold(window.unlisted_max, u64::max)
 }
 
 /// The lists that have arrived for one TopK.
@@ -116,11 +120,6 @@ impl TopKMerge {
             has_restarted: false,
             age_micros: 0,
         }
-    }
-
-    /// How many keys the merged answer can have.
-    pub(super) fn k(&self) -> u32 {
-        self.k as u32
     }
 
     /// How many keys to ask each shard for in the first round.
@@ -233,26 +232,25 @@ impl TopKMerge {
     }
 
     /// The merged answer.
-    #[cfg(test)]
-    fn merge(mut self) -> TopKReply {
-        self.merge_first(self.k)
-    }
-
-    /// The merged answer with only the first `k` keys, which must not be more than were asked for.
-    pub(super) fn merge_first(&mut self, k: usize) -> TopKReply {
-        debug_assert!(k <= self.k, "the lists have the first `k` keys");
+    pub(super) fn merge(mut self) -> MergedTop {
+        // Select the first `k` keys of all lists, in order.
         self.lists.sort_by_key(|(list, _)| list.shard);
         let mut ranked = self.ranked();
-        if ranked.len() > k {
-            if k > 0 {
-                ranked.select_nth_unstable_by(k - 1, order);
+        if ranked.len() > self.k {
+            if self.k > 0 {
+                ranked.select_nth_unstable_by(self.k - 1, order);
             }
-            ranked.truncate(k);
+            ranked.truncate(self.k);
         }
         ranked.sort_unstable_by(order);
+
+        // The bound of a window depends on how many keys of each shard are in the answer.
+        let owners: Vec<usize> = ranked.iter().map(|&(_, _, position)| position).collect();
         let mut own = vec![0u32; self.lists.len()];
-        ranked.iter().for_each(|&(_, _, position)| own[position] += 1);
+        owners.iter().for_each(|&position| own[position] += 1);
         let window = self.window(&own);
+
+        // Copy the keys, with their counts and errors.
         let mut reply = TopKReply { age_micros: self.age_micros, window, ..TopKReply::default() };
         reply.keys = PackedKeys::with_capacity(ranked.len(), ranked.iter().map(|(_, key, _)| key.len()).sum());
         reply.counts.reserve_exact(ranked.len());
@@ -265,17 +263,67 @@ impl TopKMerge {
             }
             own[position] += 1;
         }
-        let part = |((list, _), keys): (&(ShardTop, bool), u32)| Part {
+
+        // Add what the shards have said about themselves.
+        let part = |(list, _): &(ShardTop, bool)| Part {
             shard: list.shard,
-            keys,
+            keys: 0,
             applied_index: list.index,
             first_position: 0,
         };
-        reply.parts = self.lists.iter().zip(own).map(part).collect();
+        let parts = self.lists.iter().map(part).collect();
         reply.expiring = self.lists.iter().map(|(list, _)| list.expiring).fold(0, u64::saturating_add);
         let totals = self.lists.iter().map(|(list, _)| list.totals);
         reply.totals = totals.reduce(|one, other| Some(one? + other?)).flatten();
-        reply
+        MergedTop { reply, parts, owners }
+    }
+}
+
+/// The answer of a round. The reply for a smaller `k` is cut from it.
+#[derive(Debug)]
+pub(super) struct MergedTop {
+    /// The reply for the round's `k`, without parts.
+    reply: TopKReply,
+    /// The index at which each shard was read. The keys of the parts are not counted.
+    parts: Vec<Part>,
+    /// For each key, the position of its shard in `parts`.
+    owners: Vec<usize>,
+}
+
+impl MergedTop {
+    /// Bytes of its keys and counts.
+    pub(super) fn bytes(&self) -> usize {
+        self.reply.keys.size_bytes() + size_of_val(self.reply.counts.as_slice())
+    }
+
+    /// The reply with the first `k` keys. Without parts, its cost does not depend on the number of shards.
+    pub(super) fn first(&self, k: usize, wants_parts: bool) -> TopKReply {
+        let TopKReply { keys, counts, window, age_micros, totals, expiring, .. } = &self.reply;
+        let k = k.min(counts.len());
+        let key_bytes = k.checked_sub(1).map_or(0, |last| keys.ends[last] as usize);
+
+        // The keys that are cut off are unlisted now.
+        let window = window.as_ref().map(|window| TopWindow {
+            since: window.since,
+            errors: window.errors[..k].to_vec(),
+            unlisted_max: rise_max_from(window, counts, k),
+        });
+
+        let mut parts = Vec::new();
+        if wants_parts {
+            parts.clone_from(&self.parts);
+            self.owners[..k].iter().for_each(|&position| parts[position].keys += 1);
+        }
+        TopKReply {
+            parts,
+            keys: PackedKeys { bytes: keys.bytes[..key_bytes].to_vec(), ends: keys.ends[..k].to_vec() },
+            counts: counts[..k].to_vec(),
+            age_micros: *age_micros,
+            totals: *totals,
+            window,
+            period: None,
+            expiring: *expiring,
+        }
     }
 }
 
@@ -284,6 +332,10 @@ mod tests {
     use super::*;
     use crate::types::ids::UnixSeconds;
     use crate::types::prng::Prng;
+
+    fn whole(tops: TopKMerge) -> TopKReply {
+        tops.merge().first(usize::MAX, true)
+    }
 
     /// A shard's list of its first `asked` keys.
     fn list(shard: u32, index: u64, counters: &[(String, i64)], asked: usize) -> ShardTop {
@@ -322,7 +374,7 @@ mod tests {
         assert_eq!((tops.shard_with_more(), tops.floor()), (Some(ShardId(2)), 7));
         tops.take(without_due(2, &[8, 6], 1), 0);
         assert_eq!(tops.shard_with_more(), None);
-        assert_eq!(tops.merge().counts, [9, 8, 7]);
+        assert_eq!(whole(tops).counts, [9, 8, 7]);
     }
 
     #[test]
@@ -337,7 +389,7 @@ mod tests {
             tops.take(list(shard, 2, &[(shard.to_string(), shard.into())], 3), 0);
         }
         assert_eq!(tops.shard_with_more(), None);
-        assert_eq!(tops.merge().counts, [2, 1]);
+        assert_eq!(whole(tops).counts, [2, 1]);
     }
 
     #[test]
@@ -370,7 +422,7 @@ mod tests {
             let mut all: Vec<_> = read.concat();
             all.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
             all.truncate(k);
-            assert_eq!(named(&tops.merge()), all);
+            assert_eq!(named(&whole(tops)), all);
         }
         assert!(asked_again > 100);
     }
@@ -411,7 +463,7 @@ mod tests {
             let mut all: Vec<_> = counters.concat();
             all.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
             all.truncate(k);
-            assert_eq!(named(&tops.merge()), all);
+            assert_eq!(named(&whole(tops)), all);
         }
         assert!(rounds > 500, "{rounds}");
     }
@@ -451,7 +503,10 @@ mod tests {
                 let (own, floor) = &rises[shard.0 as usize];
                 tops.take(recent(shard.0, own, *floor, k), 0);
             }
-            let reply = tops.merge();
+            // Another request of the round has asked for more keys.
+            let k = 1 + prng.below(k as u64) as usize;
+            let reply = tops.merge().first(k, false);
+            assert!(reply.parts.is_empty());
             let window = reply.window.as_ref().expect("it is about a window");
             assert_eq!(window.since, UnixSeconds(60));
             assert_eq!(window.errors, reply.keys.iter().map(error).collect::<Vec<_>>());
@@ -482,7 +537,7 @@ mod tests {
         assert_eq!(tops.shard_with_more(), Some(ShardId(0)));
         tops.take(list(0, 6, &after, 3), 0);
         assert_eq!(tops.shard_with_more(), None);
-        let reply = tops.merge();
+        let reply = whole(tops);
         assert_eq!(named(&reply), counters(&[("c", 70), ("a", 9), ("b", 8)]));
         let points: Vec<_> = reply.parts.iter().map(|part| (part.applied_index.0, part.keys)).collect();
         assert_eq!(points, [(6, 3), (5, 0)]);
@@ -501,7 +556,7 @@ mod tests {
         assert_eq!(tops.shard_with_more(), Some(ShardId(1)));
         tops.take(list(1, 3, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 4), 0);
         assert_eq!(tops.shard_with_more(), None);
-        assert_eq!(named(&tops.merge()), counters(&[("x", 6), ("y", 5), ("z", 4), ("a", 3)]));
+        assert_eq!(named(&whole(tops)), counters(&[("x", 6), ("y", 5), ("z", 4), ("a", 3)]));
     }
 
     #[test]

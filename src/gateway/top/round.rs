@@ -3,17 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::merge::{ShardTop, TopKMerge};
+use super::merge::{MergedTop, ShardTop, TopKMerge};
 use crate::gateway::connections::{Envelope, Responder};
-use crate::gateway::output::{RequestInfo, Unencoded, Wait};
+use crate::gateway::neighbours::{GatewayMessage, Neighbours};
+use crate::gateway::output::{Unencoded, Wait};
 use crate::gateway::requests::refusals::Refusals;
-use crate::gateway::routing::{PartSender, SECOND_ROUND_PART};
+use crate::gateway::routing::{PartSender, Router, SECOND_ROUND_PART};
 use crate::gateway::view::ClusterView;
 use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
 use crate::types::consistency::ReadConsistency;
-use crate::types::ids::{ShardId, UnixSeconds};
+use crate::types::error::ErrorCode;
+use crate::types::ids::{Micros, ShardId, UnixSeconds};
 use crate::types::namespace::PartScope;
+use crate::types::prng::mix;
 use crate::wire::client::{Reply, TopKReply};
 
 /// The properties that the requests of a round share.
@@ -50,6 +53,14 @@ impl RoundKind {
         RoundKind { has_floor: !self.is_local && !self.is_size, ..self }
     }
 
+    /// Spreads the kinds over the stores of a node.
+    fn hash(&self) -> u64 {
+        let flags = u64::from(self.is_local) | u64::from(self.is_size) << 1 | u64::from(self.has_floor) << 2;
+        let from = self.from.map_or(0, |from| from.0);
+        let fields = [self.scope.namespace.0.into(), self.scope.period, from, flags, self.k_max.into()];
+        fields.into_iter().fold(0, |hash, field| mix(hash ^ field))
+    }
+
     /// The part that asks a shard for `k` keys.
     fn part(&self, k: u32, floor: i64) -> PartBody {
         let reading = ReadConsistency::of(self.is_local);
@@ -66,55 +77,119 @@ impl RoundKind {
 pub(crate) struct Member {
     pub(crate) ticket: Ticket,
     pub(crate) k: u32,
+    pub(crate) asker: Asker,
+}
+
+/// Who waits for the reply to a [`Member`].
+#[derive(Clone, Copy)]
+pub(crate) enum Asker {
+    /// A client of this gateway. It may decline the list of shards.
+    Client { wants_parts: bool },
+    /// Another gateway of the node, which has passed the round with this ticket.
+    Gateway(Ticket),
+}
+
+/// A round that a gateway passes to the store that runs its kind. Rights were checked, and the kind is complete.
+#[derive(Clone, Copy, Debug)]
+pub struct PassedRound {
+    pub(crate) ticket: Ticket,
+    pub(crate) kind: RoundKind,
+    /// The highest `k` of its requests.
+    pub(crate) k: u32,
+}
+
+/// What a round has found. All its requests share it, also those at other gateways.
+#[derive(Clone, Debug)]
+pub struct RoundResult {
+    top: Result<Arc<MergedTop>, ErrorCode>,
+    /// For the slow log: what the round has waited for, and the shard that replied last.
+    wait: Wait,
+    last_shard: u16,
+}
+
+impl RoundResult {
+    pub(crate) fn refused(code: ErrorCode) -> RoundResult {
+        RoundResult { top: Err(code), wait: Wait::Shard, last_shard: 0 }
+    }
+
+    /// Bytes of its keys and counts.
+    pub(crate) fn bytes(&self) -> usize {
+        self.top.as_ref().map_or(0, |top| top.bytes())
+    }
+}
+
+/// Where the result of a round comes from.
+enum Source {
+    /// This gateway reads the shards.
+    Shards { tops: TopKMerge, refused: Refusals },
+    /// Another store runs the round. The result is a refusal until that store has replied.
+    Runner(RoundResult),
 }
 
 /// A running round. It is the unfinished reply of its newest request.
 pub(crate) struct TopRound {
     pub(crate) kind: RoundKind,
-    pub(super) tops: TopKMerge,
-    refused: Refusals,
-    /// The `k` of the newest request.
-    own_k: u32,
+    /// The highest `k` of its requests.
+    pub(super) k: u32,
+    source: Source,
+    newest: Member,
     /// The other requests, the oldest first.
     pub(super) others: Vec<Member>,
 }
 
 impl TopRound {
-    /// `sender` has the ticket of the newest request.
+    /// Sends the parts of a round, or passes it to the store that runs its kind. Returns the round, and the number of
+    /// answers that it waits for.
     pub(super) fn start(
-        sender: &mut PartSender<'_>,
+        now: Micros,
+        router: &mut Router,
         kind: RoundKind,
-        own_k: u32,
+        newest: Member,
         others: Vec<Member>,
         margin: usize,
-    ) -> Self {
-        let k = others.iter().fold(own_k, |k, other| k.max(other.k));
+    ) -> (TopRound, usize) {
+        let k = others.iter().fold(newest.k, |k, other| k.max(other.k));
+        if let Some(runner) = router.neighbours.round_runner(kind.hash()) {
+            router.neighbours.send(runner, GatewayMessage::Round(PassedRound { ticket: newest.ticket, kind, k }));
+            let source = Source::Runner(RoundResult::refused(ErrorCode::Unavailable));
+            return (TopRound { kind, k, source, newest, others }, 1);
+        }
+
+        let mut sender = router.sender(now, newest.ticket);
         let tops = TopKMerge::new(k as usize, sender.map().shards().len(), margin);
         sender.send_to_all_shards(&kind.part(tops.asked() as u32, tops.floor()));
-        TopRound { kind, tops, refused: Refusals::default(), own_k, others }
+        let source = Source::Shards { tops, refused: Refusals::default() };
+        (TopRound { kind, k, source, newest, others }, sender.sent())
     }
 
     pub(crate) fn merge(&mut self, shard: ShardId, answer: PartAnswer) {
+        let Source::Shards { tops, refused } = &mut self.source else { return };
         match answer {
             PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window, highest_due }
                 if keys.len() == counts.len() && window.is_some() == self.kind.from.is_some() =>
             {
                 let window = window.map(|window| *window);
                 let list = ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window, highest_due };
-                self.tops.take(list, age_micros);
+                tops.take(list, age_micros);
             }
-            other => self.refused.note_answer(&other),
+            other => refused.note_answer(&other),
         }
+    }
+
+    /// The store that has run this round has sent its result.
+    pub(crate) fn take_result(&mut self, result: RoundResult) {
+        self.source = Source::Runner(result);
     }
 
     /// Reads the whole `k` from a shard that may have more. It reads one shard after another, because each may send as
     /// many bytes as were reserved for the whole request.
     pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>, view: &ClusterView) -> bool {
-        if self.refused.is_any() {
+        let Source::Shards { tops, refused } = &mut self.source else { return false };
+        if refused.is_any() {
             return false;
         }
-        let Some(shard) = self.tops.next_shard(sender.map()) else { return false };
-        let mut body = self.kind.part(self.tops.k(), self.tops.floor());
+        let Some(shard) = tops.next_shard(sender.map()) else { return false };
+        let mut body = self.kind.part(self.k, tops.floor());
         if mutant!("periods-mixed-in-a-top")
             && let PartBody::Scoped(PartScope { periods: Some(periods), period, .. }, _) = &mut body
         {
@@ -129,37 +204,55 @@ impl TopRound {
     pub(crate) fn reply(
         self,
         to: &mut Responder<'_>,
+        neighbours: &mut Neighbours,
         has_clock: bool,
         mut close: impl FnMut(Ticket) -> Option<Envelope>,
     ) {
-        let TopRound { kind, mut tops, refused, own_k, others } = self;
-        let RequestInfo { wait, last_shard, .. } = to.envelope.info;
-        // Requests with the same `k` share their reply.
-        let mut merged = BTreeMap::new();
-        let mut reply = |to: &mut Responder<'_>, k: u32| {
-            if let Some(code) = refused.code {
-                return to.error(code, wait.refusal_text(code, has_clock));
-            }
-            let reply = merged.entry(k).or_insert_with(|| {
-                Arc::new(Reply::TopK(TopKReply { period: kind.scope.period_start(), ..tops.merge_first(k as usize) }))
-            });
-            match &**reply {
-                Reply::TopK(top) if to.envelope.is_framed => {
-                    to.send(|encoder, out, id| encoder.top_k_reply(out, id, top));
-                }
-                _ => to.send_unencoded(Unencoded::Read(Arc::clone(reply))),
+        // The lists of the shards are merged once, for the highest `k`.
+        let TopRound { kind, source, newest, others, .. } = self;
+        let result = match source {
+            Source::Runner(result) => result,
+            Source::Shards { tops, refused } => {
+                let top = refused.code.map_or_else(|| Ok(Arc::new(tops.merge())), Err);
+                RoundResult { top, wait: to.envelope.info.wait, last_shard: to.envelope.info.last_shard }
             }
         };
-        for Member { ticket, k } in others {
-            let Some(mut other) = close(ticket) else { continue };
+
+        let envelopes = others.into_iter().filter_map(|member| Some((member, close(member.ticket)?)));
+        let mut replies = BTreeMap::new();
+        for (Member { k, asker, .. }, mut envelope) in envelopes.chain([(newest, *to.envelope)]) {
+            let wants_parts = match asker {
+                Asker::Client { wants_parts } => wants_parts,
+                Asker::Gateway(ticket) => {
+                    neighbours.send(ticket.origin.store, GatewayMessage::RoundEnded(ticket, result.clone()));
+                    continue;
+                }
+            };
+
             // The slow log shows what the round has waited for.
-            other.info.last_shard = last_shard;
-            if matches!(wait, Wait::Leader | Wait::Clock) {
-                other.info.wait = wait;
+            envelope.info.last_shard = result.last_shard;
+            if matches!(result.wait, Wait::Leader | Wait::Clock) {
+                envelope.info.wait = result.wait;
             }
-            reply(&mut to.for_request(&other), k);
+            let mut to = to.for_request(&envelope);
+            let top = match &result.top {
+                Ok(top) => top,
+                Err(code) => {
+                    to.error(*code, result.wait.refusal_text(*code, has_clock));
+                    continue;
+                }
+            };
+
+            // Equal requests share their reply.
+            let reply = replies.entry((k, wants_parts)).or_insert_with(|| {
+                let period = kind.scope.period_start();
+                Arc::new(Reply::TopK(TopKReply { period, ..top.first(k as usize, wants_parts) }))
+            });
+            match &**reply {
+                Reply::TopK(top) if envelope.is_framed => to.send(|encoder, out, id| encoder.top_k_reply(out, id, top)),
+                _ => to.send_unencoded(Unencoded::Read(Arc::clone(reply))),
+            }
         }
-        reply(to, own_k);
     }
 }
 

@@ -16,10 +16,14 @@
 //!
 //! Each request has passed the checks of rights and limits by itself, and keeps its own slot and timeout. The parts of a
 //! round carry the ticket of its newest request, which times out last.
+//!
+//! **The stores of a node share their rounds.** One store, the *runner*, reads the shards for all rounds of a kind. Other
+//! gateways *pass* their round to it instead of sending parts. A passed round joins the runner's open round like a single
+//! request, so rule T5 holds for all its requests. Each gateway cuts its own replies from the result.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::round::{Member, RoundKind, TopRound};
+use super::round::{Asker, Member, RoundKind, TopRound};
 use crate::gateway::in_flight::InFlight;
 use crate::gateway::requests::RequestState;
 use crate::gateway::routing::Router;
@@ -94,7 +98,8 @@ impl TopRounds {
         kind: RoundKind,
         member: Member,
     ) {
-        if mutant!("top-joins-a-running-round")
+        let is_passed = matches!(member.asker, Asker::Gateway(_));
+        if (mutant!("top-joins-a-running-round") || (is_passed && mutant!("passed-round-joins-a-running-round")))
             && let Some(running) = running_round(in_flight, kind, member.k)
         {
             return running.others.push(member);
@@ -129,7 +134,7 @@ impl TopRounds {
         }
     }
 
-    /// Sends the parts of the open round, if there is one.
+    /// Begins the open round, if there is one.
     fn begin(&mut self, now: Micros, in_flight: &mut InFlight, router: &mut Router, kind: RoundKind) {
         let Some(rounds) = self.by_kind.get_mut(&kind) else { return };
         let mut others = std::mem::take(&mut rounds.open);
@@ -142,17 +147,17 @@ impl TopRounds {
             return;
         };
         rounds.running += 1;
-        let mut sender = router.sender(now, newest.ticket);
+        let (round, answers) = TopRound::start(now, router, kind, newest, others, self.margin);
         let pending = in_flight.get(newest.ticket).expect("it was retained");
-        pending.state = RequestState::TopK(TopRound::start(&mut sender, kind, newest.k, others, self.margin));
-        pending.parts_outstanding = sender.sent();
+        pending.state = RequestState::TopK(Box::new(round));
+        pending.parts_outstanding = answers;
     }
 }
 
-/// A running round that reads at least `k` keys. Only for the injected bug.
+/// A running round that reads at least `k` keys. Only for the injected bugs.
 fn running_round(in_flight: &mut InFlight, kind: RoundKind, k: u32) -> Option<&mut TopRound> {
     in_flight.iter_mut().find_map(|pending| match &mut pending.state {
-        RequestState::TopK(round) if round.kind == kind && round.tops.k() >= k => Some(round),
+        RequestState::TopK(round) if round.kind == kind && round.k >= k => Some(&mut **round),
         _ => None,
     })
 }

@@ -4,15 +4,16 @@ use std::sync::Arc;
 
 use super::Driver;
 use super::shard_events::{log_checkpoint_notice, log_replica_event, log_scrub_notice};
-use crate::gateway::{GatewayOutput, ReplyFrame};
+use crate::gateway::{GatewayMessage, GatewayOutput, ReplyFrame};
 use crate::runtime::config::{audit, logs};
 use crate::runtime::reactor::lifecycle::ServerEvent;
+use crate::runtime::reactor::mailbox::MeshMessage;
 use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
 use crate::turn::{Core, Host};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros};
+use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
@@ -55,7 +56,7 @@ impl Host for Driver {
             self.links.send(now, *to, message);
         }
         for (to, message) in output.neighbours.drain(..) {
-            self.mesh.control(to, message);
+            self.mesh.send(to, MeshMessage::Control(message));
         }
         output.notices.iter().for_each(|notice| log_checkpoint_notice(self.id, notice));
         output.scrub.iter().for_each(|notice| log_scrub_notice(self.id, notice));
@@ -79,16 +80,20 @@ impl Host for Driver {
         if to.node != self.here.node {
             return self.links.request(now, to, part).err();
         }
-        let PartRequest { ticket, shard, .. } = self.mesh.request(to.store, part).err()?;
-        Some(PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::Overloaded } })
+        self.mesh.send(to.store, MeshMessage::Request(part));
+        None
     }
 
     fn send_reply(&mut self, reply: PartReply) {
         if reply.ticket.origin.node == self.here.node {
-            self.mesh.reply(reply);
+            self.mesh.send(reply.ticket.origin.store, MeshMessage::Reply(reply));
         } else {
             self.links.reply(&reply);
         }
+    }
+
+    fn send_to_gateway(&mut self, to: StoreId, message: GatewayMessage) {
+        self.mesh.send(to, MeshMessage::Gateway(message));
     }
 
     /// Each socket is written once, at the end of the turn.

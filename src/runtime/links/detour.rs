@@ -73,7 +73,7 @@ impl Links {
 
     /// Replaces detours that are no longer needed by direct connections, once their parts are answered.
     pub(super) fn end_drained_detours(&mut self, now: Micros) {
-        let is_drained = |to: &StoreLocation, until: &mut Micros| *until <= now || !self.forwarded.waits_for(*to);
+        let is_drained = |to: &StoreLocation, until: &mut Micros| *until <= now || !self.remote_parts.waits_for(*to);
         let drained: Vec<StoreLocation> = self.draining.extract_if(.., is_drained).map(|(to, _)| to).collect();
         for to in drained {
             self.close_side_connections(to, |path| path != Path::Direct);

@@ -26,7 +26,7 @@ impl Links {
     /// A shard, or a child of it, has a new leader. Limits the wait for the parts that other stores have.
     pub fn led_by(&mut self, now: Micros, shard: ShardId, new_leader: StoreLocation) {
         self.leaders.known.insert(shard, new_leader);
-        let parts = self.forwarded.sent_to_others(shard, new_leader);
+        let parts = self.remote_parts.sent_to_others(shard, new_leader);
         self.ping_stores(now, &parts);
         self.check_later(now, Misdirected { shard, parts, since: now, is_superseded: true });
     }
@@ -48,14 +48,14 @@ impl Links {
     pub(super) fn check_former_leaders(&mut self, now: Micros) {
         while let Some((_, mut due)) = self.misdirected.pop_front_if(|(check_at, _)| *check_at <= now) {
             let Some(&leader) = self.leaders.known.get(&due.shard) else { continue };
-            due.parts.retain(|&(ticket, store)| store != leader && self.forwarded.is_at(ticket, store));
+            due.parts.retain(|&(ticket, store)| store != leader && self.remote_parts.is_at(ticket, store));
 
             // A former leader that keeps sending is given up too: the link may be cut in one direction.
             let is_overdue = due.is_superseded && due.since.plus(self.timing.failover_micros()) <= now;
             let awaits_pong = now < due.since.plus(2 * self.timing.round_trip_micros);
             let is_lost = |store| !awaits_pong && (is_overdue || self.is_silent(now, store));
             let lost: Vec<_> = due.parts.extract_if(.., |(_, store)| is_lost(*store)).collect();
-            self.arrived.extend(self.forwarded.give_up(&lost, leader).into_iter().map(LinkEvent::Reply));
+            self.arrived.extend(self.remote_parts.give_up(&lost, leader).into_iter().map(LinkEvent::Reply));
 
             self.ping_stores(now, &due.parts);
             self.check_later(now, due);

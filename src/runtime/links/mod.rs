@@ -78,7 +78,7 @@ use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
-use crate::store::peer::{ForwardedParts, Lane, PeerMessage, deferred, unknown_there, unsent};
+use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{Lsn, Micros, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
@@ -139,7 +139,7 @@ pub struct Links {
     next_copy_warning: Micros,
     /// By which connection each store sent its last parts. Answers go there.
     answer_links: BTreeMap<StoreLocation, LinkId>,
-    forwarded: ForwardedParts,
+    remote_parts: RemoteParts,
     leaders: Leaders,
     /// With the time of the next check, ascending.
     misdirected: VecDeque<(Micros, Misdirected)>,
@@ -185,7 +185,7 @@ impl Links {
             probes: BTreeMap::new(),
             next_copy_warning: Micros(0),
             answer_links: BTreeMap::new(),
-            forwarded: ForwardedParts::default(),
+            remote_parts: RemoteParts::default(),
             leaders: Leaders::default(),
             misdirected: VecDeque::new(),
             timers: BTreeSet::new(),
@@ -221,13 +221,13 @@ impl Links {
 
     /// The parts that were sent to these stores will never be answered. Tells their gateway.
     fn lose_parts(&mut self, is_lost: impl Fn(StoreLocation) -> bool) {
-        self.arrived.extend(self.forwarded.connections_broke(is_lost).into_iter().map(LinkEvent::Reply));
+        self.arrived.extend(self.remote_parts.connections_broke(is_lost).into_iter().map(LinkEvent::Reply));
     }
 
     /// Whether every answer is in the kernel's hands, and every part that was sent is answered.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
-        self.forwarded.is_empty() && self.incoming.values().all(Incoming::is_flushed)
+        self.remote_parts.is_empty() && self.incoming.values().all(Incoming::is_flushed)
     }
 
     /// The log of this store is durable up to here. Heartbeats tell that to other stores.
@@ -285,7 +285,7 @@ impl Links {
         }
         self.encoder.part(queue, &part);
         link.note_part(now);
-        self.forwarded.sent(to, &part);
+        self.remote_parts.sent(to, &part);
         if is_misdirected {
             self.watch_part(now, to, &part);
         }
@@ -370,7 +370,7 @@ impl Links {
         let was_open = link.is_open();
         let mut take = |event: LinkEvent| {
             if let LinkEvent::Reply(reply) = &event {
-                if !self.forwarded.answered(route.to, reply) {
+                if !self.remote_parts.answered(route.to, reply) {
                     return;
                 }
                 self.leaders.note_reply(route.to, reply);

@@ -67,7 +67,7 @@ impl Links {
     fn tick_outgoing(&mut self, now: Micros, route: Route) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         if link.idle_at() <= now {
-            let is_awaited = route.purpose == Purpose::Messages && self.forwarded.waits_for(route.to);
+            let is_awaited = route.purpose == Purpose::Messages && self.remote_parts.waits_for(route.to);
             if !is_awaited || mutant!("links-closed-before-their-replies") {
                 // This is no failure: nothing connects again, and no node is reported as down.
                 self.outgoing.remove(&route);

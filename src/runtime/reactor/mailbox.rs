@@ -4,7 +4,7 @@
 //! stores cost no system call. A store never waits for another one, or two busy stores could deadlock:
 //!
 //! - *Requests* are refused once `REQUESTS_MAX` of the same store wait (backpressure); the gateway then answers
-//!   `Overloaded`.
+//!   `Overloaded`. Parts to forward and TopK rounds have a limit of their own. A batch is judged as a whole.
 //! - *Everything else* is always accepted. Each answer ends a part that another store's gateway waits for, so there are
 //!   never more than those gateways admit ([`STORE_REQUESTS_MAX`](crate::types::limits::STORE_REQUESTS_MAX) requests and
 //!   [`STORE_REQUEST_BYTES_MAX`](crate::types::limits::STORE_REQUEST_BYTES_MAX) bytes each).
@@ -18,19 +18,23 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rustix::event::{EventfdFlags, eventfd};
 
 use crate::cluster::control::ControlMessage;
+use crate::gateway::GatewayMessage;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::store::output::Broadcast;
-use crate::store::part::{PartReply, PartRequest, Ticket};
+use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
 use crate::store::scrub::{ScrubReport, ScrubTarget};
 use crate::tls::Tunnel;
 use crate::types::calendar::UtcOffsets;
+use crate::types::error::ErrorCode;
 use crate::types::ids::StoreId;
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
 /// How many parts of one store's requests may wait in the mailbox of another one.
 pub(crate) const REQUESTS_MAX: usize = 2_048;
+/// The same for parts to forward, and for rounds. One forwarder may get the parts for thousands of shards.
+pub(crate) const GATEWAY_REQUESTS_MAX: usize = 65_536;
 
 /// A message from one store to another of the same node.
 #[derive(Debug)]
@@ -39,6 +43,8 @@ pub enum MeshMessage {
     Request(PartRequest),
     /// The answer to a part of the receiving store's gateway.
     Reply(PartReply),
+    /// A message for the receiving store's gateway.
+    Gateway(GatewayMessage),
     /// What all stores of the node have to learn.
     Broadcast(Broadcast),
     /// A message from or to the cluster's controller.
@@ -47,6 +53,30 @@ pub enum MeshMessage {
     RedisClient(Box<MovedSocket>, Vec<u8>),
     /// From the store's own reader of time zones: the offsets that a request waits for.
     Zone(Ticket, Option<UtcOffsets>),
+}
+
+impl MeshMessage {
+    /// The answer to a request that has not reached its store. `None` for other messages.
+    pub(super) fn overloaded(&self) -> Option<MeshMessage> {
+        match self {
+            &MeshMessage::Request(PartRequest { ticket, shard, .. }) => {
+                let body = PartAnswer::Refused { code: ErrorCode::Overloaded };
+                Some(MeshMessage::Reply(PartReply { ticket, shard, body }))
+            }
+            MeshMessage::Gateway(message) => message.overloaded().map(MeshMessage::Gateway),
+            _ => None,
+        }
+    }
+
+    /// Bytes of keys and counts in an answer.
+    #[must_use]
+    pub fn reply_bytes(&self) -> usize {
+        match self {
+            MeshMessage::Reply(reply) => reply.bytes(),
+            MeshMessage::Gateway(message) => message.reply_bytes(),
+            _ => 0,
+        }
+    }
 }
 
 /// What the scrubber has to read of a store.
@@ -90,11 +120,18 @@ pub struct Mailbox {
 struct State {
     mail: Mail,
     /// How many of the messages are requests, by the store that sent them.
-    requests: Vec<usize>,
+    requests: Vec<WaitingRequests>,
     /// Whether the store sleeps, or is about to: the next sender has to wake it.
     is_asleep: bool,
     /// How often a sender had to.
     wakeups: u64,
+}
+
+/// The requests of one sender in a mailbox.
+#[derive(Clone, Copy, Debug, Default)]
+struct WaitingRequests {
+    for_store: usize,
+    for_gateway: usize,
 }
 
 /// What a store has been told.
@@ -134,26 +171,43 @@ impl Mailbox {
         self.eventfd.as_fd()
     }
 
-    /// Sends a message from another store.
+    /// Sends a single message, from a thread that runs no store.
     pub(crate) fn send(&self, from: StoreId, message: MeshMessage) {
         self.change(|state| state.mail.messages.push_back((from, message)));
     }
 
-    /// Sends a part of a request from another store. Gives it back if too many wait already.
-    #[allow(clippy::result_large_err, reason = "the part itself comes back")]
-    pub(crate) fn request(&self, from: StoreId, part: PartRequest) -> Result<(), PartRequest> {
+    /// Sends the messages of a turn of another store, and empties `batch`. Requests of which too many wait already are
+    /// given to `refuse`.
+    pub(super) fn send_batch(&self, from: StoreId, batch: &mut Vec<MeshMessage>, mut refuse: impl FnMut(MeshMessage)) {
         self.change(|state| {
-            let from_there = usize::from(from.0);
-            if state.requests.len() <= from_there {
-                state.requests.resize(from_there + 1, 0);
+            let sender = usize::from(from.0);
+            if state.requests.len() <= sender {
+                state.requests.resize(sender + 1, WaitingRequests::default());
             }
-            if state.requests[from_there] >= REQUESTS_MAX {
-                return Err(part);
+            let waiting = &mut state.requests[sender];
+
+            // Only earlier batches count: a receiver that keeps up refuses nothing, however large a batch is.
+            let is_store_full = waiting.for_store >= REQUESTS_MAX;
+            let is_gateway_full = waiting.for_gateway >= GATEWAY_REQUESTS_MAX;
+            for message in batch.drain(..) {
+                let limit = match &message {
+                    MeshMessage::Request(_) => Some((is_store_full, &mut waiting.for_store)),
+                    MeshMessage::Gateway(GatewayMessage::Forward(..) | GatewayMessage::Round(_)) => {
+                        Some((is_gateway_full, &mut waiting.for_gateway))
+                    }
+                    _ => None,
+                };
+                match limit {
+                    Some((true, _)) => {
+                        refuse(message);
+                        continue;
+                    }
+                    Some((false, count)) => *count += 1,
+                    None => {}
+                }
+                state.mail.messages.push_back((from, message));
             }
-            state.requests[from_there] += 1;
-            state.mail.messages.push_back((from, MeshMessage::Request(part)));
-            Ok(())
-        })
+        });
     }
 
     /// Asks for a report, which comes through the channel. If the channel is closed instead, too many others have asked
@@ -204,7 +258,7 @@ impl Mailbox {
         }
         if mail.messages.is_empty() && !state.mail.messages.is_empty() {
             std::mem::swap(&mut mail.messages, &mut state.mail.messages);
-            state.requests.fill(0);
+            state.requests.fill(WaitingRequests::default());
         }
     }
 

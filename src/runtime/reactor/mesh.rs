@@ -1,13 +1,17 @@
 //! The mesh: messages between the stores of one node, for parts of requests and their answers. They go through the
 //! [`mailbox`](super::mailbox) of the receiving store.
+//!
+//! A store gathers the messages of a turn, and sends one batch to each receiver. So it takes each lock once, and wakes each
+//! receiver once. The receiver finds all parts together, and puts them into one log write.
 
 use std::sync::Arc;
 
-use crate::cluster::control::ControlMessage;
-use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage, MovedSocket};
+use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
 use crate::store::output::Broadcast;
-use crate::store::part::{PartReply, PartRequest};
 use crate::types::ids::StoreId;
+
+/// A batch keeps room for this many messages between two turns. A node has a batch for each pair of its stores.
+const BATCH_CAPACITY_MAX: usize = 64;
 
 /// A store's way to the other stores of its node.
 #[derive(Debug)]
@@ -15,6 +19,10 @@ pub struct Mesh {
     here: StoreId,
     /// By store id, its own among them.
     mailboxes: Vec<Arc<Mailbox>>,
+    /// The messages that wait for [`Mesh::flush`], by store id.
+    batches: Vec<Vec<MeshMessage>>,
+    /// The stores whose batches are not empty.
+    receivers: Vec<StoreId>,
     /// The store that got the last connection.
     dealt: usize,
 }
@@ -23,15 +31,41 @@ impl Mesh {
     /// The mesh as this store sees it, with the mailboxes of all stores.
     #[must_use]
     pub fn new(here: StoreId, mailboxes: Vec<Arc<Mailbox>>) -> Mesh {
-        Mesh { here, mailboxes, dealt: usize::from(here.0) }
+        let batches = mailboxes.iter().map(|_| Vec::new()).collect();
+        Mesh { here, mailboxes, batches, receivers: Vec::new(), dealt: usize::from(here.0) }
     }
 
-    /// Sends a part to another store. Gives it back if too many wait there already, or if there is no such store.
-    #[allow(clippy::result_large_err, reason = "the part itself comes back")]
-    pub fn request(&self, to: StoreId, part: PartRequest) -> Result<(), PartRequest> {
-        match self.mailbox(to) {
-            Some(mailbox) => mailbox.request(self.here, part),
-            None => Err(part),
+    /// Adds a message to the batch for another store. A request for a store that does not exist is refused.
+    pub fn send(&mut self, to: StoreId, message: MeshMessage) {
+        // The store's own batch holds these refusals.
+        let exists = to != self.here && usize::from(to.0) < self.mailboxes.len();
+        let addressed = if exists { Some((to, message)) } else { message.overloaded().map(|reply| (self.here, reply)) };
+        let Some((to, message)) = addressed else { return };
+
+        let batch = &mut self.batches[usize::from(to.0)];
+        if batch.is_empty() {
+            self.receivers.push(to);
+        }
+        batch.push(message);
+    }
+
+    /// Sends a broadcast to all other stores.
+    pub fn broadcast(&mut self, broadcast: &Broadcast) {
+        for store in (0..self.mailboxes.len() as u16).map(StoreId) {
+            if store != self.here {
+                self.send(store, MeshMessage::Broadcast(broadcast.clone()));
+            }
+        }
+    }
+
+    /// Sends the batches. The answers to requests that a receiver has no room for are added to this store's `mail`.
+    #[inline]
+    pub fn flush(&mut self, mail: &mut Mail) {
+        while let Some(to) = self.receivers.pop() {
+            let batch = &mut self.batches[usize::from(to.0)];
+            let refuse = |request: MeshMessage| mail.messages.extend(request.overloaded().map(|reply| (to, reply)));
+            self.mailboxes[usize::from(to.0)].send_batch(self.here, batch, refuse);
+            batch.shrink_to(BATCH_CAPACITY_MAX);
         }
     }
 
@@ -41,94 +75,115 @@ impl Mesh {
         self.dealt = (self.dealt + 1) % self.mailboxes.len();
         Some(StoreId(self.dealt as u16)).filter(|store| *store != self.here)
     }
-
-    /// Gives a connection to another store.
-    pub fn hand_over(&self, to: StoreId, client: MovedSocket, received: Vec<u8>) {
-        if let Some(mailbox) = self.mailbox(to) {
-            mailbox.send(self.here, MeshMessage::RedisClient(Box::new(client), received));
-        }
-    }
-
-    /// Sends an answer to the store whose gateway sent the part.
-    pub fn reply(&self, reply: PartReply) {
-        let mailbox = self.mailbox(reply.ticket.origin.store);
-        let mailbox = mailbox.expect("an answer goes back to the store its request came from");
-        mailbox.send(self.here, MeshMessage::Reply(reply));
-    }
-
-    /// Sends another store a message from or to the cluster's controller.
-    pub fn control(&self, to: StoreId, message: ControlMessage) {
-        if let Some(mailbox) = self.mailbox(to) {
-            mailbox.send(self.here, MeshMessage::Control(message));
-        }
-    }
-
-    /// Sends a broadcast to all other stores.
-    pub fn broadcast(&self, broadcast: &Broadcast) {
-        let others = (0..).zip(&self.mailboxes).filter(|(store, _)| StoreId(*store) != self.here);
-        others.for_each(|(_, mailbox)| mailbox.send(self.here, MeshMessage::Broadcast(broadcast.clone())));
-    }
-
-    /// That of another store.
-    fn mailbox(&self, store: StoreId) -> Option<&Mailbox> {
-        self.mailboxes.get(usize::from(store.0)).filter(|_| store != self.here).map(Arc::as_ref)
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::runtime::reactor::mailbox::{Mail, REQUESTS_MAX};
+    use crate::gateway::GatewayMessage;
+    use crate::runtime::reactor::mailbox::{GATEWAY_REQUESTS_MAX, REQUESTS_MAX};
     use crate::runtime::reactor::mesh::*;
-    use crate::store::part::{PartAnswer, PartBody, Ticket};
-    use crate::types::consistency::ReadConsistency;
+    use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
     use crate::types::error::ErrorCode;
     use crate::types::ids::ShardId;
     use crate::types::location::StoreLocation;
 
-    fn ticket(origin: u16, slot: usize) -> Ticket {
-        let origin = StoreLocation { store: StoreId(origin), ..StoreLocation::default() };
-        Ticket { origin, slot: slot as u32, generation: 0, part: 0 }
+    fn mailboxes(stores: usize) -> Vec<Arc<Mailbox>> {
+        (0..stores).map(|_| Arc::new(Mailbox::new().expect("a descriptor"))).collect()
     }
 
-    fn request(slot: usize) -> PartRequest {
-        let body = PartBody::TopK { k: 1, reading: ReadConsistency::Linearizable, floor: None };
-        PartRequest { ticket: ticket(0, slot), shard: ShardId(1), body }
+    fn part(slot: usize) -> PartRequest {
+        let ticket = Ticket { origin: StoreLocation::default(), slot: slot as u32, generation: 0, part: 0 };
+        PartRequest { ticket, shard: ShardId(1), body: PartBody::Status }
+    }
+
+    fn request(slot: usize) -> MeshMessage {
+        MeshMessage::Request(part(slot))
+    }
+
+    fn forward(slot: usize) -> MeshMessage {
+        MeshMessage::Gateway(GatewayMessage::Forward(StoreLocation::default(), part(slot)))
+    }
+
+    /// The slots of requests, and the negated slots of refusals.
+    fn slots(mail: Mail) -> Vec<i64> {
+        let slot = |(_, message)| match message {
+            MeshMessage::Request(part) | MeshMessage::Gateway(GatewayMessage::Forward(_, part)) => {
+                i64::from(part.ticket.slot)
+            }
+            MeshMessage::Reply(reply) | MeshMessage::Gateway(GatewayMessage::Reply(reply)) => {
+                let PartReply { ticket, body, .. } = reply;
+                assert_eq!(body, PartAnswer::Refused { code: ErrorCode::Overloaded });
+                -i64::from(ticket.slot)
+            }
+            other => unreachable!("nobody said {other:?}"),
+        };
+        mail.messages.into_iter().map(slot).collect()
+    }
+
+    fn take(mailbox: &Mailbox) -> Vec<i64> {
+        let mut mail = Mail::default();
+        mailbox.take(&mut mail);
+        slots(mail)
+    }
+
+    /// Sends one batch to store 1, and returns the refusals.
+    fn turn(mesh: &mut Mesh, messages: impl IntoIterator<Item = MeshMessage>) -> Vec<i64> {
+        let mut mail = Mail::default();
+        messages.into_iter().for_each(|message| mesh.send(StoreId(1), message));
+        mesh.flush(&mut mail);
+        slots(mail)
+    }
+
+    #[test]
+    fn each_receiver_gets_the_messages_of_a_turn_together() {
+        let mailboxes = mailboxes(4);
+        let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
+        assert!(mailboxes.iter().all(|mailbox| mailbox.fall_asleep()));
+        (1..=6).for_each(|slot| mesh.send(StoreId(1 + slot as u16 % 2), request(slot)));
+        assert!(mailboxes.iter().all(|mailbox| mailbox.fall_asleep()), "nothing has left yet");
+
+        mesh.flush(&mut Mail::default());
+        assert_eq!(mailboxes.iter().map(|mailbox| mailbox.wakeups()).collect::<Vec<_>>(), [0, 1, 1, 0]);
+        assert_eq!([take(&mailboxes[1]), take(&mailboxes[2])], [[2, 4, 6], [1, 3, 5]]);
     }
 
     /// A store that is busy must get neither more and more requests, nor lose an answer.
     #[test]
     fn requests_are_refused_at_a_limit_and_answers_never() {
-        let mailboxes = [(); 3].map(|()| Arc::new(Mailbox::new().expect("a descriptor"))).to_vec();
-        let mesh = [0, 2].map(|store| Mesh::new(StoreId(store), mailboxes.clone()));
-        assert!((0..REQUESTS_MAX).all(|slot| mesh[0].request(StoreId(1), request(slot)).is_ok()));
-        assert!(mesh[0].request(StoreId(1), request(REQUESTS_MAX)).is_err());
-        assert!(mesh[1].request(StoreId(1), request(0)).is_ok(), "the limit is for each store");
-        let body = PartAnswer::Refused { code: ErrorCode::Unavailable };
-        mesh[0].reply(PartReply { ticket: ticket(1, 7), shard: ShardId(1), body });
-        let mut mail = Mail::default();
-        mailboxes[1].take(&mut mail);
-        let slots = mail.messages.iter().filter(|(from, _)| *from == StoreId(0)).map(|(_, message)| match message {
-            MeshMessage::Request(part) => part.ticket.slot as usize,
-            MeshMessage::Reply(reply) => reply.ticket.slot as usize + REQUESTS_MAX,
-            other => unreachable!("nobody said {other:?}"),
-        });
-        assert!(slots.eq((0..REQUESTS_MAX).chain([REQUESTS_MAX + 7])), "in the order of sending");
-        assert!(mesh[0].request(StoreId(1), request(0)).is_ok(), "there is room again");
+        let mailboxes = mailboxes(3);
+        let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
+        assert_eq!(turn(&mut mesh, (0..=REQUESTS_MAX).map(request)), [], "a batch is judged as a whole");
+        let answer = request(8).overloaded().expect("a request");
+        assert_eq!(turn(&mut mesh, [request(7), answer, forward(9)]), [-7]);
+        assert_eq!(turn(&mut Mesh::new(StoreId(2), mailboxes.clone()), [request(5)]), [], "each sender has a limit");
+
+        assert!(take(&mailboxes[1]).into_iter().eq((0..=REQUESTS_MAX as i64).chain([-8, 9, 5])));
+        assert_eq!(turn(&mut mesh, [request(7)]), [], "there is room again");
+    }
+
+    #[test]
+    fn parts_to_forward_have_a_limit_of_their_own() {
+        let mut mesh = Mesh::new(StoreId(0), mailboxes(2));
+        assert_eq!(turn(&mut mesh, (1..GATEWAY_REQUESTS_MAX).map(forward)), []);
+        assert_eq!(turn(&mut mesh, [forward(1)]), []);
+        assert_eq!(turn(&mut mesh, [forward(2), request(3)]), [-2]);
     }
 
     #[test]
     fn connections_are_dealt_out_evenly() {
-        let mailboxes = [(); 3].map(|()| Arc::new(Mailbox::new().expect("a descriptor"))).to_vec();
-        let mut mesh = Mesh::new(StoreId(1), mailboxes);
+        let mut mesh = Mesh::new(StoreId(1), mailboxes(3));
         let dealt: Vec<_> = (0..6).map(|_| mesh.next_store()).collect();
         assert_eq!(dealt, [Some(StoreId(2)), Some(StoreId(0)), None, Some(StoreId(2)), Some(StoreId(0)), None]);
-        let alone = vec![Arc::new(Mailbox::new().expect("a descriptor"))];
-        assert_eq!(Mesh::new(StoreId(0), alone).next_store(), None);
+        assert_eq!(Mesh::new(StoreId(0), mailboxes(1)).next_store(), None);
     }
 
     #[test]
     fn a_store_has_no_way_to_itself_and_to_stores_that_do_not_exist() {
-        let mesh = Mesh::new(StoreId(0), vec![Arc::new(Mailbox::new().expect("a descriptor"))]);
-        assert!(mesh.request(StoreId(0), request(0)).is_err() && mesh.request(StoreId(9), request(0)).is_err());
+        let mailboxes = mailboxes(1);
+        let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
+        mesh.send(StoreId(0), request(1));
+        mesh.send(StoreId(9), request(2));
+        mesh.flush(&mut Mail::default());
+        assert_eq!(take(&mailboxes[0]), [-1, -2]);
     }
 }

@@ -85,6 +85,8 @@ pub struct ClusterHost {
     pub sent: Vec<SentMessage>,
     /// The events so far, with their sites. Only [`ClusterHost::of_stores`] records them.
     pub events: Vec<(usize, ReplicaEvent)>,
+    /// The number of parts that all stores have got.
+    pub parts_taken: u64,
     is_recording: bool,
     loses: Box<dyn FnMut(&SentMessage) -> bool>,
     stores_per_node: usize,
@@ -114,6 +116,7 @@ impl ClusterHost {
             replies: Vec::new(),
             sent: Vec::new(),
             events: Vec::new(),
+            parts_taken: 0,
             is_recording: false,
             loses: Box::new(|_| false),
             stores_per_node: stores_per_node.into(),
@@ -372,9 +375,14 @@ impl ClusterHost {
         let has_work = host.perform_disk_ops(now, &mut outbox)
             || has_work_left
             || (self.has_background_work && host.has_background_work());
+        self.parts_taken += outbox.parts_taken;
         self.frames.append(&mut outbox.frames);
         self.unencoded.append(&mut outbox.unencoded);
         self.route(site, outbox.parts, outbox.output);
+        let first_site = site - site % self.stores_per_node;
+        for (to, message) in outbox.messages {
+            self.deliver(first_site + usize::from(to.0), |host, now| host.gateway.receive(now, message));
+        }
         if has_work {
             self.wake(site);
         }

@@ -1,12 +1,12 @@
 //! The twin of the server's driver in memory: it collects the effects of a turn.
 
-use crate::gateway::{GatewayOutput, ReplyFrame, Unencoded};
+use crate::gateway::{GatewayMessage, GatewayOutput, ReplyFrame, Unencoded};
 use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartBody, PartReply, PartRequest};
 use crate::turn::{Core, Host};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Micros, ShardId};
+use crate::types::ids::{FormatLevel, Micros, ShardId, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
 
@@ -17,6 +17,8 @@ pub struct Outbox {
     pub output: Output,
     /// Parts for other stores.
     pub parts: Vec<(StoreLocation, PartRequest)>,
+    /// Messages for other gateways of the node.
+    pub messages: Vec<(StoreId, GatewayMessage)>,
     /// Frames for clients.
     pub frames: Vec<(ReplyFrame, Vec<u8>)>,
     /// The replies of the frames that have no bytes, in the same order.
@@ -24,6 +26,8 @@ pub struct Outbox {
     /// The format level that the node has to save.
     pub adopting: FormatLevel,
     adopted: FormatLevel,
+    /// The number of parts that the store has got.
+    pub(crate) parts_taken: u64,
     /// This shard refuses all increments, with this code.
     pub(crate) refusing: Option<(ShardId, ErrorCode)>,
     /// If set, it gets copies of the store's parts and replies, including those that stay within the core.
@@ -41,8 +45,19 @@ impl Outbox {
     /// An empty outbox, on a node that has saved this format level.
     #[must_use]
     pub fn new(adopted: FormatLevel) -> Outbox {
-        let (output, parts, frames, unencoded) = Default::default();
-        Outbox { output, parts, frames, unencoded, adopting: adopted, adopted, refusing: None, traffic: None }
+        let (output, parts, messages, frames, unencoded) = Default::default();
+        Outbox {
+            output,
+            parts,
+            messages,
+            frames,
+            unencoded,
+            adopting: adopted,
+            adopted,
+            parts_taken: 0,
+            refusing: None,
+            traffic: None,
+        }
     }
 
     /// Runs the rest of a turn, after the core has got its input.
@@ -55,7 +70,7 @@ impl Outbox {
     /// Whether no effect has left the core.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.output.is_empty() && self.parts.is_empty() && self.frames.is_empty()
+        self.output.is_empty() && self.parts.is_empty() && self.messages.is_empty() && self.frames.is_empty()
     }
 }
 
@@ -73,6 +88,7 @@ impl Host for Outbox {
     }
 
     fn inspect_part(&mut self, _now: Micros, part: &PartRequest) -> Option<ErrorCode> {
+        self.parts_taken += 1;
         self.traffic.iter_mut().for_each(|traffic| traffic.parts.push(part.clone()));
         let (shard, code) = self.refusing?;
         (shard == part.shard && matches!(part.body, PartBody::Increment { .. })).then_some(code)
@@ -109,6 +125,10 @@ impl Host for Outbox {
 
     fn send_reply(&mut self, reply: PartReply) {
         self.output.replies.push(reply);
+    }
+
+    fn send_to_gateway(&mut self, to: StoreId, message: GatewayMessage) {
+        self.messages.push((to, message));
     }
 
     fn reply_to_clients(&mut self, _now: Micros, _core: &Core, output: &GatewayOutput) {

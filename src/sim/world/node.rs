@@ -14,7 +14,7 @@ use super::users::SECRET;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
-use crate::gateway::{ConnectionId, Gateway, GatewayConfig};
+use crate::gateway::{ConnectionId, Gateway, GatewayConfig, GatewayMessage, Sharing};
 use crate::sim::disk::SimDisk;
 use crate::sim::host::Outbox;
 use crate::sim::lineage::check_cover;
@@ -25,7 +25,7 @@ use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
-use crate::store::peer::{ForwardedParts, PeerMessage};
+use crate::store::peer::{PeerMessage, RemoteParts};
 use crate::store::scrub::ScrubTarget;
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
 use crate::turn::Core;
@@ -83,7 +83,7 @@ pub(super) struct Process {
     /// Connections on which a sequence number was reused for another request.
     pub(super) reusing_connections: BTreeSet<ConnectionId>,
     /// Parts that were sent to other nodes.
-    pub(super) forwarded: ForwardedParts,
+    pub(super) remote_parts: RemoteParts,
     /// The addresses of nodes that have connected since.
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// Its connections to stores of other nodes: from which store to which.
@@ -130,6 +130,8 @@ pub(super) enum Event {
     Broadcast(Broadcast),
     Part(PartRequest),
     Reply(PartReply),
+    /// From another gateway of the node.
+    Gateway(GatewayMessage),
 }
 
 /// A frame that a client sent.
@@ -295,6 +297,7 @@ impl World {
                 Event::Broadcast(broadcast) => core.take_broadcast(now, broadcast),
                 Event::Part(part) => core.take_part(now, part, &mut outbox),
                 Event::Reply(reply) => core.gateway.answer(reply),
+                Event::Gateway(message) => core.gateway.receive(now, message),
             }
             self.model.clocks.note(core.store.clock(), now);
             latest_clock = latest_clock.max(core.store.clock());
@@ -346,7 +349,7 @@ impl World {
 
     /// Carries out the effects of a turn.
     fn perform(&mut self, site: usize, outbox: Outbox) -> Result<(), String> {
-        let Outbox { output, parts, frames, adopting, .. } = outbox;
+        let Outbox { output, parts, messages, frames, adopting, .. } = outbox;
         let (node, store) = (site / self.stores, site % self.stores);
         self.nodes[node].levels.adopting = self.nodes[node].levels.adopting.max(adopting);
         for op in output.disk {
@@ -396,6 +399,7 @@ impl World {
         self.nodes[node].opened |= has_logs;
         parts.into_iter().for_each(|(to, part)| self.send_part(site, to, part));
         output.replies.into_iter().for_each(|reply| self.answer_part(site, reply));
+        messages.into_iter().for_each(|(to, message)| self.send_to_gateway(site, to, message));
         for (frame, bytes) in frames {
             self.send_reply(site, frame.connection, &bytes, frame.close)?;
         }
@@ -630,6 +634,13 @@ impl World {
         [4, 16, 64, TURN_WORK_MAX][mix(!seed ^ mix(self.now.0) ^ node as u64) as usize % 4]
     }
 
+    /// Worlds are too small for forwarding, so most starts of a node forward at any size.
+    fn sharing(&self, node: usize) -> Sharing {
+        let HashSecret([_, seed]) = self.config.secret;
+        let forwards = !mix(seed.rotate_left(7) ^ mix(self.now.0) ^ node as u64).is_multiple_of(4);
+        if forwards { Sharing { direct_pairs_max: 0, ..Sharing::default() } } else { Sharing::default() }
+    }
+
     fn try_open(&mut self, node: usize) -> Result<Option<Process>, String> {
         let clocks = self.boot_clocks(node);
         let now = clocks.monotonic(self.now);
@@ -708,6 +719,7 @@ impl World {
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);
             let mut gateway = Gateway::new(gateway_config(&config, addresses.clone(), self.prng.bits()), now);
             gateway.cluster_changed(&saved_cluster);
+            gateway.set_sharing(self.sharing(node));
             store.keep_applied_entries();
             let mut engine = Core::new(store, gateway, now);
             engine.work_max = self.work_max(node);
@@ -739,7 +751,7 @@ impl World {
             raw_connections: BTreeSet::new(),
             numbers: BTreeMap::new(),
             reusing_connections: BTreeSet::new(),
-            forwarded: ForwardedParts::default(),
+            remote_parts: RemoteParts::default(),
             addresses: BTreeMap::new(),
             connected: BTreeSet::new(),
             peers: self.load_peers(node),

@@ -124,7 +124,7 @@ impl PeerMessage {
 /// Parts that gateways here have sent to stores of other nodes and that are not answered yet. If the connection breaks,
 /// they are answered here, because nobody else will.
 #[derive(Debug, Default)]
-pub struct ForwardedParts {
+pub struct RemoteParts {
     parts: BTreeMap<Ticket, (StoreLocation, ShardId, IfLost)>,
 }
 
@@ -139,7 +139,7 @@ enum IfLost {
     Unknown,
 }
 
-impl ForwardedParts {
+impl RemoteParts {
     /// A part leaves for another store.
     pub fn sent(&mut self, to: StoreLocation, part: &PartRequest) {
         let if_lost = match part.body.question() {
@@ -261,17 +261,17 @@ mod tests {
         let ticket = Ticket { origin: at(1), slot: 0, generation: 0, part: 0 };
         let body = PartBody::Increment { count: 0, encoded: Vec::new(), want_values: false, stamp: None };
         let part = PartRequest { ticket, shard: ShardId(1), body };
-        let mut forwarded = ForwardedParts::default();
-        forwarded.sent(at(2), &part);
+        let mut remote = RemoteParts::default();
+        remote.sent(at(2), &part);
         // There is a new leader. The old one redirects the part at once, and it is sent to the new one.
-        let superseded = forwarded.sent_to_others(ShardId(1), at(3));
+        let superseded = remote.sent_to_others(ShardId(1), at(3));
         let body = Box::new(part.body.clone());
         let body = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body };
-        assert!(forwarded.answered(at(2), &PartReply { ticket, shard: ShardId(1), body }));
-        forwarded.sent(at(3), &part);
-        assert_eq!(forwarded.give_up(&superseded, at(3)), []);
-        let again = forwarded.sent_to_others(ShardId(1), at(4));
-        assert_eq!(forwarded.give_up(&again, at(4)).len(), 1, "it is still waited for");
+        assert!(remote.answered(at(2), &PartReply { ticket, shard: ShardId(1), body }));
+        remote.sent(at(3), &part);
+        assert_eq!(remote.give_up(&superseded, at(3)), []);
+        let again = remote.sent_to_others(ShardId(1), at(4));
+        assert_eq!(remote.give_up(&again, at(4)).len(), 1, "it is still waited for");
     }
 
     #[test]
@@ -279,12 +279,12 @@ mod tests {
         let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
         let read = PartBody::ListNamespaces;
         let increment = PartBody::Increment { count: 0, encoded: Vec::new(), want_values: false, stamp: None };
-        let mut forwarded = ForwardedParts::default();
+        let mut remote = RemoteParts::default();
         for (part, body) in (0..).zip([read.clone(), increment]) {
             let ticket = Ticket { origin: at(1), slot: 0, generation: 0, part };
-            forwarded.sent(at(2), &PartRequest { ticket, shard: ShardId(1), body });
+            remote.sent(at(2), &PartRequest { ticket, shard: ShardId(1), body });
         }
-        let replies = forwarded.give_up(&forwarded.sent_to_others(ShardId(1), at(3)), at(3));
+        let replies = remote.give_up(&remote.sent_to_others(ShardId(1), at(3)), at(3));
         let resent = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body: Box::new(read) };
         let expected = [resent, PartAnswer::Refused { code: ErrorCode::Unknown }];
         assert!(replies.into_iter().map(|reply| reply.body).eq(expected));

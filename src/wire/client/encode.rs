@@ -32,6 +32,8 @@ pub struct Encoder {
     pub(super) builder: FlatBufferBuilder<'static>,
     /// The counters that the next request is about.
     pub(super) scope: Scope,
+    /// Whether each TopK declines the list of shards.
+    without_parts: bool,
 }
 
 impl fmt::Debug for Encoder {
@@ -59,6 +61,11 @@ impl Encoder {
     pub fn within(&mut self, scope: Scope) -> &mut Encoder {
         self.scope = scope;
         self
+    }
+
+    /// Sets whether the replies to all later TopK requests list the shards. By default they do.
+    pub fn set_top_parts(&mut self, wants_parts: bool) {
+        self.without_parts = !wants_parts;
     }
 
     /// The first frame of a client.
@@ -206,7 +213,8 @@ impl Encoder {
         fields: &fb::TopKRequestArgs,
     ) {
         let (namespace, at) = (self.scope.namespace.0, self.scope_at());
-        let args = fb::TopKRequestArgs { local: reading == ReadConsistency::Local, namespace, at, ..*fields };
+        let local = reading == ReadConsistency::Local;
+        let args = fb::TopKRequestArgs { local, namespace, at, without_parts: self.without_parts, ..*fields };
         let root = fb::TopKRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::TopK, request_id, root);
     }
@@ -221,7 +229,7 @@ impl Encoder {
         reading: ReadConsistency,
     ) {
         let (namespace, local) = (self.scope.namespace.0, reading == ReadConsistency::Local);
-        let args = fb::TopRecentRequestArgs { k, last_seconds, local, namespace };
+        let args = fb::TopRecentRequestArgs { k, last_seconds, local, namespace, without_parts: self.without_parts };
         let root = fb::TopRecentRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::TopRecent, request_id, root);
     }

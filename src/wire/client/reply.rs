@@ -200,7 +200,8 @@ impl GetReply {
 /// The highest counts, highest first, equal counts in ascending byte order of the key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopKReply {
-    /// The index at which each shard was read, and how many of the keys are in it.
+    /// The index at which each shard was read, and how many of the keys are in it. Empty if the request has declined the
+    /// list.
     pub parts: Vec<Part>,
     /// The keys.
     pub keys: PackedKeys,
@@ -518,6 +519,8 @@ fn time(seconds: u64) -> Option<UnixSeconds> {
 fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
     let (parts, count) = parts(table.parts(), TOP_KEYS_MAX)?;
     let keys = owned_keys(table.keys(), table.key_ends(), TOP_KEYS_MAX)?;
+    // The request may have declined the parts.
+    let count = if parts.is_empty() { keys.len() } else { count };
     expect_length("keys", keys.len(), count)?;
     expect_length("counts", table.counts().len(), count)?;
     let totals = table.totals().map(|one| Totals::of_words(one.keys(), (one.sum_low(), one.sum_high())));

@@ -123,7 +123,10 @@ impl Protocol for DkcProtocol {
                 encoder.increment(out, id, request.keys, request.deltas, request.want_values, stamp.as_ref());
             }
             Operation::Get => encoder.get(out, id, request.keys, self.read_consistency),
-            Operation::Top => encoder.top_k(out, id, request.top_keys, self.read_consistency),
+            Operation::Top => {
+                encoder.set_top_parts(false);
+                encoder.top_k(out, id, request.top_keys, self.read_consistency);
+            }
         }
     }
 

@@ -18,7 +18,7 @@ const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
 /// # Errors
 /// The credentials cannot be read.
 pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Options> {
-    let options = Options::new(&args.endpoints).timeout(args.timeout);
+    let options = Options::new(&args.endpoints).timeout(args.timeout).top_parts(false);
     let Some(path) = &args.credentials else { return Ok(options) };
     let credentials = Credentials::read(path)?;
     let mut options = options.credentials(&credentials).with_context(|| path.display().to_string())?;

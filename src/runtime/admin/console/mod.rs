@@ -73,7 +73,10 @@ impl OwnCluster {
     }
 
     fn options(&self, token: Option<Token>) -> Options {
-        let options = Options::new(&[reachable(self.address).to_string()]).timeout(TIMEOUT).client_name("console");
+        let options = Options::new(&[reachable(self.address).to_string()])
+            .timeout(TIMEOUT)
+            .client_name("console")
+            .top_parts(false);
         let Some(token) = token else { return options };
         let credentials = Credentials::new(&self.ca).with_login(OPERATOR, token);
         options.credentials(&credentials).expect("this node has made the certificates")

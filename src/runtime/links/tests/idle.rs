@@ -67,7 +67,7 @@ fn an_idle_link_is_closed_without_a_failure_once_its_parts_are_answered() {
 
     let PartRequest { ticket, shard, .. } = part(&from);
     to.links.reply(&PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::Overloaded } });
-    run_until(now, &mut from, &mut to, |from, _| from.links.forwarded.is_empty());
+    run_until(now, &mut from, &mut to, |from, _| from.links.remote_parts.is_empty());
     now = now.plus(LINK_IDLE_MICROS_MAX - 1);
     from.links.send(now, to.at, &heartbeat());
     from.links.tick(now.plus(1));

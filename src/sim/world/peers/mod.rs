@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::World;
 use super::node::{Event, SimNode};
 use crate::cluster::control::ControlMessage;
+use crate::gateway::GatewayMessage;
 use crate::sim::physics::LinkSpeed;
 use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
@@ -329,9 +330,23 @@ impl World {
             process.stores[usize::from(from.store.0)].inbox.push_back(Event::Reply(reply));
             return;
         }
-        process.forwarded.sent(to, &part);
-        self.report.forwarded += 1;
+        process.remote_parts.sent(to, &part);
+        self.report.remote_parts += 1;
         self.send_packet(from, to, Content::Part(part));
+    }
+
+    /// A gateway sends a message to another one of its node. A mailbox loses nothing, but a full one refuses requests.
+    pub(super) fn send_to_gateway(&mut self, site: usize, to: StoreId, message: GatewayMessage) {
+        self.report.forwarded += u64::from(matches!(message, GatewayMessage::Forward(..)));
+        self.report.rounds_passed += u64::from(matches!(message, GatewayMessage::Round(_)));
+        let is_full = !self.is_healed && !self.is_slow() && self.peers.prng.chance(1, 64);
+        let (receiver, message) = match message.overloaded().filter(|_| is_full) {
+            Some(refusal) => (site, refusal),
+            None => (site - site % self.stores + usize::from(to.0), message),
+        };
+        if let Some(core) = self.core(receiver) {
+            core.inbox.push_back(Event::Gateway(message));
+        }
     }
 
     /// A store answers a part.
@@ -422,7 +437,7 @@ impl World {
             Content::Ping(sent_at) => Event::Ping(from, sent_at),
             Content::Pong(sent_at) => Event::Pong(from, sent_at),
             Content::Part(part) => Event::Part(part),
-            Content::Reply(reply) if process.forwarded.answered(from, &reply) => Event::Reply(reply),
+            Content::Reply(reply) if process.remote_parts.answered(from, &reply) => Event::Reply(reply),
             Content::Reply(_) | Content::Hello => return Ok(()),
         };
         process.stores[usize::from(to.store.0)].inbox.push_back(event);
@@ -441,7 +456,7 @@ impl World {
             let Some(process) = &mut node.process else { continue };
             process.connected.retain(|(_, place)| place.node != there);
             process.stores.iter_mut().for_each(|core| core.pings.reset(there));
-            for reply in process.forwarded.connections_broke(|place| place.node == there) {
+            for reply in process.remote_parts.connections_broke(|place| place.node == there) {
                 process.stores[usize::from(reply.ticket.origin.store.0)].inbox.push_back(Event::Reply(reply));
             }
         }
@@ -591,8 +606,8 @@ impl World {
                 // A server gives up only on a former leader that is unreachable.
                 let gives_up = !self.peers.is_fifo && self.prng.chance(1, 4);
                 let Some(process) = self.process_of(site) else { return Ok(()) };
-                let given_up = process.forwarded.sent_to_others(shard, leader);
-                let given_up = if gives_up { process.forwarded.give_up(&given_up, leader) } else { Vec::new() };
+                let given_up = process.remote_parts.sent_to_others(shard, leader);
+                let given_up = if gives_up { process.remote_parts.give_up(&given_up, leader) } else { Vec::new() };
                 for reply in given_up {
                     process.stores[usize::from(reply.ticket.origin.store.0)].inbox.push_back(Event::Reply(reply));
                 }

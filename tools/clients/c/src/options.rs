@@ -40,7 +40,8 @@ impl Settings<'_> {
             client_name: self.name.unwrap_or(concat!("libdkc ", env!("CARGO_PKG_VERSION"))).to_owned(),
             requests_max: usize::MAX,
             request_bytes_max: usize::MAX,
-        });
+        })
+        .top_parts(false);
         if let Some(credentials) = &credentials {
             options = options.credentials(credentials)?;
         }

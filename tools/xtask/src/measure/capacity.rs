@@ -3,6 +3,7 @@
 //! `benches/capacity` runs under callgrind, and has it write a profile of each measurement. *Work* is the instructions of
 //! all stores and gateways for one key or request. *Capacity* is stores divided by work, relative to the smallest cluster.
 
+use crate::executables::benchmark;
 use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -21,6 +22,12 @@ pub(crate) struct Flags {
     /// Found a cluster of each size with 4 shards a store, instead of letting the planner grow one.
     #[arg(long)]
     founded: bool,
+    /// The sizes of the clusters whose nodes have several stores, ascending.
+    #[arg(long, value_delimiter = ',', default_value = "3,10,30")]
+    large_nodes: Vec<String>,
+    /// The stores of each of those nodes.
+    #[arg(long, default_value = "8")]
+    stores: String,
     /// The numbers of shards at which the cost of a part is counted.
     #[arg(long, value_delimiter = ',', default_value = "192,1536")]
     shards: Vec<String>,
@@ -51,22 +58,12 @@ impl Measurement {
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     output("valgrind", &["--version"]).context("install valgrind: apt-get install valgrind")?;
-    let curve = measure(if flags.founded { "founded" } else { "grown" }, &flags.nodes)?;
-    for (load, measurements) in by_load(&curve) {
-        let (first, unit) = (measurements[0], if load == "top-k" { "requests" } else { "keys" });
-        println!("\n{load}: work is instructions divided by {unit}");
-        println!("nodes  shards  parts a request        work  relative  capacity  busiest store  profile");
-        for one in measurements {
-            let relative = one.work(unit) / first.work(unit);
-            let capacity = one.number("stores") / first.number("stores") / relative;
-            let (nodes, shards, busiest) = (one.text("nodes"), one.text("shards"), one.text("busiest"));
-            let (parts, work) = (one.number("parts") / one.number("requests"), one.work(unit));
-            println!(
-                "{nodes:>5} {shards:>7} {parts:>16.0} {work:>11.0} {relative:>9.2} {capacity:>9.2} {busiest:>14}  {}",
-                one.profile
-            );
-        }
-    }
+    println!("Nodes with one store");
+    print_curves(&measure(if flags.founded { "founded" } else { "grown" }, &flags.nodes)?);
+
+    println!("\nNodes with {} stores", flags.stores);
+    print_curves(&measure("cores", &[std::slice::from_ref(&flags.stores), &flags.large_nodes].concat())?);
+
     let parts = measure("parts", &flags.shards)?;
     for (load, measurements) in by_load(&parts) {
         println!("\n{load}: work is instructions divided by parts\nshards        work  relative  profile");
@@ -78,6 +75,26 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     Ok(())
 }
 
+/// Prints for each load how work and capacity change with the nodes.
+fn print_curves(curves: &[Measurement]) {
+    for (load, measurements) in by_load(curves) {
+        let first = measurements[0];
+        let unit = if load.starts_with("top-") { "requests" } else { "keys" };
+        println!("\n{load}: work is instructions divided by {unit}");
+        println!("nodes  shards  parts a request        work  relative  capacity  busiest store  profile");
+        for one in measurements {
+            let relative = one.work(unit) / first.work(unit);
+            let capacity = one.number("stores") / first.number("stores") / relative;
+            let (nodes, shards, busiest) = (one.text("nodes"), one.text("shards"), one.text("busiest"));
+            let (parts, work) = (one.number("parts") / one.number("requests"), one.work(unit));
+            println!(
+                "{nodes:>5} {shards:>7} {parts:>16.1} {work:>11.0} {relative:>9.2} {capacity:>9.2} {busiest:>14}  {}",
+                one.profile
+            );
+        }
+    }
+}
+
 fn by_load(measurements: &[Measurement]) -> BTreeMap<&str, Vec<&Measurement>> {
     let mut loads: BTreeMap<&str, Vec<&Measurement>> = BTreeMap::new();
     measurements.iter().for_each(|one| loads.entry(one.text("load")).or_default().push(one));
@@ -87,11 +104,12 @@ fn by_load(measurements: &[Measurement]) -> BTreeMap<&str, Vec<&Measurement>> {
 /// Does one run of the benchmark under callgrind.
 fn measure(run: &str, sizes: &[String]) -> Result<Vec<Measurement>> {
     fs::create_dir_all(PROFILES).with_context(|| format!("cannot create {PROFILES}"))?;
-    let valgrind = format!("valgrind -q --tool=callgrind --instr-atstart=no --callgrind-out-file={PROFILES}/{run}");
-    let runner = format!("target.{}-unknown-linux-gnu.runner=\"{valgrind}\"", std::env::consts::ARCH);
-    let mut bench = vec!["--config", &runner, "bench", "--quiet", "--bench", "capacity", "--", run];
-    bench.extend(sizes.iter().map(String::as_str));
-    let printed = output("cargo", &bench)?;
+    let program = benchmark("capacity")?;
+    let program = program.to_string_lossy();
+    let profiles = format!("--callgrind-out-file={PROFILES}/{run}");
+    let mut arguments = vec!["-q", "--tool=callgrind", "--instr-atstart=no", &profiles, &program, run];
+    arguments.extend(sizes.iter().map(String::as_str));
+    let printed = output("valgrind", &arguments)?;
     // Callgrind numbers the profiles of a run from 1.
     let read = |(line, number): (&str, u32)| {
         let profile = format!("{PROFILES}/{run}.{number}");
