@@ -33,12 +33,13 @@
 //! Before anything recovered is used, the newest segment is made durable again ([`SegmentDir::make_durable`]): its last write
 //! may have been in the page cache only. The segments before it were durable before its header was written.
 
+mod window;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::disk_op::{AlignedBuffer, parse_segment_file_name, segment_file_name};
+use super::disk_op::{parse_segment_file_name, segment_file_name};
 use super::record::{Chain, RECORD_HEADER_BYTES, Record, RecordHeader, RecordKind, SPLIT_PAYLOAD_BYTES, u32_at};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::segment_dir::SegmentDir;
@@ -48,7 +49,9 @@ use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, SegmentEpoch, ShardId};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{CheckpointPair, DiskError};
+pub(super) use window::Window;
 pub(super) use writes::FoundWrite;
+use writes::SeenSector;
 
 /// A row of the table above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,8 +312,10 @@ pub(super) struct LogReader<'a> {
     pub(super) dir: &'a mut dyn SegmentDir,
     pub(super) identity: WalIdentity,
     pub(super) config: WalConfig,
-    /// The bytes of the segment being read.
-    pub(super) buffer: AlignedBuffer,
+    pub(super) window: Window,
+    /// The sectors of the write that is being classified, and the number of the first.
+    seen: Vec<SeenSector>,
+    first_seen: u64,
     stream: Vec<u8>,
     /// Segments in which it has ignored junk.
     junk: BTreeSet<SegmentEpoch>,
@@ -325,7 +330,16 @@ pub(super) enum FirstWrite {
 
 impl<'a> LogReader<'a> {
     pub(super) fn new(dir: &'a mut dyn SegmentDir, identity: WalIdentity, config: WalConfig) -> LogReader<'a> {
-        LogReader { dir, identity, config, buffer: AlignedBuffer::zeroed(0), stream: Vec::new(), junk: BTreeSet::new() }
+        LogReader {
+            dir,
+            identity,
+            config,
+            window: Window::new(),
+            seen: Vec::new(),
+            first_seen: 0,
+            stream: Vec::new(),
+            junk: BTreeSet::new(),
+        }
     }
 
     /// The epochs of all segment files, ascending, and the files that can be removed in any case.
@@ -557,11 +571,6 @@ impl<'a> LogReader<'a> {
             visit(RecordPosition { epoch, offset, lsn: recovered.lsn }, record).map_err(contradiction)?;
         }
         Ok(())
-    }
-
-    fn load(&mut self, epoch: SegmentEpoch, bytes: u64) -> Result<(), RecoveryError> {
-        self.buffer.resize_zeroed(bytes as usize);
-        self.dir.read(epoch, 0, &mut self.buffer).map_err(|error| io(epoch, 0, &error))
     }
 }
 

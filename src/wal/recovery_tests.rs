@@ -2,7 +2,7 @@
 
 use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard, small_log};
 use super::record::RECORD_HEADER_BYTES;
-use super::recovery::RecoveryCase;
+use super::recovery::{FirstWrite, LogReader, Recovered, RecoveryCase, RecoveryError, SegmentWithHeader, Window};
 use super::sector::SECTOR_DATA_BYTES;
 use super::segment::SegmentHeader;
 use super::writer::WRITE_START_BYTES;
@@ -461,4 +461,52 @@ fn every_tear_of_the_last_write_keeps_what_was_acknowledged() {
         let expected = if arrived.count_ones() == sectors as u32 { 5 } else { 4 };
         assert_eq!(found, records[..expected], "sectors {arrived:b}");
     }
+}
+
+/// Reads the first segment to its end, through a window of this size.
+fn read_through(dir: &mut MemoryDir, window_bytes: u64) -> Result<(Recovered, Vec<Record>), RecoveryError> {
+    let mut reader = LogReader::new(dir, IDENTITY, CONFIG);
+    reader.window = Window::of_size(window_bytes);
+    let mut records = Vec::new();
+    let FirstWrite::Header(header, offset, chain) = reader.first_write(FIRST)? else {
+        return Ok((Recovered::starting_with(&SegmentHeader::default()), records));
+    };
+    let mut recovered = Recovered::starting_with(&header);
+    let segment = SegmentWithHeader { epoch: FIRST, header: *header, after_header: (offset, chain) };
+    reader.replay_segment(&segment, None, &mut recovered, &mut |_, record| {
+        records.push(record);
+        Ok(())
+    })?;
+    Ok((recovered, records))
+}
+
+/// Each sector of the segment in turn is lost, gets a flipped bit, or is overwritten.
+#[test]
+fn the_size_of_the_window_changes_no_outcome() {
+    let (dir, ..) = small_log();
+    let damages: [fn(&mut [u8]); 3] = [|sector| sector.fill(0), |sector| sector[9] ^= 1, |sector| sector.fill(7)];
+    let mut cases = Vec::new();
+    for offset in (0..CONFIG.segment_bytes as usize).step_by(WAL_SECTOR_BYTES) {
+        for damage in damages {
+            let mut damaged = dir.clone();
+            damage(&mut damaged.file(FIRST)[offset..][..WAL_SECTOR_BYTES]);
+            let whole = read_through(&mut damaged, CONFIG.segment_bytes);
+            for blocks in [1, 3] {
+                assert_eq!(read_through(&mut damaged, blocks * WAL_BLOCK_BYTES as u64), whole, "byte {offset}");
+            }
+            cases.push(whole.map_or_else(|error| error.case, |(recovered, _)| recovered.case));
+        }
+    }
+    for case in [RecoveryCase::CleanEnd, RecoveryCase::TornTail, RecoveryCase::BytesBeyondEnd] {
+        assert!(cases.contains(&case), "{case:?}");
+    }
+}
+
+#[test]
+fn a_write_in_the_last_window_shows_that_the_log_was_lost_and_not_torn() {
+    let (mut dir, ..) = small_log();
+    let offset = CONFIG.segment_bytes - WAL_BLOCK_BYTES as u64;
+    super::sector::spread(&[1], &mut dir.file(FIRST)[offset as usize..], IDENTITY.store, FIRST, offset);
+    let error = read_through(&mut dir, WAL_BLOCK_BYTES as u64).expect_err("the log is refused");
+    assert_eq!((error.case, error.offset), (RecoveryCase::BytesBeyondEnd, offset));
 }

@@ -1,5 +1,7 @@
 //! The directory of a log, as recovery uses it. Calls block, so they are only made before the store serves.
 
+use std::any::Any;
+
 use super::AlignedBuffer;
 use crate::types::ids::SegmentEpoch;
 use crate::wal::DiskError;
@@ -42,6 +44,12 @@ pub trait SegmentDir {
     /// # Errors
     /// The disk is full, and the file does not exist; or another failure, after which it may or may not exist.
     fn write_segment(&mut self, epoch: SegmentEpoch, content: &AlignedBuffer, bytes: u64) -> Result<(), DiskError>;
+
+    /// Waits until no other store of the node merges large segments, which takes memory. The turn ends when the result is
+    /// dropped.
+    fn await_merge_turn(&mut self) -> Box<dyn Any> {
+        Box::new(())
+    }
 
     /// Removes a file.
     ///

@@ -234,7 +234,7 @@ impl<'d> Scanner<'d> {
             }
             Some(Item::Record(start, ..)) => {
                 // Both records of the header's write have the LSN of the segment's start. One of them may be left.
-                gather(&self.reader.buffer[..WAL_SECTOR_BYTES], &mut self.stream);
+                gather(&self.reader.window.bytes[..WAL_SECTOR_BYTES], &mut self.stream);
                 let is_first = [0, WRITE_START_BYTES].iter().any(|&record| lsn_of(&self.stream[record..]) == start);
                 let previous = is_first.then_some(SegmentEpoch(epoch.0.saturating_sub(1)));
                 Beginning::Used(Segment { epoch, start, previous, oldest: None })
@@ -245,8 +245,8 @@ impl<'d> Scanner<'d> {
 
     /// Reads a whole segment. Returns how many of its bytes cannot be read.
     fn load(&mut self, epoch: SegmentEpoch) -> u64 {
-        let LogReader { dir, buffer, config, .. } = &mut self.reader;
-        buffer.resize_zeroed(config.segment_bytes as usize);
+        let LogReader { dir, window, config, .. } = &mut self.reader;
+        let buffer = window.widen(config.segment_bytes);
         let mut scratch = AlignedBuffer::zeroed(0);
         let mut read = |offset: usize, into: &mut [u8]| {
             scratch.resize_zeroed(into.len());
@@ -272,7 +272,7 @@ impl<'d> Scanner<'d> {
     fn scan(&mut self, epoch: SegmentEpoch, is_newest: bool, visit: &mut dyn FnMut(Item)) -> bool {
         let mut chain = Chain { store: self.reader.identity.store, epoch, crc: 0 };
         let (mut offset, mut ends_cleanly) = (0, true);
-        let length = self.reader.buffer.len();
+        let length = self.reader.window.bytes.len();
         while offset < length {
             let mut probe = chain;
             if is_newest
@@ -285,7 +285,7 @@ impl<'d> Scanner<'d> {
                 |offset: &usize| self.reader.sector(epoch, (offset / WAL_SECTOR_BYTES) as u64) == Sector::Start;
             let next_start = (offset..length).step_by(WAL_BLOCK_BYTES).skip(1).find(is_start).unwrap_or(length);
             let end = next_start.min(offset + self.reader.config.write_bytes_max);
-            gather(&self.reader.buffer[offset..end], &mut self.stream);
+            gather(&self.reader.window.bytes[offset..end], &mut self.stream);
             let complete = scan_write(&self.stream, is_start(&offset), &mut chain, visit);
             ends_cleanly = complete.is_some();
             offset = complete.map_or(next_start, |stream_bytes| offset + disk_bytes(stream_bytes));

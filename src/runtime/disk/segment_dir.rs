@@ -11,10 +11,12 @@
 //!   After a failed write-back the kernel even marks such a page as clean, so that a sync skips it. Therefore rule W1
 //!   demands that [`make_durable`](SegmentDir::make_durable) writes the bytes again before it syncs.
 
+use std::any::Any;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
@@ -227,6 +229,11 @@ impl SegmentDir for LogDirectory {
             return Err(disk_error(format_args!("write {name}"), &error));
         }
         self.sync_dir()
+    }
+
+    fn await_merge_turn(&mut self) -> Box<dyn Any> {
+        static MERGING: Mutex<()> = Mutex::new(());
+        Box::new(MERGING.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {

@@ -10,12 +10,14 @@
 //!
 //! A write fills whole blocks, and begins where the previous one ends. So if the block after the last write is blank, no
 //! write has followed. If that block holds anything else, it may be an acknowledged write that was overwritten.
+//!
+//! The write of a dead process may reach the disk between two reads. So one classification reads no sector twice.
 
 use super::{LogReader, RecoveryCase, RecoveryError, refusal};
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::wal::record::{Chain, RecordKind, u64_at};
-use crate::wal::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, gather, inspect, is_zero};
+use crate::wal::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero};
 use crate::wal::writer::WRITE_START_BYTES;
 
 const BLOCK_SECTORS: u64 = (WAL_BLOCK_BYTES / WAL_SECTOR_BYTES) as u64;
@@ -28,6 +30,14 @@ pub(in crate::wal) enum FoundWrite {
     Torn,
     /// A complete write. Its records are in `stream`; this is the offset just past it.
     Whole(u64),
+}
+
+/// What was read in a sector.
+#[derive(Clone, Copy)]
+pub(super) struct SeenSector {
+    kind: Sector,
+    /// Whether it is blank except for one flipped bit.
+    has_one_bit: bool,
 }
 
 impl LogReader<'_> {
@@ -43,33 +53,34 @@ impl LogReader<'_> {
         if first == self.sectors() {
             return Ok(FoundWrite::End);
         }
-        match self.sector(epoch, first) {
+        self.first_seen = first;
+        self.seen.clear();
+        let seen = self.see(epoch, first)?;
+        match seen.kind {
             Sector::Start => {}
             Sector::Within => return Err(foreign(epoch, first)),
-            Sector::Foreign if !self.has_one_bit(first) => return Err(foreign(epoch, first)),
-            Sector::Blank | Sector::Foreign => {
-                // Either nothing was written here, or the first sector of the last write is missing.
-                let reach = self.sectors().min(first + (self.config.write_bytes_max / WAL_SECTOR_BYTES) as u64);
-                let arrived = (first..reach).rfind(|&number| self.sector(epoch, number) == Sector::Within);
-                let end = arrived.map_or(first, |last| (last + 1).next_multiple_of(BLOCK_SECTORS));
-                self.check_last_write(epoch, first, end)?;
-                return Ok(if arrived.is_some() { FoundWrite::Torn } else { FoundWrite::End });
-            }
+            Sector::Foreign if !seen.has_one_bit => return Err(foreign(epoch, first)),
+            Sector::Blank | Sector::Foreign => return self.classify_without_start(epoch, first),
         }
+
+        self.stream.clear();
+        self.gather_sector(first);
         let mut opened = *chain;
         let stream_bytes = self.open_write(epoch, offset, &mut opened)?;
         let span = disk_bytes(stream_bytes);
         let end = first + (span / WAL_SECTOR_BYTES) as u64;
         let padding = first + stream_bytes.div_ceil(SECTOR_DATA_BYTES) as u64;
         for number in first + 1..end {
-            match self.sector(epoch, number) {
+            let seen = self.see(epoch, number)?;
+            match seen.kind {
                 Sector::Within => {}
-                Sector::Foreign if number >= padding && !self.has_one_bit(number) => _ = self.junk.insert(epoch),
+                Sector::Foreign if number >= padding && !seen.has_one_bit => _ = self.junk.insert(epoch),
                 Sector::Foreign | Sector::Start => return Err(foreign(epoch, number)),
                 Sector::Blank => return self.check_last_write(epoch, first + 1, end).map(|()| FoundWrite::Torn),
             }
+            self.gather_sector(number);
         }
-        gather(&self.buffer[offset as usize..][..span], &mut self.stream);
+
         if !is_zero(&self.stream[stream_bytes..]) {
             self.junk.insert(epoch);
         }
@@ -79,10 +90,23 @@ impl LogReader<'_> {
         Ok(FoundWrite::Whole(offset + span as u64))
     }
 
-    /// Reads the `WriteStart` record at `offset`. Returns the stream bytes of its write, that record included.
+    /// No write starts at the sector `first`. Either nothing was written there, or the first sector of the last write is
+    /// missing.
+    fn classify_without_start(&mut self, epoch: SegmentEpoch, first: u64) -> Result<FoundWrite, RecoveryError> {
+        let reach = self.sectors().min(first + (self.config.write_bytes_max / WAL_SECTOR_BYTES) as u64);
+        let mut end = first;
+        for number in first..reach {
+            if self.see(epoch, number)?.kind == Sector::Within {
+                end = (number + 1).next_multiple_of(BLOCK_SECTORS);
+            }
+        }
+        self.check_last_write(epoch, first, end)?;
+        Ok(if end > first { FoundWrite::Torn } else { FoundWrite::End })
+    }
+
+    /// Reads the `WriteStart` record in `stream`. Returns the stream bytes of its write, that record included.
     fn open_write(&mut self, epoch: SegmentEpoch, offset: u64, chain: &mut Chain) -> Result<usize, RecoveryError> {
         let unreadable = |what: &str| refusal(RecoveryCase::WriteUnreadable, epoch, offset, what.to_string());
-        gather(&self.buffer[offset as usize..][..WAL_SECTOR_BYTES], &mut self.stream);
         let (header, payload, _) = chain.open(&self.stream[..WRITE_START_BYTES]).map_err(unreadable)?;
         if header.kind != RecordKind::WriteStart || payload.len() != 8 {
             return Err(unreadable("a write has no valid start record"));
@@ -91,7 +115,7 @@ impl LogReader<'_> {
             .ok()
             .filter(|&bytes| bytes <= self.config.write_bytes_max)
             .map(|bytes| WRITE_START_BYTES + bytes)
-            .filter(|&bytes| disk_bytes(bytes) <= self.buffer.len() - offset as usize)
+            .filter(|&bytes| disk_bytes(bytes) as u64 <= self.window.limit - offset)
             .ok_or_else(|| unreadable("a write is longer than its segment or than the maximum"))
     }
 
@@ -99,10 +123,14 @@ impl LogReader<'_> {
     /// is unused.
     fn check_last_write(&mut self, epoch: SegmentEpoch, first: u64, end: u64) -> Result<(), RecoveryError> {
         for number in first..self.sectors() {
-            let case = match self.sector(epoch, number) {
+            let seen = match self.seen.get((number - self.first_seen) as usize) {
+                Some(seen) => *seen,
+                None => self.read_sector(epoch, number)?,
+            };
+            let case = match seen.kind {
                 Sector::Blank => continue,
                 Sector::Within if number < end => continue,
-                Sector::Foreign if number >= end + BLOCK_SECTORS || self.has_one_bit(number) => {
+                Sector::Foreign if number >= end + BLOCK_SECTORS || seen.has_one_bit => {
                     self.junk.insert(epoch);
                     continue;
                 }
@@ -116,21 +144,34 @@ impl LogReader<'_> {
     }
 
     fn sectors(&self) -> u64 {
-        (self.buffer.len() / WAL_SECTOR_BYTES) as u64
+        self.window.limit / WAL_SECTOR_BYTES as u64
     }
 
-    fn sector_bytes(&self, number: u64) -> &[u8] {
-        &self.buffer[number as usize * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES]
+    /// A sector of the write that is being classified. Call it for ascending numbers without a gap.
+    fn see(&mut self, epoch: SegmentEpoch, number: u64) -> Result<SeenSector, RecoveryError> {
+        let position = (number - self.first_seen) as usize;
+        if position == self.seen.len() {
+            let seen = self.read_sector(epoch, number)?;
+            self.seen.push(seen);
+        }
+        Ok(self.seen[position])
     }
 
-    /// Classifies a sector of the loaded segment.
+    fn read_sector(&mut self, epoch: SegmentEpoch, number: u64) -> Result<SeenSector, RecoveryError> {
+        self.load_sector(epoch, number)?;
+        let kind = self.sector(epoch, number);
+        let bits = || self.window.sector(number).iter().map(|byte| byte.count_ones()).sum::<u32>();
+        Ok(SeenSector { kind, has_one_bit: kind == Sector::Foreign && bits() == 1 })
+    }
+
+    /// Appends the stream bytes of a sector inside the window to `stream`.
+    fn gather_sector(&mut self, number: u64) {
+        self.stream.extend_from_slice(&self.window.sector(number)[WAL_SECTOR_BYTES - SECTOR_DATA_BYTES..]);
+    }
+
+    /// Classifies a sector inside the window.
     pub(in crate::wal) fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
-        inspect(self.sector_bytes(number), self.identity.store, epoch, number)
-    }
-
-    /// Whether a sector is blank except for one flipped bit.
-    fn has_one_bit(&self, number: u64) -> bool {
-        self.sector_bytes(number).iter().map(|byte| byte.count_ones()).sum::<u32>() == 1
+        inspect(self.window.sector(number), self.identity.store, epoch, number)
     }
 }
 
