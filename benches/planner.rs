@@ -2,6 +2,7 @@
 //!
 //! The controller plans every second, on a core that also serves requests. In test mode everything runs once.
 
+use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
@@ -54,6 +55,22 @@ fn observed(map: &ClusterMap, silent: &[u64]) -> Observed {
     observed
 }
 
+/// A cluster whose nodes are even, and in which half of the stores lead everything. All stores have as many replicas.
+fn uneven_stores(nodes: &[(NodeId, u16)]) -> ClusterMap {
+    let mut map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, nodes, 2 * NODES as u32 * u32::from(STORES), 3);
+    let mut followers: BTreeMap<NodeId, u16> = BTreeMap::new();
+    for home in &mut map.shards {
+        home.locations[0].store.0 /= 2;
+        for follower in &mut home.locations[1..] {
+            // Each store gets six replicas.
+            let count = followers.entry(follower.node).or_default();
+            follower.store.0 = if *count < STORES { *count / 2 } else { STORES / 2 + *count % (STORES / 2) };
+            *count += 1;
+        }
+    }
+    map
+}
+
 /// Three nodes with 48 shards, which all other nodes have just joined.
 fn before_growth() -> (ClusterState, ClusterMap, Observed) {
     let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, &[1, 2, 3].map(|node| (NodeId(node), STORES)), 48, 3);
@@ -96,6 +113,11 @@ fn planner(c: &mut Criterion) {
         let observed = observed(&map, silent);
         group.bench_function(name, |b| b.iter(|| plan(black_box(&state), &map, &observed).placements.len()));
     }
+    let uneven = uneven_stores(&nodes);
+    let reports = observed(&uneven, &[]);
+    group.bench_function("leaders are uneven over stores", |b| {
+        b.iter(|| plan(black_box(&balanced), &uneven, &reports).placements.len());
+    });
     group.sample_size(10);
     let (state, observed) = (changed(&join, 10), observed(&map, &[]));
     group.bench_function("forecast: 10 nodes join", |b| {

@@ -506,6 +506,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "a client closes a session with a request whose outcome is unknown",
     },
     Mutant { name: "slow-requests-moved-again", what: "a slow request begins again with each new connection" },
+    Mutant { name: "oldest-link-wins-ties", what: "a client's oldest connection gets the requests of unlinked stores" },
+    Mutant { name: "first-link-kept", what: "all clients keep a connection to the store of their first endpoint" },
     Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
     Mutant {
         name: "stale-sessions-used",
@@ -570,6 +572,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "copies-run-beside-the-original",
         what: "a copy of a running store is accepted, so that two vote as one",
     },
+    Mutant { name: "leaders-balanced-only-over-nodes", what: "the stores of a node lead different numbers of shards" },
     Mutant { name: "single-server-gives-shards-away", what: "a single server moves only replicas to new nodes" },
     Mutant { name: "unknown-taken-for-removed", what: "a node that has just joined is told that it was removed" },
     Mutant { name: "removed-nodes-admitted", what: "a node that was removed can connect again" },

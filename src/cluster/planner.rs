@@ -11,7 +11,7 @@
 //! 4. two replicas in one zone, although another zone has room
 //! 5. stores that use more than 85 % of their memory
 //! 6. splits, if there are too few shards for the stores
-//! 7. memory in balance over stores, and leaders in balance over nodes
+//! 7. memory in balance over stores, and leaders in balance over nodes and their stores
 //!
 //! A shard moves by one replica at a time, and only when its leader has reported that it is where the last placement
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
@@ -23,6 +23,7 @@
 
 mod balance;
 mod layout;
+mod leaders;
 mod problems;
 mod repair;
 mod splits;

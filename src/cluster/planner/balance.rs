@@ -1,6 +1,6 @@
-//! Balances memory over stores, and leaders over nodes.
+//! Balances memory over stores.
 
-use super::layout::{Health, Layout, ReplicaEntry};
+use super::layout::Layout;
 use super::problems::Problem;
 use crate::mutant::mutant;
 
@@ -108,110 +108,5 @@ impl Layout {
         let has_room = !self.nodes[node].is_disk_full && self.fits(to, self.shards[shard].bytes);
         let may = is_free && keeps_zones && has_room && self.may_receive(to, shard);
         may.then_some(replica)
-    }
-
-    /// Moves leaders away from drained nodes.
-    pub(super) fn free_drained_nodes(&mut self) {
-        for shard in 0..self.shards.len() {
-            let replicas = &self.shards[shard].replicas;
-            if !self.is_open(shard) || !replicas.first().is_some_and(|first| self.node_of(first.store).is_drained) {
-                continue;
-            }
-            let able = (1..replicas.len()).filter(|at| self.may_lead(&replicas[*at]));
-            let fewest = able.min_by_key(|at| self.node_of(replicas[*at].store).leaders);
-            if let Some(at) = fewest {
-                self.lead(shard, at);
-            }
-        }
-    }
-
-    /// Balances leaders over nodes, by the number of their stores. If two nodes have no shard in common, a third one
-    /// takes a leader of one and gives another one to the other. The meta shard's leader stays: it is the controller, and
-    /// a new one first has to collect reports.
-    pub(super) fn balance_leaders(&mut self) {
-        let mut followers = vec![Vec::new(); self.nodes.len()];
-        for (at, shard) in self.shards.iter().enumerate().skip(1).filter(|(_, shard)| shard.is_settled) {
-            for replica in shard.replicas.iter().skip(1).filter(|replica| self.may_lead(replica)) {
-                followers[self.stores[replica.store].node].push(at);
-            }
-        }
-        let mut open: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_usable).collect();
-        while let Some(at) = (0..open.len()).min_by(|a, b| self.compare_leaders(open[*a], open[*b])) {
-            if !(0..self.nodes.len()).any(|node| self.has_more_leaders(node, open[at])) {
-                return;
-            }
-            let path = self.path_to(open[at], &followers);
-            if path.is_empty() {
-                open.swap_remove(at);
-            }
-            for (from, to) in path {
-                self.hand_over(from, to, &followers[to]);
-            }
-        }
-    }
-
-    fn compare_leaders(&self, a: usize, b: usize) -> std::cmp::Ordering {
-        let (one, other) = (&self.nodes[a], &self.nodes[b]);
-        (one.leaders * other.stores.len() as u64, a).cmp(&(other.leaders * one.stores.len() as u64, b))
-    }
-
-    /// Whether it is better if one leader of `node` moves to `other`.
-    fn has_more_leaders(&self, node: usize, other: usize) -> bool {
-        let (from, to) = (&self.nodes[node], &self.nodes[other]);
-        let (from_stores, to_stores) = (from.stores.len() as u64, to.stores.len() as u64);
-        from.is_usable && 2 * from.leaders * to_stores > (2 * to.leaders + 1) * from_stores + to_stores
-    }
-
-    /// The shortest way for a leader from a node that has more of them: pairs of nodes with a shard in common.
-    fn path_to(&self, node: usize, followers: &[Vec<usize>]) -> Vec<(usize, usize)> {
-        let mut next = vec![None; self.nodes.len()];
-        let mut reached = vec![node];
-        let mut at = 0;
-        while let Some(&to) = reached.get(at) {
-            at += 1;
-            for &shard in followers[to].iter().filter(|shard| self.is_open(**shard)) {
-                let mut from = self.stores[self.shards[shard].replicas[0].store].node;
-                if from == node || next[from].is_some() || !self.nodes[from].is_usable {
-                    continue;
-                }
-                next[from] = Some(to);
-                reached.push(from);
-                if self.has_more_leaders(from, node) {
-                    let mut path = Vec::new();
-                    while let Some(to) = next[from] {
-                        path.push((from, to));
-                        from = to;
-                    }
-                    return path;
-                }
-            }
-        }
-        Vec::new()
-    }
-
-    /// Lets one node lead a shard that another one leads: from the store with the most leaders to that with the fewest.
-    fn hand_over(&mut self, from: usize, to: usize, followers: &[usize]) {
-        let replica_at = |shard: usize| {
-            let replicas = &self.shards[shard].replicas;
-            let is_led = self.is_open(shard) && self.stores[replicas[0].store].node == from;
-            replicas.iter().position(|replica| self.stores[replica.store].node == to).filter(|_| is_led)
-        };
-        let leaders = |shard: usize, at: usize| self.stores[self.shards[shard].replicas[at].store].leaders as i64;
-        let led = followers.iter().filter_map(|shard| Some((*shard, replica_at(*shard)?)));
-        let best = led.max_by_key(|(shard, at)| (leaders(*shard, 0) - leaders(*shard, *at), std::cmp::Reverse(*shard)));
-        if let Some((shard, at)) = best {
-            self.lead(shard, at);
-        }
-    }
-
-    fn may_lead(&self, replica: &ReplicaEntry) -> bool {
-        replica.health == Health::Ready && self.node_of(replica.store).is_usable
-    }
-
-    /// Makes a replica the preferred leader.
-    fn lead(&mut self, shard: usize, at: usize) {
-        let mut replicas = self.shards[shard].replicas.clone();
-        replicas[..=at].rotate_right(1);
-        self.place(shard, replicas);
     }
 }

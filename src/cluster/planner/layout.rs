@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::leaders::leader_weight;
 use super::problems::{Obstacle, Problem, Problems};
 use super::{
     ANSWER_MICROS_MAX, FULL_PERCENT, NODE_UNREACHABLE_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
@@ -33,8 +34,8 @@ pub(super) struct NodeEntry {
     pub(super) is_disk_full: bool,
     /// Its address for other nodes, or nothing. Replicas need one also to move between the node's own stores.
     peer_address: String,
-    /// Number of shards that should be led here.
-    pub(super) leaders: u64,
+    /// The weight of the leaders that should be here.
+    pub(super) leader_weight: u64,
     /// Whether a shard has, had or should have a replica here.
     pub(super) has_replicas: bool,
 }
@@ -60,8 +61,8 @@ pub(super) struct StoreEntry {
     pub(super) shards: Vec<usize>,
     pub(super) bytes: u64,
     weight: f64,
-    /// How many of them should be led here.
-    pub(super) leaders: u64,
+    /// The weight of the leaders that should be here.
+    pub(super) leader_weight: u64,
 }
 
 /// How well a replica does. Ascending.
@@ -232,7 +233,7 @@ impl Layout {
                 shards: Vec::new(),
                 bytes: 0,
                 weight: 0.0,
-                leaders: 0,
+                leader_weight: 0,
             }));
             let silent_micros = observed.silent_micros.get(&described.node).copied().unwrap_or(u64::MAX);
             let is_drained = record.drain_micros > 0;
@@ -254,7 +255,7 @@ impl Layout {
                 is_usable: record.state == NodeState::Active && !is_drained && is_seen,
                 is_disk_full: observed.disk_full.contains(&described.node),
                 peer_address: described.peers.clone(),
-                leaders: 0,
+                leader_weight: 0,
                 has_replicas: false,
             });
         }
@@ -303,7 +304,7 @@ impl Layout {
             self.add_replica(at, *store);
         }
         if let Some(first) = wanted.first() {
-            self.count_leader(*first, 1);
+            self.count_leader(at, *first, 1);
         }
         if !is_current {
             return;
@@ -456,11 +457,12 @@ impl Layout {
         }
     }
 
-    fn count_leader(&mut self, store: usize, change: i64) {
+    fn count_leader(&mut self, shard: usize, store: usize, sign: i64) {
+        let change = sign * leader_weight(shard) as i64;
         let entry = &mut self.stores[store];
-        entry.leaders = entry.leaders.wrapping_add_signed(change);
+        entry.leader_weight = entry.leader_weight.wrapping_add_signed(change);
         let node = &mut self.nodes[entry.node];
-        node.leaders = node.leaders.wrapping_add_signed(change);
+        node.leader_weight = node.leader_weight.wrapping_add_signed(change);
     }
 
     fn set_near(&mut self, node: usize, other: usize) {
@@ -660,9 +662,9 @@ impl Layout {
             }
         }
         if let Some(first) = before.first() {
-            self.count_leader(first.store, -1);
+            self.count_leader(shard, first.store, -1);
         }
-        self.count_leader(self.shards[shard].replicas[0].store, 1);
+        self.count_leader(shard, self.shards[shard].replicas[0].store, 1);
         self.shards[shard].is_settled = false;
         self.placed.push(shard);
     }

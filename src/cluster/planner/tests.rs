@@ -639,7 +639,8 @@ fn a_store_gets_no_more_than_it_has_room_for_although_its_report_is_old() {
     let mut observed = world.observe();
     observed.stores.values_mut().for_each(|bytes| *bytes = 0);
     let plan = plan(&world.state, &world.map, &observed);
-    assert!(plan.placements.iter().all(|(shard, _)| *shard == ShardId::META), "{plan:?}");
+    let adds_none = |shard: &ShardId, to: &[StoreLocation]| to.iter().all(|at| world.groups[shard].voters.contains(at));
+    assert!(plan.placements.iter().all(|(shard, to)| *shard == ShardId::META || adds_none(shard, to)), "{plan:?}");
     assert!(plan.problems[0].text.contains("no other store has enough memory"), "{plan:?}");
 }
 
@@ -826,5 +827,6 @@ fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
     assert!(world.groups.values().all(|group| group.voters.len() == 1 && world.is_up(&group.voters[0])));
 }
 
+mod leaders;
 mod problems;
 mod splits;
