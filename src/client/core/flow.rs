@@ -15,6 +15,7 @@ use crate::types::limits::{
 };
 use crate::types::session::Credentials;
 use crate::wire::client::SessionStamp;
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is
@@ -43,6 +44,7 @@ impl Client {
         self.send_ready(now, |client| &mut client.ready);
         self.assign_numbers(now);
         self.close_old_sessions(now);
+        self.links.close_first_link(now);
         // The queues may still list operations that have ended.
         let length_max = 2 * self.operations.len() + QUEUE_SLACK;
         for queue in [&mut self.ready_local, &mut self.ready, &mut self.unnumbered, &mut self.pacer.held] {
@@ -177,13 +179,17 @@ impl Client {
     fn route(&mut self, now: Micros, id: OpId) -> Option<LinkId> {
         let shard_position = self.shard_position_of(id);
         let pending = self.operations.get(&id)?;
+        if pending.is_top() {
+            self.links.note_top_request(now);
+        }
         if pending.is_local() {
             return self.links.choose_any(now, shard_position, &pending.unanswered);
         }
         self.links.choose(now, shard_position, &pending.unanswered)
     }
 
-    /// The shard that owns most of an operation's keys, judged by a sample of them.
+    /// The shard that owns most of an operation's keys, judged by a sample of them. Of several such shards, that of
+    /// the earliest key: any order of the shards would be the same in all clients.
     fn shard_position_of(&mut self, id: OpId) -> Option<usize> {
         let (shards, epoch) = self.links.shards()?;
         let pending = self.operations.get(&id)?;
@@ -192,10 +198,12 @@ impl Client {
         }
         let (keys, namespace) = (pending.keys()?, pending.scope.namespace);
         let stride = keys.len().div_ceil(CLIENT_ROUTE_KEYS);
-        let mut shard_positions: Vec<usize> =
-            keys.iter().step_by(stride.max(1)).filter_map(|key| self.links.shard_of(namespace, key)).collect();
-        shard_positions.sort_unstable();
-        let shard_position = shard_positions.chunk_by(|a, b| a == b).max_by_key(|run| run.len()).map(|run| run[0]);
+        let sample = keys.iter().step_by(stride.max(1)).filter_map(|key| self.links.shard_of(namespace, key));
+        let mut numbered: Vec<(usize, usize)> = sample.zip(0..).collect();
+        numbered.sort_unstable();
+        let by_shard = numbered.chunk_by(|(one, _), (other, _)| one == other).map(|run| (run.len(), run[0]));
+        let most = by_shard.max_by_key(|(count, (_, earliest))| (*count, Reverse(*earliest)));
+        let shard_position = most.map(|(_, (shard_position, _))| shard_position);
         let shard_position = shard_position.filter(|shard_position| *shard_position < shards)?;
         if let Some(pending) = self.operations.get_mut(&id) {
             pending.route = Some((epoch, shard_position));

@@ -14,9 +14,13 @@
 //! The shard map is only a hint. Any store takes any request, so if a store cannot be reached, its requests go to
 //! another one. The client connects to a store only after several requests were meant for it.
 //!
+//! All clients run the same code, so a fixed order would send them all to the same store. Equally good links take turns,
+//! and a client moves off its `first_link`.
+//!
 //! A server that is slow, or cut off from the others, is *avoided* for a while, and for longer each time. Envoy and
 //! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`.
 
+mod first_link;
 mod health;
 mod replacement;
 
@@ -26,6 +30,7 @@ use super::operation::Attempt;
 use crate::client::options::Options;
 use crate::client::pipeline::Pipeline;
 use crate::client::{ClientError, TOO_LATE, Transport};
+use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
 use crate::types::limits::{
     CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_AFTER,
@@ -34,6 +39,7 @@ use crate::types::limits::{
 };
 use crate::types::prng::Prng;
 use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
+use first_link::{FirstLink, MOVE_AFTER_REQUESTS};
 use health::Health;
 pub(super) use health::ReplyKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,6 +92,8 @@ pub(super) struct Link {
     pub(super) health: Health,
     /// Its endpoint uses another link.
     is_spare: bool,
+    /// The number of the last request with keys that it was chosen for.
+    last_turn: u64,
 }
 
 impl Link {
@@ -194,6 +202,8 @@ struct Map {
     routing_seed: u64,
     /// In ascending order of their ranges.
     shards: Vec<Shard>,
+    /// The addresses of the stores, each with its node.
+    stores: Vec<(NodeId, Arc<str>)>,
 }
 
 impl Map {
@@ -211,6 +221,8 @@ struct Shard {
     start: KeyHash,
     /// Address of the store that owns it: that of its leader.
     owner: Option<Arc<str>>,
+    /// The node of its leader.
+    node: NodeId,
 }
 
 /// Whether one of these attempts was sent on a link.
@@ -237,6 +249,11 @@ pub(super) struct Links {
     redial_at: Micros,
     /// A replacement that gets the next request, to show whether it serves.
     on_trial: Option<LinkId>,
+    first: Option<FirstLink>,
+    /// Whether the client has sent a TopK request.
+    sends_top: bool,
+    /// The number of the last request with keys that a link was chosen for.
+    last_turn: u64,
     /// Connections that the caller has to establish.
     pub(super) dials: Vec<(LinkId, Arc<str>)>,
     /// Connections that the caller has to close.
@@ -260,6 +277,9 @@ impl Links {
             last_dial: None,
             redial_at: Micros(0),
             on_trial: None,
+            first: None,
+            sends_top: false,
+            last_turn: 0,
             dials: Vec::new(),
             closes: Vec::new(),
         };
@@ -446,6 +466,10 @@ impl Links {
             self.spare_welcomed(now, id);
         }
 
+        if let Some(link) = self.links.get(&id).filter(|_| !self.is_any_up()) {
+            self.first = Some(FirstLink::new(Arc::clone(&link.endpoint), welcome.node));
+        }
+
         let node = Some(welcome.node);
         let of_node = self.links.iter().filter(|(other, link)| **other != id && link.node == node);
         let avoided = of_node.map(|(_, link)| (link.avoided_until, link.times_avoided)).max();
@@ -504,11 +528,13 @@ impl Links {
         }
         let shard = |range: &ShardRange| {
             let owner = addresses.get(&(range.node, range.store)).cloned();
-            Shard { id: range.shard, start: range.start, owner }
+            Shard { id: range.shard, start: range.start, owner, node: range.node }
         };
         let shards = welcome.shards.iter().map(shard).collect();
         let says = welcome.node;
-        let before = self.map.replace(Map { epoch: welcome.map_epoch, routing_seed: welcome.routing_seed, shards });
+        let stores = addresses.into_iter().map(|((node, _), address)| (node, address)).collect();
+        let map = Map { epoch: welcome.map_epoch, routing_seed: welcome.routing_seed, shards, stores };
+        let before = self.map.replace(map);
         self.stop_avoiding_new_leaders(before.as_ref(), says);
         self.drop_unlisted_endpoints();
     }
@@ -554,7 +580,7 @@ impl Links {
     }
 
     /// Chooses the link for a request: that of its shard's owner if possible, otherwise the one with the least load
-    /// among those that are not slow.
+    /// among those that are not slow. A link to the owner's node is preferred, because it saves a hop.
     ///
     /// Links that already carry the request come last, and so do those that are avoided, which are used only if no
     /// other link is about to be up.
@@ -568,21 +594,36 @@ impl Links {
             return Some(id);
         }
 
+        if let Some(shard_position) = shard_position {
+            self.count_for_move(now, shard_position);
+        }
+        let leaving = self.leaving_link(now);
         if let Some(owner) = shard_position.and_then(|shard_position| self.owner(shard_position)) {
-            let id = self.endpoints.get(&owner).and_then(|endpoint| endpoint.link);
+            let id = self.endpoints.get(&owner).and_then(|endpoint| endpoint.link).filter(|id| Some(*id) != leaving);
             let serves = |id: &LinkId| self.links.get(id).is_some_and(|link| link.has_room() && !link.is_avoided(now));
             if let Some(id) = id.filter(|id| serves(id) && !is_tried(attempts, *id)) {
+                self.note_turn(id);
                 return Some(self.probe_if_avoided(now, id));
             }
-            self.dial_when_wanted(now, &owner);
+            self.dial_owner(now, &owner);
         }
+
+        // After a fault, the owner's node is no better than another one.
+        let shard = shard_position.and_then(|shard_position| self.map.as_ref()?.shards.get(shard_position));
+        let owner_node = shard.filter(|_| attempts.is_empty()).map(|shard| shard.node);
+        let is_near = |link: &Link| link.node == owner_node && link.times_avoided == 0 && !link.is_avoided(now);
 
         let fastest_micros = self.fastest_micros(now);
         let able = self.links.iter().filter(|(_, link)| link.has_room());
         let rank = |(id, link): &(&LinkId, &Link)| {
             let faults = (link.health.is_stalled, link.is_spare, link.is_avoided(now));
             let is_slow = link.health.is_slow(now, fastest_micros);
-            (is_tried(attempts, **id), faults, is_slow, link.times_avoided > 0, link.load(), **id)
+            let place = (Some(**id) == leaving, !is_near(link));
+            let tie = match shard_position.filter(|_| !mutant!("oldest-link-wins-ties")) {
+                Some(_) => (0, link.last_turn),
+                None => self.seniority(**id, link),
+            };
+            (is_tried(attempts, **id), faults, is_slow, link.times_avoided > 0, place, link.load(), tie)
         };
         let (&id, best) = able.min_by_key(rank)?;
         if best.is_avoided(now) {
@@ -591,7 +632,18 @@ impl Links {
                 && !self.links.values().any(|link| link.is_overdue(now));
             return (!waits).then_some(id);
         }
+        if shard_position.is_some() {
+            self.note_turn(id);
+        }
         Some(self.probe_if_avoided(now, id))
+    }
+
+    /// A link was chosen for a request with keys. The next tie goes to another link.
+    fn note_turn(&mut self, id: LinkId) {
+        self.last_turn += 1;
+        if let Some(link) = self.links.get_mut(&id) {
+            link.last_turn = self.last_turn;
+        }
     }
 
     fn take_trial(&mut self, attempts: &[Attempt]) -> Option<LinkId> {
@@ -625,6 +677,10 @@ impl Links {
             return Some(id);
         }
 
+        if let Some(shard_position) = shard_position {
+            self.count_for_move(now, shard_position);
+        }
+        let leaving = self.leaving_link(now);
         let fastest_micros = self.fastest_micros(now);
         let owner = shard_position
             .and_then(|shard_position| self.owner(shard_position))
@@ -634,9 +690,18 @@ impl Links {
             // A server that is cut off can still answer.
             let faults = (link.is_spare, link.health.is_stalled && !link.health.is_cut_off);
             let is_slow = link.health.is_slow(now, fastest_micros);
-            (is_tried(attempts, **id), faults, Some(**id) != owner, is_slow, link.load(), **id)
+            let place = (Some(**id) == leaving, Some(**id) != owner);
+            let tie = match shard_position {
+                Some(_) => (u8::from(!self.is_on_first_node(link)), link.last_turn),
+                None => self.seniority(**id, link),
+            };
+            (is_tried(attempts, **id), faults, place, is_slow, link.load(), tie)
         };
-        able.min_by_key(rank).map(|(id, _)| *id)
+        let (&id, _) = able.min_by_key(rank)?;
+        if shard_position.is_some() {
+            self.note_turn(id);
+        }
+        Some(id)
     }
 
     /// Chooses the link for a message that may get lost.
@@ -645,12 +710,33 @@ impl Links {
         able.min_by_key(|(id, link)| (link.is_avoided(now), link.load(), **id)).map(|(id, _)| *id)
     }
 
+    /// A request goes to another store than its owner.
+    ///
+    /// If the client cannot have links to all stores, it picks at random. Otherwise clients that go through the shards in
+    /// order would all fill their links with the same stores. One such pass is about enough to fill them.
+    fn dial_owner(&mut self, now: Micros, address: &Arc<str>) {
+        let Some(map) = self.map.as_ref().filter(|map| map.stores.len() > CLIENT_LINKS_MAX) else {
+            return self.dial_when_wanted(now, address);
+        };
+        let requests_per_dial = (map.shards.len() / CLIENT_LINKS_MAX).max(CLIENT_DIAL_AFTER as usize);
+        if self.last_turn >= u64::from(MOVE_AFTER_REQUESTS) && self.prng.chance(1, requests_per_dial as u64) {
+            self.dial_if_possible(now, address);
+        }
+    }
+
     fn dial_when_wanted(&mut self, now: Micros, address: &Arc<str>) {
         let Some(endpoint) = self.endpoints.get_mut(address) else { return };
         endpoint.wanted = endpoint.wanted.saturating_add(1);
-        let ready = endpoint.link.is_none() && endpoint.not_before <= now;
-        if ready && endpoint.wanted >= CLIENT_DIAL_AFTER && self.links.len() < CLIENT_LINKS_MAX {
-            self.dial(now, &Arc::clone(address));
+        if endpoint.wanted >= CLIENT_DIAL_AFTER {
+            self.dial_if_possible(now, address);
+        }
+    }
+
+    /// Dials an endpoint, unless it has a link or a back-off, or the client has no room.
+    fn dial_if_possible(&mut self, now: Micros, address: &Arc<str>) {
+        let is_ready = |endpoint: &Endpoint| endpoint.link.is_none() && endpoint.not_before <= now;
+        if self.endpoints.get(address).is_some_and(is_ready) && self.links.len() < self.links_max(address) {
+            self.dial(now, address);
         }
     }
 
@@ -706,6 +792,7 @@ impl Links {
             times_avoided: 0,
             health: Health::default(),
             is_spare: self.endpoints.get(address).is_some_and(|endpoint| endpoint.link.is_some()),
+            last_turn: 0,
         };
         self.links.insert(id, link);
         if let Some(endpoint) = self.endpoints.get_mut(address) {

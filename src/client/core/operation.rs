@@ -222,6 +222,10 @@ impl Pending {
         !self.is_bulk() && (self.may_be_hedged() || self.is_local() || matches!(self.request, Request::OpenSession))
     }
 
+    pub(super) fn is_top(&self) -> bool {
+        matches!(self.request, Request::TopK { .. } | Request::TopRecent { .. })
+    }
+
     /// Whether any server can do it by itself, even if it is cut off from the others.
     pub(super) fn is_local(&self) -> bool {
         match self.request {

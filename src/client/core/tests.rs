@@ -6,6 +6,7 @@ mod cluster;
 mod login;
 mod periods;
 mod replacement;
+mod spread;
 
 use crate::client::core::*;
 use crate::mutant;

@@ -73,7 +73,7 @@ impl Links {
         }
     }
 
-    fn current_link(&self, address: &str) -> Option<&Link> {
+    pub(super) fn current_link(&self, address: &str) -> Option<&Link> {
         self.links.get(&self.endpoints.get(address)?.link?)
     }
 
