@@ -13,7 +13,7 @@ use clap::{Parser, Subcommand};
 use dkc::client::{Credentials, CredentialsError, Options};
 use dkc::types::limits::{
     BATCH_KEYS_MAX, CLIENT_PORT_DEFAULT, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX,
-    SHARDS_MAX, TOP_KEYS_MAX,
+    SHARDS_MAX, STORES_MAX, TOP_KEYS_MAX,
 };
 use dkc::types::units;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     /// servers: use servers of their own.
     #[command(after_help = EXIT_CODES)]
     Compare(Box<CompareArgs>),
-    /// Start local clusters with different numbers of shards, and measure CPU use when idle and performance under load
+    /// Start local clusters with different numbers of shards or stores, and measure them idle and under load
     ///
     /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards.
     #[command(after_help = EXIT_CODES)]
@@ -286,12 +286,27 @@ pub(crate) struct ClustersArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64))]
     pub(crate) nodes: u8,
 
-    /// Numbers of shards; a cluster is started for each
+    /// Numbers of shards; a cluster is started for each [default: 3,64,256,1024; with --stores, the server's default]
     #[arg(
-        long, value_name = "N,...", value_delimiter = ',', default_values_t = [3, 64, 256, 1_024],
+        long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64)
     )]
     pub(crate) shards: Vec<u32>,
+
+    /// Numbers of stores of each node; a cluster is started for each, and for each of --shards [default: 1]
+    #[arg(
+        long, value_name = "N,...", value_delimiter = ',',
+        value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64)
+    )]
+    pub(crate) stores: Vec<u16>,
+
+    /// Threads of the load generator. Each has all connections of a load, unless the load has only one connection
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=128))]
+    pub(crate) threads: u32,
+
+    /// Size of a log segment file, as for `dkc-server local`; each store has at least three
+    #[arg(long, value_name = "SIZE")]
+    pub(crate) wal_segment: Option<String>,
 
     /// Increments per second, for the load with a fixed rate
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]

@@ -25,13 +25,19 @@ pub(crate) struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Starts a cluster in `folder`. The nodes inherit the environment of `server`, which has no arguments yet.
+    /// Starts a cluster in `folder`. The nodes inherit the environment of `server`, which has no arguments yet. `flags`
+    /// are further flags of `dkc-server local`.
     ///
     /// # Errors
     /// The program cannot be run, ends, or does not get ready in time.
-    pub(crate) fn start(mut server: Command, folder: Folder, nodes: u8, shards: u32) -> anyhow::Result<LocalCluster> {
+    pub(crate) fn start(
+        mut server: Command,
+        folder: Folder,
+        nodes: u8,
+        flags: &[String],
+    ) -> anyhow::Result<LocalCluster> {
         server.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes.to_string()]);
-        server.args(["--shards", &shards.to_string(), "--data-dir"]).arg(&folder.0);
+        server.args(flags).arg("--data-dir").arg(&folder.0);
         let spawned = server.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
         let program = server.get_program().display();
         let process = spawned.with_context(|| format!("cannot start {program}; name it with --server"))?;

@@ -107,7 +107,7 @@ impl Server {
             command.env("DKC_CHECKPOINT_LOG", format!("{}MiB", CHECKPOINT_LOG_BYTES_MIN >> 20));
         }
 
-        let cluster = LocalCluster::start(command, folder, nodes, args.shards)?;
+        let cluster = LocalCluster::start(command, folder, nodes, &[format!("--shards={}", args.shards)])?;
         let endpoint = cluster.endpoint.clone();
         Ok(Server { endpoint, product: Product::Dkc { cluster, command_line: contestant.command_line() } })
     }

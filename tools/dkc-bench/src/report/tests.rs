@@ -214,3 +214,19 @@ fn a_bad_file_is_an_error_that_says_what_is_wrong() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn clusters_are_named_by_their_stores_if_a_node_has_several() {
+    let drawn = |stores: [Value; 2]| {
+        let loads = json!([{ "name": "gets", "per_second": 5.0, "p99_micros": 7.0 }]);
+        let clusters = stores.map(|stores| json!({ "stores": stores, "shards": 48, "loads": loads }));
+        let [_, svg] =
+            report("clusters.json", &json!({ "nodes": 3, "clusters": clusters }).to_string()).expect("valid");
+        svg
+    };
+    let curve = drawn([json!(1), json!(8)]);
+    assert!(["Numbers of stores", ">1 / 48<", ">8 / 48<"].iter().all(|text| curve.contains(text)), "{curve}");
+    let released = drawn([Value::Null, Value::Null]);
+    assert!(released.contains("Numbers of shards") && released.contains(">48 shards<"), "{released}");
+    assert_eq!(drawn([json!(1), json!(1)]), released);
+}

@@ -205,8 +205,13 @@ pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Compar
 }
 
 pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
+    // Released versions measured nodes with one store, and did not record that.
+    let stores = |cluster: &Field<'_>| anyhow::Ok(cluster.get("stores").optional_number()?.unwrap_or(1.0));
+    let has_stores = root.get("clusters").each(|cluster| stores(&cluster))?.iter().any(|stores| *stores > 1.0);
     let clusters = root.get("clusters").each(|cluster| {
-        let name = format!("{} shards", whole(cluster.get("shards").number()?));
+        let shards = whole(cluster.get("shards").number()?);
+        let name =
+            if has_stores { format!("{} / {shards}", whole(stores(&cluster)?)) } else { format!("{shards} shards") };
         let load = |load: Field<'_>| {
             Ok((load.get("name").text()?.to_owned(), single(name.clone(), &load, ["per_second", "p99_micros"])?))
         };
@@ -220,8 +225,12 @@ pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
         }
         cases[position].contestants.push(contestant);
     }
-    let summary = format!("{} nodes on one machine.", root.get("nodes").number()?);
-    Ok(Comparison { title: "Numbers of shards", summary, cases })
+    let (title, legend) = match has_stores {
+        true => ("Numbers of stores", " Each bar is named by the stores of a node / the shards of the cluster."),
+        false => ("Numbers of shards", ""),
+    };
+    let summary = format!("{} nodes on one machine.{legend}", root.get("nodes").number()?);
+    Ok(Comparison { title, summary, cases })
 }
 
 /// A contestant that was measured once.
