@@ -12,8 +12,8 @@
 //! the faults, and halfway through the round the upgrade is finalized.
 //!
 //! Every answer is checked against the logs that the nodes leave, with the checks of the simulator. Short by default;
-//! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES` and
-//! `DKC_CHAOS_SEED`). `DKC_CHAOS_ROUND_TRIP_MILLIS` and `DKC_CHAOS_MBIT` make all links slow.
+//! `cargo xtask chaos --minutes 60` runs for long (variables `DKC_CHAOS_SECONDS`, `DKC_CHAOS_NODES`,
+//! `DKC_CHAOS_STORES` and `DKC_CHAOS_SEED`). `DKC_CHAOS_ROUND_TRIP_MILLIS` and `DKC_CHAOS_MBIT` make all links slow.
 
 mod limits;
 mod periods;
@@ -521,11 +521,13 @@ fn link_speed() -> Option<LinkSpeed> {
 
 fn round(nodes: usize, changes_nodes: bool, older: bool, lasts: Duration, seed: u64, report: &mut Report) {
     let mut prng = Prng::new(seed);
-    let (shards, proxied) = (1 + prng.below(6) as u32, prng.chance(3, 4));
+    let stores = variable("DKC_CHAOS_STORES", 1) as u16;
+    let (shards, proxied) = (u32::from(stores) + prng.below(6) as u32, prng.chance(3, 4));
     // A disk that fails may lose entries, and then no other one may be lost.
     let faulty_disks = if changes_nodes || older { 0 } else { [0, 0, 1, nodes][prng.below(4) as usize] };
     let copies = if changes_nodes { 3 } else { nodes.min(5) };
-    let setup = Setup { nodes, shards, copies, proxied, links: link_speed(), faulty_disks, older, ..Setup::default() };
+    let links = link_speed();
+    let setup = Setup { nodes, stores, shards, copies, proxied, links, faulty_disks, older, ..Setup::default() };
     let mut cluster = Cluster::start(setup);
     let watch = Arc::new(Mutex::new(TimedAudit { audit: Audit::default(), began: Instant::now() }));
     let load = Arc::new(Load::default());

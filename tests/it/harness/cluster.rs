@@ -33,6 +33,8 @@ const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
+    /// Stores of each node, also of those that join.
+    pub(crate) stores: u16,
     pub(crate) shards: u32,
     /// Replicas of each shard.
     pub(crate) copies: usize,
@@ -53,6 +55,8 @@ pub(crate) struct Setup {
     pub(crate) faketime: Option<&'static str>,
     /// The group id of the first node. The others get the next ones, so a firewall can tell their sockets apart.
     pub(crate) first_group: Option<u32>,
+    /// The nodes run with fewer features or lower limits: a mode of `tests/restrict/run`.
+    pub(crate) restriction: Option<&'static str>,
     /// More flags for each node. [`SECURE`](super::operator::SECURE) turns on TLS and logins.
     pub(crate) flags: &'static [&'static str],
 }
@@ -61,6 +65,7 @@ impl Default for Setup {
     fn default() -> Setup {
         Setup {
             nodes: 3,
+            stores: 1,
             shards: 3,
             copies: 3,
             proxied: false,
@@ -71,6 +76,7 @@ impl Default for Setup {
             older: false,
             faketime: None,
             first_group: None,
+            restriction: None,
             flags: &[],
         }
     }
@@ -82,6 +88,7 @@ pub(crate) struct Cluster {
     default_sizes: bool,
     faketime: Option<&'static str>,
     first_group: Option<u32>,
+    restriction: Option<&'static str>,
     /// With these, [`Cluster::client`] and [`Cluster::connect`] use TLS and log in.
     pub(crate) login: Option<Credentials>,
     /// Declared before `folder`, so that the processes end before their data is removed.
@@ -113,13 +120,13 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Formats and starts a cluster of nodes with one store each.
+    /// Formats and starts a cluster.
     pub(crate) fn start(setup: Setup) -> Cluster {
         let Setup { nodes, shards, copies, proxied, links, default_sizes, faulty_disks, checkpoints, older, .. } =
             setup;
         let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
         let folder = tempfile::tempdir().expect("a temporary directory");
-        let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::new())).collect();
+        let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::for_stores(setup.stores))).collect();
         let (peer_listeners, clients): (Vec<Arc<ReservedAddress>>, Vec<Arc<ReservedAddress>>) = (claim(), claim());
         let network = Network::default();
         if let Some(speed) = links {
@@ -143,10 +150,11 @@ impl Cluster {
             let (clients, peers): (Vec<String>, Vec<String>) = addresses.into_iter().unzip();
             let lists = ["--nodes", &clients.join(","), "--peers", &peers.join(",")];
             let shape = ["--shards", &shards.to_string(), "--copies", &copies.to_string()];
-            run(bare_command_of(program).arg("new-cluster").args(lists).args(shape));
+            let stores = ["--stores", &setup.stores.to_string()];
+            run(bare_command_of(program).arg("new-cluster").args(lists).args(shape).args(stores));
             ClusterFile::read(&path).expect("this version reads it")
         } else {
-            ClusterFile::new(&addresses, 1, shards, copies as u8).expect("possible")
+            ClusterFile::new(&addresses, setup.stores, shards, copies as u8).expect("possible")
         };
         ids.iter().zip(&file.nodes).for_each(|(id, member)| id.store(member.node.0, Ordering::SeqCst));
         let faulty_disks = (0..faulty_disks).map_while(|_| FaultyDisk::mount(folder.path())).collect();
@@ -155,6 +163,7 @@ impl Cluster {
             default_sizes,
             faketime: setup.faketime,
             first_group: setup.first_group,
+            restriction: setup.restriction,
             login: None,
             flags: setup.flags,
             nodes: Vec::new(),
@@ -211,6 +220,7 @@ impl Cluster {
             default_sizes: false,
             faketime: None,
             first_group: None,
+            restriction: None,
             login: None,
             flags: &[],
             nodes: vec![None],
@@ -323,6 +333,9 @@ impl Cluster {
     fn command_from(&self, number: usize, data: &Path) -> Command {
         let older = self.older.as_deref().filter(|_| self.runs_older.contains(&number));
         let mut command = older.map_or_else(bare_command, bare_command_of);
+        if let Some(mode) = self.restriction {
+            command = crate::back_ends::restricted(mode, &command);
+        }
         if older.is_none() && !self.checkpoints {
             // A node that joins asks for checkpoints, whatever the other setting.
             command.env("DKC_KEEP_LOG", "true");
@@ -342,7 +355,7 @@ impl Cluster {
         if let Some(invitation) = self.invitations.get(&number) {
             let member = &self.file.nodes[number];
             command.arg("join").arg(invitation).args(["--at", &member.clients, "--peers", &member.peers]);
-            command.args(["--stores", "1", "--data-dir"]).arg(data);
+            command.args(["--stores", &member.stores.to_string(), "--data-dir"]).arg(data);
             command.arg("--").args(size("--wal-segment", "16MiB")).args(size("--checkpoint-log", checkpoint_log));
             command.args(["--admin-listen", "127.0.0.1:0"]).args(self.flags);
             if self.is_proxied() {
@@ -376,9 +389,10 @@ impl Cluster {
         let path = self.folder.path().join(format!("invitation-{number}.toml"));
         std::fs::write(&path, invitation.stdout).expect("written");
         self.invitations.insert(number, path);
+        let stores = self.file.nodes[invited_by].stores;
         let address = |of: &[Arc<ReservedAddress>]| match replaces {
             Some(replaced) => Arc::clone(&of[replaced]),
-            None => Arc::new(ReservedAddress::new()),
+            None => Arc::new(ReservedAddress::for_stores(stores)),
         };
         let (clients, peers) = (address(&self.clients), address(&self.peer_listeners));
         let id = Arc::new(AtomicU64::new(0));
@@ -388,7 +402,7 @@ impl Cluster {
         };
         self.file.nodes.push(ClusterMember {
             node: NodeId(0),
-            stores: 1,
+            stores,
             clients: clients.address.to_string(),
             peers: peers_told.to_string(),
             met: None,
@@ -684,11 +698,11 @@ impl Cluster {
     /// replicas, also if these had not heard of it.
     pub(crate) fn into_logs(mut self) -> Vec<Vec<Record>> {
         (0..self.len()).for_each(|number| self.kill(number));
-        let read = |number: usize| {
+        let read = |(number, store): (usize, StoreId)| {
             let folder = self.data_dir(number);
             let node = Node::open(&folder, RequestedShape::default()).expect("it was formatted");
-            let identity = WalIdentity { cluster: node.cluster, node: node.node, store: StoreId(0) };
-            let mut directory = LogDirectory::open(&folder, StoreId(0)).expect("there is a log");
+            let identity = WalIdentity { cluster: node.cluster, node: node.node, store };
+            let mut directory = LogDirectory::open(&folder, store).expect("there is a log");
             let mut records = Vec::new();
             let mut visit = |record| {
                 records.push(record);
@@ -703,6 +717,7 @@ impl Cluster {
             }
             records
         };
-        (0..self.nodes.len()).map(read).collect()
+        let stores_of = |number: usize| (0..self.file.nodes[number].stores).map(move |store| (number, StoreId(store)));
+        (0..self.nodes.len()).flat_map(stores_of).map(read).collect()
     }
 }

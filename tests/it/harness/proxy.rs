@@ -86,37 +86,42 @@ impl Network {
     }
 
     /// Starts a proxy for a node that listens at `behind`. Returns the address of the proxy. The id of the node may
-    /// become known later.
+    /// become known later. Each store has a port of its own.
     pub(crate) fn start_proxy(&self, node: Arc<AtomicU64>, behind: &Arc<ReservedAddress>) -> SocketAddr {
-        let own = ReservedAddress::new();
-        let (address, listener) = (own.address, listen(&own));
-        let (network, behind) = (self.clone(), Arc::downgrade(behind));
-        std::thread::spawn(move || network.accept(listener, &own, &node, &behind));
-        address
+        let own = Arc::new(ReservedAddress::for_stores(behind.stores()));
+        for store in 0..own.stores() {
+            let listener = listen(own.of_store(store));
+            let (network, own, node, behind) =
+                (self.clone(), Arc::clone(&own), Arc::clone(&node), Arc::downgrade(behind));
+            std::thread::spawn(move || network.accept(listener, (&own, store), &node, &behind));
+        }
+        own.address
     }
 
     /// On slow links, the proxy refuses connections while its node does. That tells peers that the process has ended.
     fn accept(
         &self,
         mut listener: TcpListener,
-        own: &ReservedAddress,
+        (own, store): (&ReservedAddress, u16),
         node: &AtomicU64,
         behind: &Weak<ReservedAddress>,
     ) -> Option<()> {
         loop {
             let (client, _) = listener.accept().ok()?;
-            let (address, speed) = (behind.upgrade()?.address, *self.speed.lock().unwrap());
+            let (address, speed) = (behind.upgrade()?.of_store(store), *self.speed.lock().unwrap());
             let Ok(server) = speed.map(|_| TcpStream::connect(address)).transpose() else {
                 drop((listener, client));
-                while TcpStream::connect(behind.upgrade()?.address).is_err() {
+                while TcpStream::connect(behind.upgrade()?.of_store(store)).is_err() {
                     std::thread::sleep(POLL_INTERVAL);
                 }
-                listener = listen(own);
+                listener = listen(own.of_store(store));
                 continue;
             };
             let (network, to) = (self.clone(), NodeId(node.load(Ordering::SeqCst)));
             let server = move || server.or_else(|| TcpStream::connect(address).ok());
-            std::thread::spawn(move || network.connect(client, to, server, speed));
+            // More stores have many more connections, and each poll costs CPU time.
+            let poll_interval = speed.map_or(POLL_INTERVAL, |_| SLOW_POLL_INTERVAL) * u32::from(own.stores());
+            std::thread::spawn(move || network.connect(client, to, server, speed, poll_interval));
         }
     }
 
@@ -143,6 +148,7 @@ impl Network {
         mut to: NodeId,
         server: impl FnOnce() -> Option<TcpStream>,
         speed: Option<LinkSpeed>,
+        poll_interval: Duration,
     ) -> Option<()> {
         client.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
         let (mut decoder, mut first) = (Decoder::new(1 << 20), Vec::new());
@@ -177,7 +183,7 @@ impl Network {
         let server = server()?;
         for stream in [&client, &server] {
             stream.set_nodelay(true).ok()?;
-            stream.set_read_timeout(Some(speed.map_or(POLL_INTERVAL, |_| SLOW_POLL_INTERVAL))).ok()?;
+            stream.set_read_timeout(Some(poll_interval)).ok()?;
             if speed.is_some() {
                 set_socket_recv_buffer_size(stream, SOCKET_BUFFER_BYTES).ok()?;
                 set_socket_send_buffer_size(stream, SOCKET_BUFFER_BYTES).ok()?;
@@ -235,10 +241,10 @@ impl Network {
 }
 
 /// A child process that is just starting may hold the previous listener for a moment.
-fn listen(at: &ReservedAddress) -> TcpListener {
+fn listen(at: SocketAddr) -> TcpListener {
     let mut listener = None;
     await_that("the proxy's port is free", || {
-        listener = TcpListener::bind(at.address).ok();
+        listener = TcpListener::bind(at).ok();
         listener.is_some()
     });
     listener.expect("it is bound")
@@ -250,6 +256,6 @@ fn a_slow_link_refuses_connections_while_its_node_is_down() {
     network.slow_down(LinkSpeed::with_round_trip(30));
     let proxy = network.start_proxy(Arc::default(), &node);
     await_that("the proxy refuses", || TcpStream::connect(proxy).is_err());
-    let _listener = listen(&node);
+    let _listener = listen(node.address);
     await_that("the proxy accepts", || TcpStream::connect(proxy).is_ok());
 }

@@ -32,21 +32,34 @@ const PORTS: Range<u16> = 10_000..32_000;
 /// until this is dropped.
 pub(crate) struct ReservedAddress {
     pub(crate) address: SocketAddr,
-    /// Marks the port as taken for other tests. The port stays free for the server, because this is a UDP socket and
+    /// Mark the ports as taken for other tests. The ports stay free for the server, because these are UDP sockets and
     /// servers use TCP.
-    _socket: UdpSocket,
+    sockets: Vec<UdpSocket>,
 }
 
 impl ReservedAddress {
     pub(crate) fn new() -> ReservedAddress {
+        ReservedAddress::for_stores(1)
+    }
+
+    /// Also reserves the ports that follow, for the further stores of a node.
+    pub(crate) fn for_stores(stores: u16) -> ReservedAddress {
+        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let claim_port = |port| UdpSocket::bind(at(port)).ok().filter(|_| TcpListener::bind(at(port)).is_ok());
         let claim = |_| {
-            let port = PORTS.start + (RandomState::new().hash_one(()) % PORTS.len() as u64) as u16;
-            let address = SocketAddr::from(([127, 0, 0, 1], port));
-            let _socket = UdpSocket::bind(address).ok()?;
-            TcpListener::bind(address).ok()?;
-            Some(ReservedAddress { address, _socket })
+            let first = PORTS.start + (RandomState::new().hash_one(()) % PORTS.len() as u64) as u16;
+            let sockets = (first..first + stores).map(claim_port).collect::<Option<_>>()?;
+            Some(ReservedAddress { address: at(first), sockets })
         };
         (0..PORTS.len()).find_map(claim).expect("a free port")
+    }
+
+    pub(crate) fn stores(&self) -> u16 {
+        self.sockets.len() as u16
+    }
+
+    pub(crate) fn of_store(&self, store: u16) -> SocketAddr {
+        SocketAddr::new(self.address.ip(), self.address.port() + store)
     }
 }
 
@@ -191,6 +204,11 @@ impl Server {
     /// A client connection to the server.
     pub(crate) fn connect(&self) -> Connection {
         Connection::connect(std::slice::from_ref(&self.address), TEST_TIMEOUT).expect("the server answers")
+    }
+
+    /// The directory of the process in /proc.
+    pub(crate) fn proc_directory(&self) -> PathBuf {
+        format!("/proc/{}", self.child.id()).into()
     }
 
     /// The resident memory of the process.

@@ -16,6 +16,9 @@ pub(crate) struct Chaos {
     /// Number of nodes of each cluster.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     nodes: u8,
+    /// Number of stores of each node.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
+    stores: u8,
     /// Seed of the random faults.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -44,6 +47,8 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let older = flags.mixed_versions.then(|| upgrade::older_programs(flags.older_programs.clone())).transpose()?;
     let mut variables =
         vec![("DKC_CHAOS_SECONDS", &seconds[..]), ("DKC_CHAOS_NODES", &nodes), ("DKC_CHAOS_SEED", &seed)];
+    let stores = flags.stores.to_string();
+    variables.push(("DKC_CHAOS_STORES", &stores));
     variables.extend(older.as_deref().map(|folder| ("DKC_OLDER_PROGRAMS", folder)));
     let [round_trip, mbit] = [flags.round_trip, flags.mbit].map(|number| number.unwrap_or(0).to_string());
     variables.extend([("DKC_CHAOS_ROUND_TRIP_MILLIS", &round_trip[..]), ("DKC_CHAOS_MBIT", &mbit)]);
