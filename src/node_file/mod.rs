@@ -27,6 +27,7 @@ use std::sync::Arc;
 use crate::cluster::ClusterMap;
 use crate::sessions::secrets::Secrets;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
+use crate::types::limits::WAL_SEGMENTS_MIN;
 use members::{ClusterMember, JoinRecord};
 pub use read::{Copies, ReadError, read, read_copies};
 
@@ -44,6 +45,14 @@ pub struct Shape {
     pub shards: u32,
     /// Size of a log segment.
     pub segment_bytes: u64,
+}
+
+impl Shape {
+    /// The disk space that the logs of a new node take.
+    #[must_use]
+    pub fn log_bytes_min(self) -> u64 {
+        u64::from(self.stores) * WAL_SEGMENTS_MIN * self.segment_bytes
+    }
 }
 
 /// The content of the node file.

@@ -11,6 +11,7 @@ mod flags;
 mod invocation;
 mod layers;
 pub mod logs;
+mod machine;
 mod monitoring;
 mod security;
 mod settings;

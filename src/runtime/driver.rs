@@ -287,6 +287,7 @@ impl Driver {
         core.tick(now);
         self.clients.check_contact(now, || core.store.last_contact(now), &mut core.gateway);
         self.state.listeners().for_each(|listener| listener.retry(now, &self.inbox));
+        self.clients.close_excess(&mut core.gateway);
         if self.clients.deadline().is_some_and(|deadline| deadline <= now) {
             self.clients.close_timed_out(now, &mut core.gateway);
         }

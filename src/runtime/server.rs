@@ -15,6 +15,8 @@
 
 mod admission;
 pub mod checks;
+pub(crate) mod descriptors;
+pub(crate) mod first_start;
 mod join;
 mod network_wait;
 mod own_address;
@@ -40,7 +42,7 @@ use crate::node_file::members::ClusterMember;
 use crate::runtime::admin::Admin;
 use crate::runtime::admin::access::Logins;
 use crate::runtime::admin::console::OwnCluster;
-use crate::runtime::config::{ClientLimits, Config, logs};
+use crate::runtime::config::{Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file, refuse_foreign_directory};
 use crate::runtime::data_dir::nodes_file;
@@ -49,6 +51,7 @@ use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
 use crate::runtime::net::{RedisShared, Security};
 use crate::runtime::os::clock::Clock;
+use crate::runtime::os::cores::Cores;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
@@ -66,13 +69,14 @@ use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
 use admission::pause_until_signal;
 use checks::BackEnds;
+use descriptors::{ClientShare, ClusterShape};
 use network_wait::NetworkWait;
 use own_address::own_addresses;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address};
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
 use small_files::SmallFiles;
-use startup_message::{ListenAddresses, print_startup_message, print_to_stdout};
+use startup_message::{ListenAddresses, fixed_stores, print_startup_message, print_to_stdout};
 use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
@@ -121,13 +125,14 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let (node, is_new) = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         print_to_stdout(&format!(
-            "{} is formatted; start the node with this data directory\n",
-            config.data_dir.display()
+            "{} is formatted; start the node with this data directory\n{}",
+            config.data_dir.display(),
+            fixed_stores(config, node.shape.stores)
         ));
         return Ok(());
     }
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
-    let Prepared { node, nodes, back_ends, limits, ports, admin_listener, bound, told, description, security } =
+    let Prepared { node, nodes, back_ends, client_share, ports, admin_listener, bound, told, description, security } =
         prepared;
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
@@ -140,6 +145,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let mut server = Server {
         executors: if back_ends.fallback.is_some() { IoMode::Threads } else { config.io },
         back_ends,
+        client_share,
         manager,
         clock: Clock::start(),
         lifecycle: Arc::new(Lifecycle::new(phase, mailboxes.clone())),
@@ -164,7 +170,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         level_saves: SaveAttempts::default(),
     };
     server.start_background(config, admin_listener, bound[0], &events)?;
-    server.start_stores(config, limits, ports, &told, &description, &events)?;
+    server.start_stores(config, ports, &told, &description, &events)?;
     if !server.wait_until_ready()? {
         return Ok(());
     }
@@ -190,7 +196,7 @@ struct Prepared {
     /// The nodes of the cluster.
     nodes: Arc<ClusterState>,
     back_ends: BackEnds,
-    limits: ClientLimits,
+    client_share: ClientShare,
     ports: Ports,
     admin_listener: Option<TcpListener>,
     /// The addresses that the stores listen on for clients.
@@ -220,13 +226,11 @@ impl Prepared {
             }
             return Err(NodeError::Removed { directory: data_dir.clone() }.into());
         }
-        let connections =
-            checks::open_files(node.shape.stores, other_stores(config, &node, &nodes), config.clients.connections)?;
+        let mut client_share = ClientShare::new(config, ClusterShape::of(&node, &nodes))?;
         let back_ends = checks::back_ends(config.io, node.shape.stores)?;
         if let Some(why) = &back_ends.fallback {
             tracing::info!(%why, "using threads for disk I/O, which are as durable as io_uring");
         }
-        let limits = ClientLimits { connections, ..config.clients };
         let stores = node.shape.stores;
         if let Some(warning) = checks::memory_warning(memory::process_limit(), config.memory_bytes_for(stores), stores)
         {
@@ -258,6 +262,7 @@ impl Prepared {
                 Some(admitted) => nodes = admitted,
                 None => return Ok(None),
             }
+            client_share.follow(ClusterShape::of(&node, &nodes));
         }
         rebuild::delete_old_files_if_unneeded(data_dir, &nodes);
         let Some(admin_listener) = network.retry(|| bind_admin(config, bound[0]))? else { return Ok(None) };
@@ -267,7 +272,7 @@ impl Prepared {
             node,
             nodes: Arc::new(nodes),
             back_ends,
-            limits,
+            client_share,
             ports,
             admin_listener,
             bound,
@@ -280,16 +285,6 @@ impl Prepared {
 
 fn is_removed(nodes: &ClusterState, node: NodeId) -> bool {
     nodes.find(node).is_some_and(|(_, record)| record.state == NodeState::Removed)
-}
-
-/// Number of stores of other nodes. `None` if no other node can connect to this one.
-pub(crate) fn other_stores(config: &Config, node: &Node, nodes: &ClusterState) -> Option<usize> {
-    if node.member().is_none() && config.peer_listen.is_none() {
-        return None;
-    }
-    let listed = nodes.stores().iter().filter(|store| store.node != node.node).count();
-    let founders = node.nodes.iter().filter(|member| nodes.is_empty() && member.node != node.node);
-    Some(listed + founders.map(|member| usize::from(member.stores)).sum::<usize>())
 }
 
 /// What is known of the identities of other nodes. A thread keeps it saved, if others can connect to this one.
@@ -326,7 +321,7 @@ fn open_node(config: &Config) -> Result<(Node, bool), ServeError> {
         };
     }
     if !config.is_for_member() {
-        return Ok(Node::open_or_format(&config.data_dir, config.shape)?);
+        return first_start::open_or_format(config);
     }
     // If a cluster's node has lost its disk, or it is not mounted yet, a newly formatted node would serve empty
     // counters.
@@ -342,6 +337,7 @@ struct Server {
     executors: IoMode,
     /// The stores take theirs when they start.
     back_ends: BackEnds,
+    client_share: ClientShare,
     manager: ServiceManager,
     clock: Clock,
     lifecycle: Arc<Lifecycle>,
@@ -418,7 +414,6 @@ impl Server {
     fn start_stores(
         &mut self,
         config: &Config,
-        clients: ClientLimits,
         ports: Ports,
         told: &[StoreAddress],
         description: &NodeDescription,
@@ -426,7 +421,8 @@ impl Server {
     ) -> Result<(), ServeError> {
         let node = &self.node;
         let shape = node.shape;
-        let cores = executors::cores_for(usize::from(shape.stores));
+        let mut cpus = Cores::allowed().of_stores(usize::from(shape.stores));
+        let executors = checks::executors_of_stores(self.executors, shape.stores);
         let map = node.cluster_map();
         let map_digest = map.digest();
         let founders = node.founders(description);
@@ -461,7 +457,8 @@ impl Server {
                 back_end,
                 slow_request_micros: config.monitoring.slow_request,
                 huge_pages: config.huge_pages,
-                clients,
+                clients: config.clients,
+                places: self.client_share.places.clone(),
                 mailboxes: self.mailboxes.clone(),
                 redis_shared: self.redis_shared.clone(),
                 listener,
@@ -475,8 +472,8 @@ impl Server {
             let failed = events.clone();
             let thread = executors::spawn(
                 id,
-                self.executors,
-                &cores,
+                executors,
+                std::mem::take(&mut cpus[number]),
                 async move || setup.open_and_run(),
                 move |text| {
                     // The receiver is gone only when the main thread has ended, and the process with it.
@@ -622,6 +619,7 @@ impl Server {
             return None;
         }
         self.logins.set_cluster(nodes.clone());
+        self.client_share.follow(ClusterShape::of(&self.node, &nodes));
         // The upgrade may have been finalized while this node was away.
         if self.node.level < nodes.level() {
             self.raise_level(nodes.level());
@@ -724,6 +722,7 @@ impl Server {
 mod tests {
     use crate::runtime::config::Invocation;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
+    use crate::runtime::data_dir::node::log_path;
     use crate::runtime::server::*;
 
     #[test]
@@ -755,7 +754,11 @@ mod tests {
             open_node(&config).map_err(|error| error.to_string())
         };
 
-        open("--stores=2", "").expect("formatted");
+        let (node, _) = open("--stores=2", "").expect("formatted");
+        for store in 0..2 {
+            std::fs::create_dir_all(log_path(&folder.path().join("data"), StoreId(store))).expect("created");
+        }
+        Node { opened: true, ..node }.save(&folder.path().join("data")).expect("saved");
         for (flag, variable, expected) in [
             ("--member", "DKC_STORES", "DKC_STORES=1 in the environment does not"),
             ("--stores=3", "DKC_STORES", "--stores 3 does not"),

@@ -196,6 +196,8 @@ impl FormatLevel {
     pub const SICK_NODES: FormatLevel = FormatLevel(8);
     /// A TopK can wait only for the due keys that would be in its answer.
     pub const TOP_FLOORS: FormatLevel = FormatLevel(8);
+    /// An invitation has the number of stores of the inviting node.
+    pub const INVITER_STORES: FormatLevel = FormatLevel(8);
     /// The highest level that this program knows.
     pub const NEWEST: FormatLevel = FormatLevel(8);
 }

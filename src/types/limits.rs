@@ -404,6 +404,8 @@ pub const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 pub const WAL_SEGMENT_BYTES_MIN: u64 = 16 << 20;
 /// Largest size of a log segment that can be configured, bytes. Recovery reads a whole segment into memory.
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 256 << 20;
+/// The log segments that each store creates at its first start.
+pub const WAL_SEGMENTS_MIN: u64 = 3;
 /// How many segments are prepared before they are needed: zeroed, synced and named. The last one is reserved for
 /// entries that must be logged even if the disk is full (terms, votes, no-ops, configurations). Increments that would
 /// open it are refused with `DiskFull`.
@@ -455,6 +457,8 @@ pub const CHECKPOINT_LOG_BYTES_DEFAULT: u64 = 256 << 20;
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 16 << 20;
 /// Default rate limit of a store's checkpoints, bytes per second.
 pub const CHECKPOINT_RATE_DEFAULT: u64 = 64 << 20;
+/// Default rate limit of the checkpoints of all stores of a node together, bytes per second.
+pub const NODE_CHECKPOINT_RATE_DEFAULT: u64 = 512 << 20;
 /// Lowest rate limit of checkpoints that can be configured, bytes per second.
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;
 /// Write amplification: for each byte of the log, checkpoints write at most this many bytes, even if shards are large.
@@ -543,6 +547,7 @@ const _: () = {
     // The largest answers to parts and the largest Raft messages fit in a frame, too.
     assert!(APPEND_BYTES_TARGET + ENTRY_BYTES_MAX + APPEND_ENTRIES_MAX * 12 + 4_096 <= PEER_FRAME_BYTES_MAX);
     assert!(CHECKPOINT_CHUNK_BYTES_MAX + 4_096 <= PEER_FRAME_BYTES_MAX);
+    assert!(NODE_CHECKPOINT_RATE_DEFAULT / STORES_MAX as u64 >= CHECKPOINT_RATE_MIN);
     // At the lowest rate limit, the pieces for several followers still arrive before the transfers time out.
     assert!(4 * CHECKPOINT_CHUNK_BYTES_MAX as u64 * 1_000_000 / CHECKPOINT_RATE_MIN <= TRANSFER_IDLE_MICROS_MAX);
     assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES == 1 << 16);

@@ -10,7 +10,7 @@ use crate::harness::server::{Server, await_that, bare_command, bare_command_of, 
 
 const FALLBACK: &str = "using threads for disk I/O";
 
-fn restricted(mode: &str, inner: &Command) -> Command {
+pub(crate) fn restricted(mode: &str, inner: &Command) -> Command {
     let mut command = bare_command_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/restrict/run"));
     command.env_remove("DKC_IO").env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
     command.arg(mode).arg(inner.get_program()).args(inner.get_args());
@@ -18,7 +18,7 @@ fn restricted(mode: &str, inner: &Command) -> Command {
 }
 
 /// Increments a counter. Returns its count, and the back end that `dkc status` and the metric agree on.
-fn count_and_back_end(server: &Server) -> (i64, String) {
+pub(crate) fn count_and_back_end(server: &Server) -> (i64, String) {
     let mut connection = server.connect();
     connection.increment(&[("a", 1)]).unwrap();
     let status = stdout(&run_dkc(server, &["status"]));

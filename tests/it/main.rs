@@ -10,6 +10,7 @@ mod faults;
 mod freed_memory;
 mod harness;
 mod inspect;
+mod many_stores;
 mod network;
 mod readme;
 mod released;

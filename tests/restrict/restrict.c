@@ -46,12 +46,11 @@ static void refuse_uring(unsigned error) {
 }
 
 /* Root also loses the rights to ignore the limit and to raise it. */
-static void limit_locked_memory(void) {
-    const rlim_t bytes = 64 << 10;
+static void lower_limit(int resource, rlim_t most) {
     struct rlimit limit;
-    check(getrlimit(RLIMIT_MEMLOCK, &limit), "read the limit of locked memory");
-    limit.rlim_cur = limit.rlim_max = bytes < limit.rlim_max ? bytes : limit.rlim_max;
-    check(setrlimit(RLIMIT_MEMLOCK, &limit), "limit locked memory");
+    check(getrlimit(resource, &limit), "read a limit");
+    limit.rlim_cur = limit.rlim_max = most < limit.rlim_max ? most : limit.rlim_max;
+    check(setrlimit(resource, &limit), "lower a limit");
 
     struct __user_cap_header_struct header = {_LINUX_CAPABILITY_VERSION_3, 0};
     struct __user_cap_data_struct sets[2];
@@ -66,12 +65,15 @@ int main(int argc, char **argv) {
     check(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "give up new privileges");
     if (strcmp(mode, "container") == 0) {
         refuse_uring(EPERM);
-        limit_locked_memory();
+        lower_limit(RLIMIT_MEMLOCK, 64 << 10);
     } else if (strcmp(mode, "old-kernel") == 0) {
         refuse_uring(ENOSYS);
         refuse(EPOLL_PWAIT2, 0, 0, ENOSYS);
     } else if (strcmp(mode, "locked-memory") == 0) {
-        limit_locked_memory();
+        lower_limit(RLIMIT_MEMLOCK, 64 << 10);
+    } else if (strcmp(mode, "user-limits") == 0) {
+        lower_limit(RLIMIT_MEMLOCK, 8 << 20);
+        lower_limit(RLIMIT_NOFILE, 4096);
     } else if (strcmp(mode, "small-rings") == 0) {
         refuse(URING_SETUP, 0, GLOMMIO_RING_ENTRIES, ENOMEM);
     } else if (strcmp(mode, "plain-files") == 0) {
@@ -79,7 +81,7 @@ int main(int argc, char **argv) {
         refuse(SYS_openat, 2, O_DIRECT, EINVAL);
         refuse(SYS_fallocate, 0, 0, EOPNOTSUPP);
     } else {
-        fputs("usage: run container|old-kernel|locked-memory|small-rings|plain-files PROGRAM [ARGUMENT...]\n", stderr);
+        fputs("usage: run container|old-kernel|locked-memory|user-limits|small-rings|plain-files PROGRAM [ARGUMENT...]\n", stderr);
         return 2;
     }
     check(execvp(argv[2], argv + 2), argv[2]);

@@ -10,7 +10,8 @@ use crate::runtime::commands::output::print;
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
-use crate::runtime::server::other_stores;
+use crate::runtime::os::disk_space::existing_directory;
+use crate::runtime::server::descriptors::ClusterShape;
 use crate::runtime::server::serve_error::ServeError;
 use finding::Finding;
 
@@ -32,21 +33,22 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     };
     let opened = Node::open(&config.data_dir, config.shape);
     let node = opened.as_ref().ok();
-    let shape = node.map_or_else(|| config.shape.or_default(), |node| node.shape);
+    let shape = node.map_or_else(|| config.new_shape(), |node| node.shape);
     let nodes = nodes_file::read(&config.data_dir).unwrap_or_default();
-    let others = node.and_then(|node| other_stores(config, node, &nodes));
+    let cluster = node.map_or_else(|| ClusterShape::single(shape.stores), |node| ClusterShape::of(node, &nodes));
     let has_log = node.is_some_and(|node| node.opened);
 
     report("kernel", machine::kernel(config.io));
+    report("cores", machine::cores(shape.stores));
     report("locked memory", machine::locked_memory(config.io, shape.stores));
-    report("open files", machine::open_files(shape.stores, others, config.clients.connections));
+    report("open files", machine::open_files(&cluster, config.clients.connections));
     report("disk I/O", machine::disk_io(config.io, shape.stores));
     report("memory", machine::memory(config.memory_bytes_for(shape.stores), shape.stores));
     report("huge pages", machine::huge_pages(config.huge_pages));
     report("clock", machine::clock());
     report("clock source", machine::clock_source());
     report("data directory", data_directory(config, opened));
-    let directory = storage::existing_directory(&config.data_dir);
+    let directory = existing_directory(&config.data_dir);
     let mount = storage::Mount::of(&directory);
     report("file system", storage::file_system(mount.as_ref()));
     if let Some(mount) = &mount {
@@ -65,7 +67,9 @@ fn data_directory(config: &Config, opened: Result<Node, NodeError>) -> Finding {
         Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
             Finding::failed(ServeError::NoMember(directory))
         }
-        Err(NodeError::NoDataDirectory { .. }) => Finding::Passed(format!("{path} is not formatted yet")),
+        Err(NodeError::NoDataDirectory { .. }) => {
+            Finding::Passed(format!("{path} is not formatted yet; stores: {}", config.new_shape().stores))
+        }
         Err(error) => Finding::failed(error),
     }
 }

@@ -17,19 +17,23 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
+use crate::node_file::Shape;
 use crate::node_file::members::peers_above;
 use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
 use crate::runtime::config::{Config, Invocation, RequestedShape, TlsMode};
 use crate::runtime::data_dir::cluster_file::ClusterFile;
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{self, Node, NodeError};
+use crate::runtime::net;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
 use crate::runtime::os::signals::handle_signals;
+use crate::runtime::server::descriptors::{ClusterShape, DESCRIPTORS_MAX};
+use crate::runtime::server::first_start;
 use crate::runtime::server::serve_error::ServeError;
-use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout};
+use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout, stores_line};
 use crate::store::peer::admission::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
@@ -39,6 +43,9 @@ use crate::types::limits::{
 
 /// How long after its death a node of a local cluster is restarted.
 const LOCAL_RESTART_MICROS: u64 = 2_000_000;
+
+/// How long a new local cluster waits for a port, which a server that was killed a moment ago may still hold.
+const PORT_WAIT_MICROS_MAX: u64 = 5_000_000;
 
 /// A local cluster with more nodes gets the smallest log files, and its nodes are stopped all at once.
 const SMALL_CLUSTER_NODES_MAX: usize = 9;
@@ -84,6 +91,13 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));
     let copies = wanted.copies.unwrap_or(count.min(3) as u8);
     let file = ClusterFile::new(&addresses, wanted.stores, shards, copies)?;
+    let descriptors = ClusterShape::uniform(count, wanted.stores).descriptors_min();
+    if descriptors > DESCRIPTORS_MAX {
+        return Err(impossible(format!(
+            "each node would need {descriptors} file descriptors, and Linux allows {DESCRIPTORS_MAX} by default; choose fewer \
+             --stores or fewer nodes"
+        )));
+    }
     file.write(&wanted.cluster_file)?;
     let path = wanted.cluster_file.display();
     if copies == 2 {
@@ -93,9 +107,12 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     }
     print_to_stdout(&format!(
         "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
+         {stores}; --stores sets it, best to a node's physical cores\n\
+         each node needs a limit of {descriptors} open files, and more for its clients\n\
          on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n\
          with the package, run format with sudo and --data-dir /var/lib/dkc, set member = true, and start the unit\n\
-         {path} holds the cluster's secret: delete every copy once all nodes are formatted\n"
+         {path} holds the cluster's secret: delete every copy once all nodes are formatted\n",
+        stores = stores_line("each node", wanted.stores)
     ));
     Ok(())
 }
@@ -110,7 +127,8 @@ pub fn format(wanted: &Format) -> Result<(), ServeError> {
     node::refuse_foreign_directory(&wanted.data_dir)?;
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     node.format(&wanted.data_dir)?;
-    print_to_stdout(&format!("{} is node {} of the cluster\n", wanted.data_dir.display(), wanted.node));
+    let stores = stores_line("this node", node.shape.stores);
+    print_to_stdout(&format!("{} is node {} of the cluster\n{stores}\n", wanted.data_dir.display(), wanted.node));
     Ok(())
 }
 
@@ -165,12 +183,23 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
 /// Reads the cluster in a directory. Makes it if there is none.
 fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
     let path = wanted.data_dir.join("cluster.toml");
+    let is_small = usize::from(wanted.nodes) <= SMALL_CLUSTER_NODES_MAX;
+    let segment_bytes =
+        wanted.wal_segment.unwrap_or(if is_small { WAL_SEGMENT_BYTES_DEFAULT } else { WAL_SEGMENT_BYTES_MIN });
     if !path.exists() {
         let stores = wanted.stores.unwrap_or(1);
         let count = usize::from(wanted.nodes);
         let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
         let listen = wanted.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)));
-        ClusterFile::new(&addresses(listen, count, stores)?, stores, shards, count.min(3) as u8)?.write(&path)?;
+        let addresses = addresses(listen, count, stores)?;
+
+        // The file fixes the shape and the addresses, so it is written only if the nodes can start with them.
+        let log_bytes = Shape { stores, shards, segment_bytes }.log_bytes_min() * count as u64;
+        first_start::check(&wanted.data_dir, &ClusterShape::uniform(count, stores), log_bytes)?;
+        for address in addresses.iter().flat_map(|(clients, peers)| [clients, peers]).flat_map(|one| one.parse()) {
+            net::bind("--listen of `local`", address, stores, PORT_WAIT_MICROS_MAX)?;
+        }
+        ClusterFile::new(&addresses, stores, shards, count.min(3) as u8)?.write(&path)?;
     }
     let cluster = ClusterFile::read(&path)?;
     if let Some(other) = difference(&cluster, wanted) {
@@ -179,9 +208,6 @@ fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
             NodeError::Impossible(format!("the cluster in {path} has {other}; choose another --data-dir")).into()
         );
     }
-    let is_small = cluster.nodes.len() <= SMALL_CLUSTER_NODES_MAX;
-    let segment_bytes =
-        wanted.wal_segment.unwrap_or(if is_small { WAL_SEGMENT_BYTES_DEFAULT } else { WAL_SEGMENT_BYTES_MIN });
     for number in (1..=cluster.nodes.len()).filter(|number| !is_lost(&wanted.data_dir, *number)) {
         let folder = node_folder(&wanted.data_dir, number);
         // Taking the lock creates the directory. If formatting was interrupted before, it is repeated.
@@ -283,6 +309,7 @@ fn greeting(cluster: &ClusterFile, nodes: &Nodes) -> String {
         text.push_str(&format!("  node {number}  {clients}  pid {}\n", pid.as_raw_nonzero()));
         endpoints.extend(clients.parse::<SocketAddr>().ok());
     }
+    text.push_str(&format!("  stores   {} on each node\n", cluster.nodes[0].stores));
     if let Some(console) = nodes.consoles.values().next() {
         text.push_str(&format!("{CONSOLE_LABEL}{console}\n"));
     }

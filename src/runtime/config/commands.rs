@@ -66,7 +66,7 @@ pub struct NewCluster {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_address)]
     pub peers: Vec<String>,
 
-    /// Number of stores of each node, best one per core. Cannot be changed later
+    /// Number of stores of each node, best one per physical core. Cannot be changed later
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: u16,
 
@@ -177,7 +177,8 @@ pub struct Join {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peers: Option<String>,
 
-    /// Number of stores. Cannot be changed later [default: one per core, or one on up to two cores]
+    /// Number of stores. Cannot be changed later [default: as many as the inviting node has, if this machine has the cores,
+    /// the memory and the disk space]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 

@@ -13,7 +13,6 @@ use super::values::{
     parse_listen, parse_memory, parse_segment_size, parse_zone,
 };
 use crate::runtime::os::executors::IoMode;
-use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
     CONNECTION_TIMEOUT_MICROS_MAX, CONNECTION_TIMEOUT_MICROS_MIN, SESSION_AGE_MICROS_MAX, SESSION_AGE_MICROS_MIN,
     SHARDS_MAX, STORE_CONNECTIONS_MAX, STORES_MAX,
@@ -101,8 +100,8 @@ pub(super) struct Flags {
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     zone: Option<String>,
 
-    /// Number of stores, fixed when the data directory is formatted [default: one per core, or one on up to two
-    /// cores]
+    /// Number of stores, fixed when the data directory is formatted [default: one per physical core, or one on up to
+    /// two CPUs; fewer if memory or disk space are short; at most 4 without --data-dir and --config]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     stores: Option<u16>,
 
@@ -149,9 +148,9 @@ pub(super) struct Flags {
 
     /// Maximum rate, in bytes per second, at which a store writes checkpoints, and reads them for other nodes, such as
     /// 64MiB. Usually it writes more slowly, because a checkpoint is spread over the log that is written until the next
-    /// one is due
-    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_checkpoint_rate)]
-    checkpoint_rate: u64,
+    /// one is due [default: 512MiB divided by the number of stores, and at most 64MiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
+    checkpoint_rate: Option<u64>,
 
     /// Keep the whole log for `dkc inspect`, also what no restart needs any more. The disk fills up; a start
     /// without this setting frees the space
@@ -183,7 +182,8 @@ pub(super) struct Flags {
     )]
     session_age: u64,
 
-    /// Maximum number of client connections per store. Further ones are refused
+    /// Maximum number of client connections per store. Further ones are refused. The limit of open files also bounds the
+    /// connections of the whole node
     #[arg(
         long, value_name = "N", default_value_t = STORE_CONNECTIONS_MAX as u32,
         value_parser = clap::value_parser!(u32).range(1..=STORE_CONNECTIONS_MAX as i64)
@@ -254,6 +254,7 @@ impl From<Flags> for Config {
     fn from(flags: Flags) -> Config {
         Config {
             data_dir: flags.data_dir,
+            is_first_try: false,
             listen: flags.listen,
             peer_listen: flags.peer_listen,
             admin_listen: flags.admin_listen,
@@ -273,7 +274,8 @@ impl From<Flags> for Config {
             huge_pages: flags.huge_pages,
             io: flags.io,
             compress_keys: flags.compress_keys,
-            checkpoints: CheckpointConfig { log_bytes: flags.checkpoint_log, bytes_per_second: flags.checkpoint_rate },
+            checkpoint_log_bytes: flags.checkpoint_log,
+            checkpoint_rate: flags.checkpoint_rate,
             keep_log: flags.keep_log,
             auto_rebuild: flags.auto_rebuild,
             scrub_every_micros: flags.scrub_every,

@@ -113,6 +113,7 @@ impl Config {
         flags.security.check().map_err(refused)?;
         let (print, verify) = (flags.print_config, flags.verify);
         let mut config = Config::from(flags);
+        config.is_first_try = file.is_none() && !layers.is_set(&matches, "data_dir");
         config.shape.sources = ["stores", "shards", "wal_segment"].map(|setting| layers.source_of(&matches, setting));
         Ok(match (print, verify) {
             (true, _) => Invocation::Print(layers.print(&definition, &matches, &config.chosen())),
@@ -126,6 +127,7 @@ impl Config {
         match Config::parse_all(join.server_flags(), environment)? {
             Invocation::Serve(mut config) => {
                 let Join { file, at, peers, format_only, secret, .. } = join.clone();
+                config.is_first_try = false;
                 config.join = Some(JoinSettings { file, at, peers, format_only, secret });
                 Ok(Invocation::Serve(config))
             }
@@ -151,7 +153,7 @@ impl Config {
     /// own shape, whatever a new one would get.
     fn chosen(&self) -> Vec<(&'static str, String, &'static str)> {
         const SHAPE: &str = "default for a new data directory; an existing one keeps its own";
-        let shape = self.shape.or_default();
+        let shape = self.new_shape();
         vec![
             (
                 "listen",
@@ -173,6 +175,11 @@ impl Config {
                 "default: 80 % of the memory that is left after caches, requests and replies",
             ),
             ("wal_segment", shape.segment_bytes.to_string(), SHAPE),
+            (
+                "checkpoint_rate",
+                self.checkpoints_for(shape.stores).bytes_per_second.to_string(),
+                "default: 512 MiB divided by the number of stores, and at most 64 MiB",
+            ),
         ]
     }
 }
@@ -253,11 +260,12 @@ mod tests {
         assert_eq!(config.shape, RequestedShape::default());
         assert!(config.memory_bytes_for(2) > 0);
         assert_eq!(config.session_age_micros, 24 * 3_600_000_000);
-        assert_eq!(config.checkpoints, CheckpointConfig::default());
+        assert_eq!(config.checkpoints_for(1), CheckpointConfig::default());
+        assert_eq!([8, 16, 64].map(|stores| config.checkpoints_for(stores).bytes_per_second >> 20), [64, 32, 8]);
         assert_eq!((config.scrub_every_micros, config.election_micros), (24 * 3_600_000_000, None));
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
-        let shape = config.shape.or_default();
+        let shape = config.new_shape();
         assert_eq!((2 * u32::from(shape.stores)).max(4), shape.shards);
         assert_eq!(shape.segment_bytes, WAL_SEGMENT_BYTES_DEFAULT);
     }
@@ -296,12 +304,12 @@ mod tests {
         assert_eq!(config.advertise, Some(Advertise { host: "counts.example".into(), port: Some(9_000) }));
         assert!(config.zone == "b" && config.join.is_none());
         let shape = Shape { stores: 3, shards: 7, segment_bytes: 128 << 20 };
-        assert_eq!(config.shape.or_default(), shape);
+        assert_eq!(config.new_shape(), shape);
         assert_eq!(config.memory_bytes_for(2), 8 << 30);
         assert_eq!(config.log_format, LogFormat::Json);
         assert_eq!(config.log_level, "warn,dkc=debug");
         assert_eq!(config.session_age_micros, 5_400_000_000);
-        assert_eq!(config.checkpoints, CheckpointConfig { log_bytes: 1 << 30, bytes_per_second: 5 << 20 });
+        assert_eq!(config.checkpoints_for(256), CheckpointConfig { log_bytes: 1 << 30, bytes_per_second: 5 << 20 });
         assert!(config.keep_log && config.scrub_every_micros == 0);
         assert_eq!(config.election_micros, Some(2_000_000));
         let clients = ClientLimits {
@@ -343,7 +351,7 @@ mod tests {
 
     #[test]
     fn shards_follow_the_stores_that_were_asked_for() {
-        assert_eq!(parse(&["--stores=5"]).expect("valid").shape.or_default().shards, 10);
+        assert_eq!(parse(&["--stores=5"]).expect("valid").new_shape().shards, 10);
     }
 
     #[test]

@@ -75,6 +75,11 @@ impl Layers {
         self.configured.iter().fold(command, lay)
     }
 
+    /// Whether a flag, the environment or the file gives a setting its value.
+    pub(super) fn is_set(&self, matches: &ArgMatches, setting: &str) -> bool {
+        matches.value_source(setting) == Some(ValueSource::CommandLine) || self.configured.contains_key(setting)
+    }
+
     /// Where the value of a setting comes from, if it has one.
     pub(super) fn source_of(&self, matches: &ArgMatches, setting: &str) -> SettingSource {
         match (matches.value_source(setting), self.configured.get(setting)) {

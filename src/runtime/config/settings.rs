@@ -6,20 +6,28 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 
 use super::commands::shards_for;
+use super::machine::Machine;
 use super::monitoring::MonitoringSettings;
 use super::security::SecuritySettings;
 use super::values::{Advertise, Listen};
 use crate::node_file::Shape;
 use crate::runtime::os::executors::IoMode;
-use crate::runtime::os::{executors, memory};
+use crate::runtime::os::memory;
 use crate::store::checkpoint::CheckpointConfig;
-use crate::types::limits::{STORES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
+use crate::types::limits::{
+    CHECKPOINT_RATE_DEFAULT, NODE_CHECKPOINT_RATE_DEFAULT, WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENTS_MIN,
+};
+
+/// The most stores that a first try takes by default. Each store costs disk space, memory and log writes.
+const FIRST_TRY_STORES_MAX: u16 = 4;
 
 /// A server's configuration, checked for consistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Directory of everything durable.
     pub data_dir: PathBuf,
+    /// Whether neither a configuration file nor a data directory was named.
+    pub is_first_try: bool,
     /// Address of store 0, if configured. The other stores listen on the ports that follow; with port 0 each gets a
     /// free one.
     pub listen: Option<Listen>,
@@ -49,8 +57,10 @@ pub struct Config {
     pub io: IoMode,
     /// Whether keys are compressed in memory.
     pub compress_keys: bool,
-    /// When to make checkpoints, and at which rate.
-    pub checkpoints: CheckpointConfig,
+    /// How much log a store writes between two checkpoints of a shard.
+    pub checkpoint_log_bytes: u64,
+    /// Maximum rate of each store's checkpoints in bytes per second, if configured.
+    pub checkpoint_rate: Option<u64>,
     /// Whether to keep the parts of the log that nothing needs any more.
     pub keep_log: bool,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
@@ -90,6 +100,39 @@ impl Config {
     #[must_use]
     pub fn memory_bytes_for(&self, stores: u16) -> u64 {
         self.memory_bytes_max.unwrap_or_else(|| memory::default_for_counters(memory::process_limit(), stores))
+    }
+
+    /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk, and
+    /// even hashing makes their checkpoints due together. So they share the default rate.
+    #[must_use]
+    pub fn checkpoints_for(&self, stores: u16) -> CheckpointConfig {
+        let share = (NODE_CHECKPOINT_RATE_DEFAULT / u64::from(stores)).min(CHECKPOINT_RATE_DEFAULT);
+        CheckpointConfig {
+            log_bytes: self.checkpoint_log_bytes,
+            bytes_per_second: self.checkpoint_rate.unwrap_or(share),
+        }
+    }
+
+    /// The shape that a new data directory gets on this machine.
+    #[must_use]
+    pub fn new_shape(&self) -> Shape {
+        self.shape_on(Machine::read(&self.data_dir))
+    }
+
+    pub(super) fn shape_on(&self, machine: Machine) -> Shape {
+        let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
+        // The log is kept from the older of two checkpoints on.
+        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(WAL_SEGMENTS_MIN * segment_bytes);
+        let stores = machine.stores_that_fit(log_bytes);
+        self.shape.or_stores(if self.is_first_try { stores.min(FIRST_TRY_STORES_MAX) } else { stores })
+    }
+
+    /// A line that says how to use all cores, if the default has given a new node fewer stores.
+    #[must_use]
+    pub fn advice_on_stores(&self, stores: u16) -> Option<String> {
+        let cores = Machine::read(&self.data_dir).stores_for_cores();
+        (self.shape.stores.is_none() && stores < cores)
+            .then(|| format!("for one store on each core, start with --stores {cores} and an empty --data-dir"))
     }
 }
 
@@ -163,27 +206,16 @@ impl SettingSource {
 }
 
 impl RequestedShape {
-    /// The shape of a new node: by default as many stores as suit the cores that this process may use, and two shards
-    /// for each store. A container may see all cores, but have a quota for the time of a few.
+    /// The shape of a new node: by default with this many stores, and two shards for each store.
     #[must_use]
-    pub fn or_default(self) -> Shape {
-        let cores = || {
-            let time = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
-            stores_for(executors::allowed_cores().len().min(time))
-        };
-        let stores = self.stores.unwrap_or_else(cores);
+    pub fn or_stores(self, stores: u16) -> Shape {
+        let stores = self.stores.unwrap_or(stores);
         Shape {
             stores,
             shards: self.shards.unwrap_or_else(|| shards_for(1, stores)),
             segment_bytes: self.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT),
         }
     }
-}
-
-/// Default number of stores of a single server: one per core. But two stores on two cores are slower than one for single
-/// increments, because the kernel and the clients need a core, too, and because fewer increments share a log write.
-fn stores_for(cores: usize) -> u16 {
-    if cores <= 2 { 1 } else { cores.min(STORES_MAX) as u16 }
 }
 
 /// Format of the log.
@@ -193,14 +225,4 @@ pub enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::runtime::config::settings::*;
-
-    #[test]
-    fn small_machines_get_one_store() {
-        assert_eq!([1, 2, 3, 8, 100_000].map(stores_for), [1, 1, 3, 8, STORES_MAX as u16]);
-    }
 }

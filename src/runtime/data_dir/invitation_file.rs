@@ -50,6 +50,9 @@ pub(crate) struct InvitationFile {
     expires_unix_seconds: u64,
     /// Addresses of the cluster for clients.
     contacts: Vec<String>,
+    /// The number of stores of the inviting node. Programs below its format level refuse the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stores: Option<u16>,
     /// The certificate of the cluster's CA, if `cluster` has no secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ca: Option<String>,
@@ -98,6 +101,7 @@ impl InvitationFile {
             mac,
             expires_unix_seconds: expires.0,
             contacts,
+            stores: (node.level >= FormatLevel::INVITER_STORES).then_some(node.shape.stores),
             ca,
             sealed: new.map(|new| SealedSecrets::seal(secrets, new, number)),
             cluster,
@@ -139,6 +143,11 @@ impl InvitationFile {
     /// The cluster that it invites to.
     pub(crate) fn cluster(&self) -> ClusterId {
         ClusterId(self.cluster.cluster)
+    }
+
+    /// The number of stores of the inviting node. If the file does not have it, that of the largest founding node.
+    pub(crate) fn stores(&self) -> u16 {
+        self.stores.or_else(|| self.cluster.nodes.iter().map(|node| node.stores).max()).unwrap_or(1).max(1)
     }
 
     /// Its random number.
@@ -242,6 +251,16 @@ mod tests {
         let (clients, peers) = ("db4:7400".into(), "db4:8400".into());
         let own = ClusterMember { node: NodeId(0), stores: 5, clients, peers, met: None };
         file.node(JoinProof(7), own, 32 << 20, None).expect("possible")
+    }
+
+    #[test]
+    fn an_invitation_names_the_stores_of_its_node_unless_older_programs_may_read_it() {
+        for (level, stores) in [(FormatLevel::INVITER_STORES, 7), (FormatLevel::NEW_SECRET, 2)] {
+            let mut inviting = founder(&["db1"], level);
+            inviting.shape.stores = 7;
+            let file = InvitationFile::new(&inviting, Vec::new(), None, None).expect("random numbers");
+            assert_eq!(InvitationFile::parse(file.to_text().as_bytes()).expect("whole").stores(), stores);
+        }
     }
 
     #[test]

@@ -109,7 +109,8 @@ pub enum NodeError {
         run `dkc-server rebuild` on a node of a cluster, and `dkc-server salvage` on a single server", path = .path.display())]
     MissingStore { path: PathBuf },
     #[error("{requested} does not match {directory}, which was formatted with {found}; set it to {found}, or \
-        choose another --data-dir", directory = .directory.display())]
+        choose another --data-dir. To change it and keep the counts, restore a backup into a new data directory, or in a \
+        cluster let a new node join and decommission the old node", directory = .directory.display())]
     OtherShape { directory: PathBuf, requested: String, found: u64 },
 }
 
@@ -120,8 +121,8 @@ impl From<FileError> for NodeError {
 }
 
 impl Node {
-    /// Reads the node file of a locked data directory. Formats the directory if it is new; the second value
-    /// tells whether it was.
+    /// Reads the node file of a locked data directory. Formats the directory if it is new, with one store unless
+    /// more are requested; the second value tells whether it was.
     ///
     /// # Errors
     /// If the directory is not a data directory, is damaged, or was formatted with another shape than `requested`.
@@ -131,7 +132,7 @@ impl Node {
             return Ok((node, false));
         }
         refuse_foreign_entries(directory)?;
-        let node = Node::random(requested.or_default())?;
+        let node = Node::random(requested.or_stores(1))?;
         node.save(directory)?;
         Ok((node, true))
     }
@@ -186,7 +187,7 @@ impl Node {
             cluster_state: Arc::default(),
             controller_poll_micros: CONTROLLER_POLL_MICROS,
             wal: WalConfig { keeps_all: config.keep_log, ..WalConfig::with_segments_of(shape.segment_bytes) },
-            checkpoints: config.checkpoints,
+            checkpoints: config.checkpoints_for(shape.stores),
             scrub_every_micros: config.scrub_every_micros,
             election_micros: config.election_micros,
             page_keys_max: PAGE_KEYS_MAX,

@@ -207,7 +207,7 @@ impl BufferedSocket {
         self.seal()?;
         self.registration.release(self.stream.as_fd());
         let unsent = self.queue.split_off(self.sent);
-        Ok(MovedSocket { stream: self.stream, tunnel: self.tls.map(|tls| tls.tunnel), unsent })
+        Ok(MovedSocket { stream: self.stream, tunnel: self.tls.map(|tls| tls.tunnel), unsent, place: None })
     }
 
     /// Goes on with a socket that another store has released. Errors as for [`BufferedSocket::new`].

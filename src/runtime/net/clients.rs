@@ -19,6 +19,7 @@ use crate::redis;
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
+use crate::runtime::reactor::places::{ClientPlaces, Place};
 use crate::runtime::reactor::source::{LingeringId, Source};
 use crate::store::peer::admission::PortSecurity;
 use crate::tls::is_tls;
@@ -37,6 +38,8 @@ const REPLY_BYTES_AT_ONCE: usize = 32 << 10;
 const LINGER_MICROS_MAX: u64 = 1_000_000;
 /// How many connections beyond the limit are held for a moment, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
+/// How many connections a store closes in one loop iteration if the node has too many.
+const TURN_REVOCATIONS_MAX: usize = 64;
 /// How many inputs a store handles in one loop iteration, so that no kind of input starves another.
 const TURN_INPUTS_MAX: usize = 512;
 /// How many bytes of requests a store reads in one loop iteration, give or take one receive. The log is written at the
@@ -129,6 +132,7 @@ struct Intake {
 pub struct Clients {
     inbox: Rc<Inbox>,
     limits: ClientLimits,
+    places: Arc<ClientPlaces>,
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Connections with replies to send at the end of the turn.
@@ -149,7 +153,7 @@ pub struct Clients {
     /// Connections that have sent nothing yet, or have not logged in to a secure port; the oldest first.
     evictable: BTreeSet<(Micros, ConnectionId)>,
     /// Closed connections whose clients may still read the last reply, and until when. The oldest has the lowest id.
-    lingering: BTreeMap<LingeringId, (Micros, BufferedSocket)>,
+    lingering: BTreeMap<LingeringId, (Micros, BufferedSocket, Place)>,
     last_lingering: u64,
 }
 
@@ -157,6 +161,8 @@ pub struct Clients {
 struct Slot {
     generation: u32,
     connection: Option<Connection>,
+    /// It has one while it has a connection.
+    place: Option<Place>,
 }
 
 impl Slot {
@@ -175,6 +181,7 @@ impl Clients {
     pub fn new(
         inbox: Rc<Inbox>,
         limits: ClientLimits,
+        places: Arc<ClientPlaces>,
         store: StoreId,
         redis_shared: Arc<RedisShared>,
         security: Arc<Security>,
@@ -182,6 +189,7 @@ impl Clients {
         Clients {
             inbox,
             limits,
+            places,
             slots: Vec::new(),
             free: Vec::new(),
             dirty: Vec::new(),
@@ -235,7 +243,7 @@ impl Clients {
     /// still has to log in, or else it is refused.
     pub fn admit(&mut self, now: Micros, stream: TcpStream, gateway: &mut Gateway) {
         self.redis.count_connection();
-        self.add(now, MovedSocket { stream, tunnel: None, unsent: Vec::new() }, gateway);
+        self.add(now, MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None }, gateway);
     }
 
     /// Accepts a connection that another store has accepted, with what the client has sent.
@@ -256,25 +264,34 @@ impl Clients {
 
     /// Gives up a connection that another store will serve. Returns the socket, and what the client has sent.
     pub fn release(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(MovedSocket, Vec<u8>)> {
-        let connection = self.free_slot(id, gateway)?;
+        let (connection, place) = self.free_slot(id, gateway)?;
         let received = connection.unfinished.bytes().to_vec();
-        Some((connection.into_socket().release().ok()?, received))
+        Some((MovedSocket { place: Some(place), ..connection.into_socket().release().ok()? }, received))
     }
 
-    fn add(&mut self, now: Micros, socket: MovedSocket, gateway: &mut Gateway) -> Option<ConnectionId> {
+    fn add(&mut self, now: Micros, mut socket: MovedSocket, gateway: &mut Gateway) -> Option<ConnectionId> {
         // It fails if the client has reset the connection already.
         let address = socket.stream.peer_addr().unwrap_or(([0; 4], 0).into());
-        if self.count() >= self.limits.connections
+
+        // A connection that has moved here has its place in the node, and needs only a slot of this store.
+        let is_node_short = socket.place.is_none() && self.places.must_evict(self.evictable.len());
+        if (is_node_short || self.count() >= self.limits.connections)
             && let Some((_, oldest)) = self.evictable.pop_first()
         {
             self.end(now, oldest, gateway);
         }
-        let is_refused = self.count() >= self.limits.connections;
         if self.count() >= self.limits.connections + REFUSED_CONNECTIONS_MAX {
             return None;
         }
+
+        // Without any place the socket is closed at once, and the client gets no reason.
+        let has_slot = self.count() < self.limits.connections;
+        let served = || has_slot.then(|| self.places.take_served()).flatten();
+        let place = socket.place.take().or_else(served).or_else(|| self.places.take_refused())?;
+        let is_refused = !has_slot || !place.is_served();
+
         let index = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(Slot { generation: 0, connection: None });
+            self.slots.push(Slot { generation: 0, connection: None, place: None });
             self.slots.len() as u32 - 1
         });
         let slot = &mut self.slots[index as usize];
@@ -287,6 +304,7 @@ impl Clients {
                 return None;
             }
         };
+        slot.place = Some(place);
         let connection = slot.connection.insert(Connection::new(
             now,
             socket,
@@ -407,14 +425,14 @@ impl Clients {
     /// When to call [`close_timed_out`](Clients::close_timed_out).
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
-        let lingering = self.lingering.first_key_value().map(|(_, (until, _))| *until);
+        let lingering = self.lingering.first_key_value().map(|(_, (until, ..))| *until);
         self.timeout_checks.first().map(|&(check_at, _)| check_at).into_iter().chain(lingering).min()
     }
 
     /// Checks the connections whose time has come, and closes those that have timed out. Each one is checked twice: if
     /// this process was suspended for a while, bytes that the client has sent meanwhile are still on their way.
     pub fn close_timed_out(&mut self, now: Micros, gateway: &mut Gateway) {
-        while self.lingering.first_key_value().is_some_and(|(_, (until, _))| *until <= now) {
+        while self.lingering.first_key_value().is_some_and(|(_, (until, ..))| *until <= now) {
             self.lingering.pop_first();
         }
         for _ in 0..TURN_TIMEOUT_CHECKS_MAX {
@@ -462,6 +480,22 @@ impl Clients {
             if let Some(connection) = connection_mut(&mut self.slots, id) {
                 mark_dirty(&mut self.dirty, id, connection, true);
             }
+        }
+    }
+
+    /// Closes connections while the node has more than its places. It has fewer places when its cluster has grown.
+    pub fn close_excess(&mut self, gateway: &mut Gateway) {
+        if !self.places.is_overfull() {
+            return;
+        }
+        let slots = self.slots.iter_mut().enumerate().rev();
+        let revoked = slots.filter_map(|(index, slot)| slot.place.as_mut()?.revoke().then(|| slot.id(index as u32)));
+        for id in revoked.take(TURN_REVOCATIONS_MAX).collect::<Vec<_>>() {
+            if connection_mut(&mut self.slots, id).is_some_and(|connection| connection.state == ConnectionPhase::Open) {
+                let text = "too many connections: the node needs their file descriptors for new nodes; try again later";
+                self.close(id, ErrorCode::Overloaded, text, gateway);
+            }
+            self.inbox.wake(Source::Continue);
         }
     }
 
@@ -542,20 +576,20 @@ impl Clients {
 
     /// Ends a closed connection.
     fn end(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) {
-        let Some(connection) = self.free_slot(id, gateway) else { return };
+        let Some((connection, place)) = self.free_slot(id, gateway) else { return };
         let (state, mut socket) = (connection.state, connection.into_socket());
         if matches!(state, ConnectionPhase::Closing | ConnectionPhase::Finishing) {
             socket.close_tls();
         }
         if state == ConnectionPhase::Closing {
-            self.linger(now, socket);
+            self.linger(now, socket, place);
         }
     }
 
     /// Frees the slot of a connection.
-    fn free_slot(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<Connection> {
+    fn free_slot(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(Connection, Place)> {
         let slot = &mut self.slots[slot_index(id)];
-        let connection = slot.connection.take()?;
+        let (connection, place) = slot.connection.take().zip(slot.place.take())?;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
         self.reply_bytes -= connection.reply_bytes();
@@ -568,25 +602,25 @@ impl Clients {
             self.security.count_anonymous();
         }
         gateway.disconnect(id);
-        Some(connection)
+        Some((connection, place))
     }
 
     /// Closes our side, and waits a moment for the client to read what was sent and to close its own.
-    fn linger(&mut self, now: Micros, socket: BufferedSocket) {
+    fn linger(&mut self, now: Micros, socket: BufferedSocket, place: Place) {
         if self.lingering.len() >= LINGERING_CONNECTIONS_MAX || socket.stream().shutdown(Shutdown::Write).is_err() {
             return;
         }
         self.last_lingering += 1;
         let id = LingeringId(self.last_lingering);
         socket.set_source(Source::Lingering(id));
-        self.lingering.insert(id, (now.plus(LINGER_MICROS_MAX), socket));
+        self.lingering.insert(id, (now.plus(LINGER_MICROS_MAX), socket, place));
         // What has come already is not reported again.
         self.visit_lingering(id);
     }
 
     /// Handles a closed connection that can be read.
     pub fn visit_lingering(&mut self, id: LingeringId) {
-        match self.lingering.get_mut(&id).map(|(_, socket)| socket.discard()) {
+        match self.lingering.get_mut(&id).map(|(_, socket, _)| socket.discard()) {
             Some(Received::Some) => self.inbox.wake_deferred(Source::Lingering(id)),
             Some(Received::End | Received::Broken) => drop(self.lingering.remove(&id)),
             Some(Received::Nothing) | None => {}

@@ -249,7 +249,7 @@ impl Connection {
             match is_redis {
                 true => self.replies().extend_from_slice(b"-ERR max number of clients reached\r\n"),
                 false => {
-                    let text = "too many connections; connect to another store, or try again later";
+                    let text = "too many connections; connect to another store or node, or try again later";
                     Encoder::new().error(self.replies(), 0, ErrorCode::Overloaded, text);
                 }
             }

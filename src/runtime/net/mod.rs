@@ -14,6 +14,7 @@
 //! - **Backpressure.** A connection with too many unanswered requests or too many bytes of replies is not read until
 //!   there are fewer; TCP's flow control then slows the client down. A client whose replies or partial frames take too
 //!   much of the store's memory is disconnected.
+//! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors (`reactor/places.rs`).
 //! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being idle
 //!   ([`ClientLimits`](crate::runtime::config::ClientLimits)). Each connection computes its next timeout from its
 //!   state. The store keeps one ordered entry per connection, with the time at which to check it. The entry moves only

@@ -1,5 +1,6 @@
 //! Client connections over real sockets, with a gateway whose parts the test answers.
 
+mod places;
 mod redis;
 mod security;
 
@@ -17,6 +18,7 @@ use crate::runtime::config::ClientLimits;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
+use crate::runtime::reactor::places::ClientPlaces;
 use crate::runtime::reactor::source::Source;
 use crate::sessions::token::SessionSecret;
 use crate::store::part::{PartAnswer, PartReply, PartRequest};
@@ -64,9 +66,20 @@ fn serve(
     server.join().expect("the server ends");
 }
 
+/// The places of a node with two stores.
+fn places(served: usize, refused: usize) -> Arc<ClientPlaces> {
+    let places = ClientPlaces::new(2);
+    places.resize(served, refused);
+    places
+}
+
 fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
+    open_port_with(inbox, limits, places(1_000, 1_000))
+}
+
+fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPlaces>) -> Clients {
     let (redis_shared, security) = (Arc::new(RedisShared::new(1)), Security::for_tests(PortSecurity::Open));
-    Clients::new(inbox.clone(), limits, StoreId(0), redis_shared, security)
+    Clients::new(inbox.clone(), limits, places, StoreId(0), redis_shared, security)
 }
 
 fn gateway(now: Micros) -> Gateway {

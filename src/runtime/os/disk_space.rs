@@ -1,7 +1,7 @@
 //! The size and the free space of a file system.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +27,19 @@ impl DiskSpace {
         let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
         Ok(DiskSpace { free_bytes: bytes(status.f_bavail), total_bytes: bytes(status.f_blocks) })
     }
+}
+
+/// A directory, or its nearest ancestor that exists, without symbolic links.
+pub(crate) fn existing_directory(directory: &Path) -> PathBuf {
+    let absolute = path::absolute(directory).unwrap_or_else(|_| directory.into());
+    let existing = absolute.ancestors().find_map(|directory| directory.canonicalize().ok());
+    existing.unwrap_or(absolute)
+}
+
+/// The free space for a directory that may not exist yet. `None` if the file system does not tell.
+pub(crate) fn free_bytes_for(directory: &Path) -> Option<u64> {
+    let space = DiskSpace::of(&existing_directory(directory)).ok()?;
+    (space.total_bytes > 0).then_some(space.free_bytes)
 }
 
 /// Measures a file system on a thread of its own, so that health checks still get a reply when the disk hangs.

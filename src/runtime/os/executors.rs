@@ -1,10 +1,10 @@
-//! The executors: one thread per store, each pinned to a core if there are at least as many stores as cores.
+//! The executors: one thread per store, pinned as `cores.rs` says.
 //!
 //! The store's driver is the one task of its executor, and sleeps in epoll itself (`epoll.rs`). Waking up through
 //! glommio takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
 //! although a task is ready. The work that does wait in glommio has an executor of its own (`tasks.rs`).
 //!
-//! glommio needs io_uring. Without it, the driver runs on the plain thread.
+//! glommio needs io_uring and locked memory. Without them, the driver runs on the plain thread.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -30,54 +30,35 @@ pub enum IoMode {
     Threads,
 }
 
-/// The cores that this process may run on. Empty if the kernel does not tell.
-#[must_use]
-pub fn allowed_cores() -> Vec<usize> {
-    let allowed = rustix::thread::sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
-    (0..CpuSet::MAX_CPU).filter(|&core| allowed.is_set(core)).collect()
-}
-
-/// The cores to pin this many stores to: all cores, if each gets a store. With fewer stores the result
-/// is empty, and the kernel places the threads: other processes may want the same cores, such as other
-/// nodes on this machine, which would choose them the same way.
-#[must_use]
-pub fn cores_for(stores: usize) -> Vec<usize> {
-    let mut cores = allowed_cores();
-    if stores < cores.len() {
-        cores.clear();
-    }
-    cores
-}
-
-/// Starts the thread of a store, pinned to one of `cores` if there are any; with fewer cores than
-/// stores, several stores share one. The thread runs the future that `body` makes. An error of it or of
-/// the executor goes to `failed`.
+/// Starts the thread of a store, pinned to `cpus` if there are any. The thread runs the future that `body` makes. An error
+/// of the future or of the executor goes to `failed`.
 ///
 /// # Errors
 /// If the thread cannot be started.
 pub fn spawn<F>(
     store: StoreId,
     mode: IoMode,
-    cores: &[usize],
+    cpus: Vec<usize>,
     body: F,
     failed: impl FnOnce(String) + Send + 'static,
 ) -> io::Result<JoinHandle<()>>
 where
     F: AsyncFnOnce() -> Result<(), String> + Send + 'static,
 {
-    let core = cores.get(usize::from(store.0) % cores.len().max(1)).copied();
     std::thread::Builder::new().name(format!("store-{store}")).spawn(move || {
-        if let Err(text) = run(mode, core, body) {
+        if let Err(text) = run(mode, &cpus, body) {
             failed(text);
         }
     })
 }
 
-fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, core: Option<usize>, body: F) -> Result<(), String> {
-    if let Some(core) = core {
-        pin(core);
+fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, cpus: &[usize], body: F) -> Result<(), String> {
+    // The executor comes first: it starts a helper thread, which would inherit the store's core.
+    let executor = executor(mode, PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))?;
+    if !cpus.is_empty() {
+        pin(cpus);
     }
-    match executor(mode, PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))? {
+    match executor {
         Some(executor) => executor.run(body()),
         None => futures_lite::future::block_on(body()),
     }
@@ -104,37 +85,36 @@ pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Opti
     }
 }
 
-/// Pins this thread to a core. If that fails, the store is only slower.
-fn pin(core: usize) {
-    let mut cores = CpuSet::new();
-    cores.set(core);
-    if let Err(error) = rustix::thread::sched_setaffinity(None, &cores) {
-        tracing::warn!(core, %error, "cannot pin a store's thread to its core");
+/// Pins this thread. If that fails, the store is only slower.
+fn pin(cpus: &[usize]) {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|&cpu| set.set(cpu));
+    if let Err(error) = rustix::thread::sched_setaffinity(None, &set) {
+        tracing::warn!(?cpus, %error, "cannot pin a store's thread to its core");
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::runtime::os::cores::allowed_cpus;
     use crate::runtime::os::executors::*;
     use std::sync::mpsc;
 
     #[test]
-    fn stores_take_turns_over_the_cores_they_may_use() {
-        let cores = allowed_cores();
-        assert!(!cores.is_empty() && cores_for(cores.len()) == cores && cores_for(cores.len() - 1).is_empty());
-        for store in 0..3 {
+    fn a_store_runs_on_the_cpus_that_it_gets_or_on_all() {
+        let all = allowed_cpus();
+        let last = all[all.len() - 1..].to_vec();
+        for (cpus, expected) in [(last.clone(), last), (Vec::new(), all)] {
             let (sender, receiver) = mpsc::channel();
             let body = async move || {
                 sender
-                    .send((allowed_cores(), std::thread::current().name().map(String::from)))
+                    .send((allowed_cpus(), std::thread::current().name().map(String::from)))
                     .expect("the test listens");
                 Ok(())
             };
-            let thread = spawn(StoreId(store), IoMode::Auto, &cores, body, |text| panic!("{text}")).expect("a thread");
+            let thread = spawn(StoreId(3), IoMode::Auto, cpus, body, |text| panic!("{text}")).expect("a thread");
             thread.join().expect("it ends");
-            let (pinned, name) = receiver.recv().expect("it ran");
-            assert_eq!(pinned, [cores[usize::from(store) % cores.len()]]);
-            assert_eq!(name, Some(format!("store-{store}")));
+            assert_eq!(receiver.recv().expect("it ran"), (expected, Some("store-3".into())));
         }
     }
 
@@ -142,7 +122,8 @@ mod tests {
     fn a_failure_is_told() {
         let (sender, receiver) = mpsc::channel();
         let failed = move |text| sender.send(text).expect("the test listens");
-        let thread = spawn(StoreId(0), IoMode::Threads, &[], async || Err("no disk".into()), failed).expect("a thread");
+        let thread =
+            spawn(StoreId(0), IoMode::Threads, Vec::new(), async || Err("no disk".into()), failed).expect("a thread");
         thread.join().expect("it ends");
         assert_eq!(receiver.recv(), Ok("no disk".into()));
     }

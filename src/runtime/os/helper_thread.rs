@@ -24,18 +24,22 @@ pub(crate) fn spawn<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::os::executors::{self, IoMode, allowed_cores};
+    use crate::runtime::os::cores::allowed_cpus;
+    use crate::runtime::os::executors::{self, IoMode};
     use crate::types::ids::StoreId;
 
     #[test]
     fn a_helper_may_use_all_cores_and_its_store_stays_pinned() {
-        let cores = allowed_cores();
+        let cores = allowed_cpus();
         let expected = cores.clone();
         let body = async move || {
-            assert_eq!(spawn("helper", allowed_cores).unwrap().join().unwrap(), expected);
-            assert_eq!(allowed_cores(), expected[..1]);
+            assert_eq!(spawn("helper", allowed_cpus).unwrap().join().unwrap(), expected);
+            assert_eq!(allowed_cpus(), expected[..1]);
             Ok(())
         };
-        executors::spawn(StoreId(0), IoMode::Threads, &cores, body, |text| panic!("{text}")).unwrap().join().unwrap();
+        executors::spawn(StoreId(0), IoMode::Threads, cores[..1].to_vec(), body, |text| panic!("{text}"))
+            .unwrap()
+            .join()
+            .unwrap();
     }
 }

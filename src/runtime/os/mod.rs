@@ -1,6 +1,7 @@
 //! Thin layers over the operating system: clocks, threads, memory, signals, systemd and file systems.
 
 pub mod clock;
+pub mod cores;
 pub mod disk_space;
 pub(crate) mod durable_directory;
 pub mod executors;

@@ -22,6 +22,7 @@ use crate::gateway::GatewayMessage;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
+use crate::runtime::reactor::places::Place;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
 use crate::store::scrub::{ScrubReport, ScrubTarget};
@@ -106,6 +107,8 @@ pub struct MovedSocket {
     pub tunnel: Option<Tunnel>,
     /// Bytes that have to be sent first, as they are.
     pub unsent: Vec<u8>,
+    /// Its place among the connections of the node, if it has one already.
+    pub place: Option<Place>,
 }
 
 /// The mailbox of one store.

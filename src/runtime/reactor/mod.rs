@@ -8,4 +8,5 @@ pub mod mailbox;
 pub mod mesh;
 pub mod metrics;
 pub(crate) mod phase;
+pub mod places;
 pub mod source;

@@ -2,6 +2,7 @@
 //! says how to fix it.
 
 use std::io;
+use std::path::PathBuf;
 
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -10,17 +11,12 @@ use thiserror::Error;
 use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::os::executors::IoMode;
 use crate::types::disk_io::DiskIo;
-use crate::types::limits::{
-    EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, LINGERING_CONNECTIONS_MAX, STORE_CACHE_BYTES_MAX,
-};
+use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, STORE_CACHE_BYTES_MAX};
 
-/// Maximum number of connections between two stores: each side opens one for each lane.
-const LINK_FILES: usize = 6;
-/// File descriptors that a store needs besides its connections: io_urings, events, the log.
-const STORE_FILES: usize = 64;
-/// The limit of open files is only raised when the server starts. So there is room for links to as many stores again as
-/// the other nodes have now, and to no fewer than these.
-const JOINING_STORES_MIN: usize = 64;
+/// Locked memory of a disk's ring, at most.
+const RING_LOCKED_BYTES: u64 = 16 << 10;
+/// Locked memory of a glommio executor: three rings, and the buffers that each of them registers.
+const EXECUTOR_LOCKED_BYTES: u64 = 3 * (RING_LOCKED_BYTES + EXECUTOR_IO_BYTES as u64);
 /// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and never starts if that fails.
 const SPARE_LOCKED_BYTES: u64 = 256 << 10;
 /// Memory that a server needs under moderate load, besides its counters and the caches of its stores.
@@ -59,6 +55,12 @@ pub enum CheckError {
          `ulimit -n {suggested}`, or LimitNOFILE={suggested} in a systemd unit"
     )]
     Files { allowed: u64, needed: u64, suggested: u64 },
+    #[error(
+        "the disk of {} has {} MiB free, and the logs need {} MiB; free space, or choose fewer --stores or a smaller \
+         --wal-segment",
+        directory.display(), free >> 20, needed >> 20
+    )]
+    DiskSpace { directory: PathBuf, free: u64, needed: u64 },
 }
 
 /// The disk back ends of a node.
@@ -102,53 +104,27 @@ pub fn uring_back_ends(stores: u16) -> Result<Vec<BackEnd>, CheckError> {
     }
 }
 
-/// Checks the limit of open files for a server with this many stores, which connect to `others` stores of other nodes;
-/// `None` if no other node can connect to it. Raises the soft limit as far as allowed. Returns how many of the wanted
-/// connections of clients each store can have.
-pub(crate) fn open_files(stores: u16, others: Option<usize>, connections: usize) -> Result<usize, CheckError> {
-    let own = STORE_FILES + LINK_FILES * others.unwrap_or_default();
-    let room = others.map_or(0, |others| LINK_FILES * others.max(JOINING_STORES_MIN));
-    Ok(files(u64::from(stores), own as u64, room as u64, connections as u64)? as usize)
-}
-
-/// Executors register buffers with io_uring. These count as locked memory, and an executor does not start with less
-/// than a minimum.
+/// Checks the locked memory that io_uring needs: for the rings of the disks, and for the background executor. Raises the
+/// limit as far as allowed, so that the stores may have executors, too.
 pub(crate) fn locked_memory(stores: u64) -> Result<(), CheckError> {
-    let limit_for = |executors: u64| (executors * 3 * EXECUTOR_IO_BYTES as u64).max(EXECUTOR_MEMLOCK_BYTES_MIN);
-    let needed = limit_for(stores);
-    // The background executor gets its share if the limit allows. It also works without registered buffers.
-    let allowed = raise(Resource::Memlock, limit_for(stores + 1));
+    let needed = (stores * RING_LOCKED_BYTES + SPARE_LOCKED_BYTES).max(EXECUTOR_MEMLOCK_BYTES_MIN);
+    let allowed = raise(Resource::Memlock, locked_bytes_with_executors(stores));
     if allowed < needed { Err(CheckError::LockedMemory { allowed, needed }) } else { Ok(()) }
 }
 
-/// Each connection needs a file descriptor, and so does a refused one until it has read the reason. If there are too
-/// few for all connections, this only warns. A store then refuses connections with an error when the process runs out
-/// of descriptors, and does not leave clients waiting in the kernel; only if several stores are full at the same time,
-/// clients do wait there.
-///
-/// Each store needs `own` descriptors now, and up to `room` more when other nodes join. Clients get what is left.
-fn files(stores: u64, own: u64, room: u64, connections: u64) -> Result<u64, CheckError> {
-    let needed = stores * own;
-    let reserved = stores * (LINGERING_CONNECTIONS_MAX as u64 + room);
-    let suggested = needed + reserved + stores * connections;
-    let allowed = raise(Resource::Nofile, suggested);
-    if allowed < needed {
-        return Err(CheckError::Files { allowed, needed, suggested });
-    }
-    let possible = (allowed - needed).saturating_sub(reserved).max(1);
-    if possible < stores * connections {
-        tracing::warn!(
-            files = allowed,
-            connections = possible,
-            wanted = stores * connections,
-            "the file limit allows fewer connections than the configuration; raise it with ulimit -n or LimitNOFILE"
-        );
-    }
-    Ok(possible.min(connections))
+fn locked_bytes_with_executors(stores: u64) -> u64 {
+    (stores * (RING_LOCKED_BYTES + EXECUTOR_LOCKED_BYTES) + SPARE_LOCKED_BYTES).max(EXECUTOR_MEMLOCK_BYTES_MIN)
+}
+
+/// Whether the threads of the stores run on glommio, if the node's other threads use `mode`. A store does no I/O through its
+/// executor. So if the limit is too low for all, none takes the locked memory that other processes of the user may need.
+pub(crate) fn executors_of_stores(mode: IoMode, stores: u16) -> IoMode {
+    let allowed = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
+    if allowed < locked_bytes_with_executors(stores.into()) { IoMode::Threads } else { mode }
 }
 
 /// Raises a limit to `wanted`, or as far as allowed, and returns what it is then.
-fn raise(resource: Resource, wanted: u64) -> u64 {
+pub(super) fn raise(resource: Resource, wanted: u64) -> u64 {
     let limit = getrlimit(resource);
     let current = limit.current.unwrap_or(u64::MAX);
     if current >= wanted {
@@ -205,7 +181,6 @@ mod tests {
 
     #[test]
     fn this_machine_can_run_a_small_server() {
-        open_files(2, Some(4), 100).expect("enough files");
         assert_eq!(back_ends(IoMode::Auto, 2).expect("it falls back").of_stores.len(), 2);
     }
 

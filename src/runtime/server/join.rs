@@ -11,6 +11,8 @@
 use std::path::Path;
 
 use super::admission::{Admission, Applicant, Pause, Request};
+use super::descriptors::ClusterShape;
+use super::first_start;
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen, resolve};
@@ -68,11 +70,15 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
         let what = format!("the invitation {path} has expired; make another one with `dkc-server invite`");
         return Err(NodeError::Impossible(what).into());
     }
-    let shape = config.shape.or_default();
+    // A node with more stores than its peers would split the cluster's shards for ever, and lead most of them.
+    let shape = config.shape.or_stores(config.new_shape().stores.min(file.stores()));
     let own = ClusterMember { node: NodeId(0), stores: shape.stores, clients: wanted.at.clone(), peers, met: None };
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
     let node = file.node(random_proof()?, own, shape.segment_bytes, new.as_ref())?;
     node.check_shape(&config.data_dir, config.shape)?;
+    // The cluster may know the number of stores from the first request on, so it cannot be corrected later.
+    let cluster = ClusterShape::of(&node, &ClusterState::default());
+    first_start::check(&config.data_dir, &cluster, shape.log_bytes_min())?;
     node.format(&config.data_dir)?;
     Ok(node)
 }

@@ -56,10 +56,12 @@ pub(crate) fn print_startup_message(
         },
     );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+    let advice = is_new.then(|| config.advice_on_stores(node.shape.stores)).flatten();
+    let advice = advice.map_or_else(String::new, |advice| format!("           {advice}\n"));
     let shards = node.shape.shards as usize + nodes.splits().len();
     print_to_stdout(&format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  disk I/O {disk_io}\n  \
-         stores   {stores}, shards {shards}\n{member}  \
+         stores   {stores}, shards {shards}\n{advice}{member}  \
          admin    {admin}\n{try_it}ready {first}\n",
         version = env!("CARGO_PKG_VERSION"),
         data = Path::display(&data_dir),
@@ -68,6 +70,17 @@ pub(crate) fn print_startup_message(
         try_it = first_commands(&[first], config.security.of_port(first), &config.data_dir),
     ));
     tracing::info!(address = %first, stores = node.shape.stores, shards, %disk_io, "serving");
+}
+
+/// The lines of a command that has fixed a node's number of stores, and does not serve.
+pub(crate) fn fixed_stores(config: &Config, stores: u16) -> String {
+    let advice = config.advice_on_stores(stores).map_or_else(String::new, |advice| advice + "\n");
+    format!("{}\n{advice}", stores_line("this node", stores))
+}
+
+/// Says that a number of stores is fixed now.
+pub(crate) fn stores_line(subject: &str, stores: u16) -> String {
+    format!("{subject} has {stores} {}, which cannot be changed later", if stores == 1 { "store" } else { "stores" })
 }
 
 /// The number of this node, and how many nodes the cluster has, as far as this one knows.

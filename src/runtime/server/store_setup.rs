@@ -25,6 +25,7 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, ServerEvent};
 use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::mesh::Mesh;
+use crate::runtime::reactor::places::ClientPlaces;
 use crate::sessions::secrets::Secrets;
 use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
 use crate::store::peer::starts::StartHistory;
@@ -52,6 +53,7 @@ pub(super) struct StoreSetup {
     pub(super) slow_request_micros: u64,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
+    pub(super) places: Arc<ClientPlaces>,
     pub(super) redis_shared: Arc<RedisShared>,
     pub(super) mailboxes: Vec<Arc<Mailbox>>,
     pub(super) listener: TcpListener,
@@ -143,7 +145,14 @@ impl StoreSetup {
             mailbox: self.mailboxes[usize::from(id.0)].clone(),
             mesh: Mesh::new(id, self.mailboxes),
             links,
-            clients: Clients::new(inbox.clone(), self.clients, id, self.redis_shared, self.security.clone()),
+            clients: Clients::new(
+                inbox.clone(),
+                self.clients,
+                self.places,
+                id,
+                self.redis_shared,
+                self.security.clone(),
+            ),
             inbox,
             security: self.security,
             adopted: self.adopted,

@@ -6,9 +6,11 @@ use std::{fs, io};
 use rustix::process::{Resource, getrlimit};
 
 use super::finding::{Finding, show_bytes};
+use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory::process_limit;
 use crate::runtime::server::checks::{self, BackEnds, CheckError};
+use crate::runtime::server::descriptors::{ClusterShape, DescriptorBudget};
 
 const HUGE_PAGES_FILE: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 const CLOCK_SOURCE_FILE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
@@ -47,15 +49,21 @@ pub(super) fn disk_io(mode: IoMode, stores: u16) -> Finding {
     }
 }
 
-pub(super) fn open_files(stores: u16, others: Option<usize>, wanted: usize) -> Finding {
-    match checks::open_files(stores, others, wanted) {
-        Ok(possible) if possible < wanted => Finding::Warning(format!(
-            "the limit allows {possible} client connections, not {wanted} per store; raise it with `ulimit -n` or \
-             LimitNOFILE, or lower --connections-max"
-        )),
-        Ok(possible) => Finding::Passed(format!("a store can have {possible} client connections")),
+pub(super) fn open_files(cluster: &ClusterShape, connections: usize) -> Finding {
+    match DescriptorBudget::claim(cluster, connections).check() {
+        Ok(budget) => budget.warning().map_or_else(
+            || Finding::Passed(format!("the node can have {} client connections", budget.connections())),
+            Finding::Warning,
+        ),
         Err(error) => Finding::failed(error),
     }
+}
+
+pub(super) fn cores(stores: u16) -> Finding {
+    let cores = Cores::allowed();
+    let is_pinned = cores.of_stores(stores.into()).iter().all(|cpus| !cpus.is_empty());
+    let placement = if is_pinned { "pinned" } else { "not pinned, because they are fewer" };
+    Finding::Passed(format!("physical cores: {}; stores: {stores}, {placement}", cores.count()))
 }
 
 pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {

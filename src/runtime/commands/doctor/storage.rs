@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{self, Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags, fcntl_setfl};
@@ -15,8 +15,6 @@ use crate::runtime::os::disk_space::DiskSpace;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::AlignedBuffer;
 
-/// The log files that each store creates at its first start.
-const SEGMENTS_MIN: u64 = 3;
 /// Less free space gets a warning, in percent. The alert `DkcDiskSpaceLow` has the same limit.
 const FREE_PERCENT_MIN: u64 = 10;
 /// The disk is measured with this many writes, or for this long if that is shorter.
@@ -24,13 +22,6 @@ const WRITES_MAX: usize = 500;
 const MEASURE_TIME_MAX: Duration = Duration::from_secs(2);
 /// A higher p99 gets a warning.
 const WRITE_P99_MAX: Duration = Duration::from_millis(10);
-
-/// The data directory, or its nearest ancestor that exists, without symbolic links.
-pub(super) fn existing_directory(data_dir: &Path) -> PathBuf {
-    let absolute = path::absolute(data_dir).unwrap_or_else(|_| data_dir.into());
-    let existing = absolute.ancestors().find_map(|directory| directory.canonicalize().ok());
-    existing.unwrap_or(absolute)
-}
 
 /// A mounted file system.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,7 +83,7 @@ pub(super) fn mount_options(mount: &Mount) -> Finding {
 
 /// `new_node` is the shape of a node that has no log yet.
 pub(super) fn space(directory: &Path, new_node: Option<Shape>) -> Finding {
-    let log_bytes = new_node.map_or(0, |shape| u64::from(shape.stores) * SEGMENTS_MIN * shape.segment_bytes);
+    let log_bytes = new_node.map_or(0, Shape::log_bytes_min);
     match DiskSpace::of(directory) {
         Ok(space) => judge_space(space, log_bytes),
         Err(error) => Finding::Failed(format!("cannot measure {}: {error}; check the disk", directory.display())),

@@ -20,7 +20,7 @@ pub(super) fn sockets() -> (TcpStream, TcpStream) {
 }
 
 pub(super) fn moved(stream: TcpStream) -> MovedSocket {
-    MovedSocket { stream, tunnel: None, unsent: Vec::new() }
+    MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None }
 }
 
 #[test]

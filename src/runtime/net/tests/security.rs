@@ -28,7 +28,14 @@ impl SecureStore {
         let (inbox, security) =
             (Rc::new(Inbox::new().expect("a descriptor")), Security::for_tests(PortSecurity::Secure));
         SecureStore {
-            clients: Clients::new(inbox.clone(), limits, StoreId(0), Arc::new(RedisShared::new(1)), security),
+            clients: Clients::new(
+                inbox.clone(),
+                limits,
+                places(1_000, 1_000),
+                StoreId(0),
+                Arc::new(RedisShared::new(1)),
+                security,
+            ),
             gateway: Gateway::new(GatewayConfig { requires_login: true, ..gateway_config() }, Micros(0)),
             inbox,
             connector: Connector::new(&Authority::derive(ClusterId(1), &[0; 16]).certificate_pem()).expect("a CA"),

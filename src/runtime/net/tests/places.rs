@@ -1,0 +1,119 @@
+//! The stores of a node share its places for connections. The tests set the time, and run each turn.
+
+use super::redis::{moved, sockets};
+use super::*;
+use crate::gateway::ConnectionId;
+
+const PONG: &str = "+PONG\r\n";
+const REFUSAL: &str = "-ERR max number of clients reached\r\n";
+
+struct TestStore {
+    clients: Clients,
+    gateway: Gateway,
+    inbox: Rc<Inbox>,
+    /// The connection that was visited last.
+    last: Option<ConnectionId>,
+}
+
+impl TestStore {
+    fn new(places: &Arc<ClientPlaces>) -> TestStore {
+        let inbox = Rc::new(Inbox::new().expect("a descriptor"));
+        let clients = open_port_with(&inbox, PATIENT, places.clone());
+        TestStore { clients, gateway: gateway(Micros(0)), inbox, last: None }
+    }
+
+    /// Runs turns until nothing is queued.
+    fn settle(&mut self) {
+        loop {
+            self.clients.queue(Micros(0), &self.gateway.take_output());
+            self.clients.flush(Micros(0), false, &mut self.gateway);
+            match self.inbox.next().or_else(|| self.inbox.next_deferred()) {
+                Some(Source::Connection(id)) => {
+                    self.last = Some(id);
+                    self.clients.visit(Micros(0), id, &mut self.gateway, &mut TurnBudget::of_a_turn());
+                }
+                Some(_) => {}
+                None => return,
+            }
+        }
+    }
+
+    /// Connects a Redis client that has sent a command. Returns its socket, and the first line that it gets.
+    fn ask(&mut self, command: &str) -> (TcpStream, String) {
+        let (client, server) = sockets();
+        self.clients.admit_redis(Micros(0), moved(server), format!("{command}\r\n").into(), &mut self.gateway);
+        self.settle();
+        let line = line_of(&client);
+        (client, line)
+    }
+
+    fn connect_silently(&mut self) -> TcpStream {
+        let (client, server) = sockets();
+        self.clients.admit(Micros(0), server, &mut self.gateway);
+        client
+    }
+}
+
+/// Empty at the end of the stream.
+fn line_of(client: &TcpStream) -> String {
+    client.set_read_timeout(Some(PATIENCE)).expect("set");
+    let mut line = String::new();
+    std::io::BufRead::read_line(&mut std::io::BufReader::new(client), &mut line).expect("a line or the end");
+    line
+}
+
+#[test]
+fn stores_share_the_places_and_refusals_have_their_own() {
+    let places = places(2, 1);
+    let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
+    let asked = [one.ask("ping"), one.ask("ping"), other.ask("ping"), one.ask("ping")];
+    // The refused connection lingers, so the next one gets no reason.
+    assert_eq!(asked.each_ref().map(|(_, line)| line.as_str()), [PONG, PONG, REFUSAL, ""]);
+    drop(one);
+    assert_eq!(other.ask("ping").1, PONG);
+}
+
+#[test]
+fn a_lingering_connection_keeps_its_place() {
+    let mut store = TestStore::new(&places(1, 9));
+    let (_client, line) = store.ask("quit");
+    assert_eq!((line.as_str(), store.clients.count()), ("+OK\r\n", 0));
+    assert_eq!(store.ask("ping").1, REFUSAL);
+    store.clients.close_timed_out(store.clients.deadline().expect("it lingers"), &mut store.gateway);
+    assert_eq!(store.ask("ping").1, PONG);
+}
+
+#[test]
+fn a_connection_keeps_its_place_while_it_moves() {
+    let places = places(1, 9);
+    let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
+    let (client, _) = one.ask("ping");
+    let (socket, _) = one.clients.release(one.last.expect("it was visited"), &mut one.gateway).expect("it is open");
+    assert_eq!(one.ask("ping").1, REFUSAL);
+    other.clients.admit_redis(Micros(0), socket, b"ping\r\n".into(), &mut other.gateway);
+    other.settle();
+    assert_eq!(line_of(&client), PONG);
+}
+
+#[test]
+fn silent_connections_at_one_store_leave_places_for_the_others() {
+    let places = places(32, 9);
+    let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
+    let _silent: Vec<_> = (0..50).map(|_| one.connect_silently()).collect();
+    assert_eq!(one.clients.count(), 28);
+    assert_eq!(other.ask("ping").1, PONG);
+}
+
+#[test]
+fn only_the_excess_is_closed_when_the_places_shrink() {
+    let places = places(5, 0);
+    let mut store = TestStore::new(&places);
+    let clients: Vec<_> = (0..5).map(|_| store.ask("ping").0).collect();
+    for (served, open) in [(5, 5), (3, 3), (3, 3)] {
+        places.resize(served, 0);
+        store.clients.close_excess(&mut store.gateway);
+        store.settle();
+        assert_eq!(store.clients.count(), open);
+    }
+    assert!(line_of(&clients[4]).starts_with("-ERR too many connections"));
+}

@@ -1,0 +1,221 @@
+//! The budget of a node's file descriptors.
+//!
+//! ```text
+//! limit of open files = the node's own │ its stores │ its links │ clients: served, refused
+//! ```
+//!
+//! The first three get the most that they can need in the present cluster, and clients get the rest. So clients never take
+//! the descriptors of logs, checkpoints and links. When nodes join, the share of clients shrinks.
+
+use std::sync::Arc;
+
+use rustix::process::Resource;
+
+use super::checks::{CheckError, raise};
+use crate::cluster::state::ClusterState;
+use crate::node_file::Node;
+use crate::runtime::config::Config;
+use crate::runtime::reactor::places::ClientPlaces;
+use crate::types::cluster::NodeState;
+
+/// The highest limit that Linux allows by default (`fs.nr_open`). The systemd unit sets it.
+pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
+/// What a node needs once: standard streams, the lock, the background executor, small files, the admin port with its
+/// connections, and the clients of the console.
+const NODE_DESCRIPTORS: u64 = 192;
+/// What a store needs besides connections: 2 ports and a socket just accepted, 8 for epoll, events and rings, 2
+/// directories, 6 files being written, 8 for disk operations, and 33 removed files that wait to be freed.
+const STORE_DESCRIPTORS: u64 = 60;
+/// What clients get in any case, so that an operator can connect.
+const CLIENT_DESCRIPTORS_MIN: u64 = 64;
+/// This fraction of the clients' descriptors is for connections that are told that they are refused.
+const REFUSED_DIVISOR: u64 = 8;
+/// A node with this many connections gets no warning, even if its stores could have more.
+const AMPLE_CONNECTIONS: u64 = 65_536;
+
+/// The most descriptors that the links of a node need. `others` has the number of stores of each other node.
+fn link_descriptors(stores: u16, others: &[u16]) -> u64 {
+    // Each of two stores opens a connection for each of three lanes.
+    6 * u64::from(stores) * others.iter().copied().map(u64::from).sum::<u64>()
+}
+
+/// The stores of a cluster, as one node sees them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterShape {
+    /// Of this node.
+    pub(crate) stores: u16,
+    /// Of each other node that was not removed.
+    others: Vec<u16>,
+}
+
+impl ClusterShape {
+    /// A single server.
+    pub(crate) fn single(stores: u16) -> ClusterShape {
+        ClusterShape::uniform(1, stores)
+    }
+
+    /// A cluster of equal nodes.
+    pub(crate) fn uniform(nodes: usize, stores: u16) -> ClusterShape {
+        ClusterShape { stores, others: vec![stores; nodes.saturating_sub(1)] }
+    }
+
+    /// The present cluster of a node. While the state lists no nodes, that is the founding nodes.
+    pub(crate) fn of(node: &Node, state: &ClusterState) -> ClusterShape {
+        let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
+        let listed = present.map(|(_, record)| (record.description.node, record.description.stores));
+        let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| (member.node, member.stores));
+        let others = listed.chain(founders).filter(|(id, _)| *id != node.node).map(|(_, stores)| stores);
+        ClusterShape { stores: node.shape.stores, others: others.collect() }
+    }
+
+    /// What the node needs without clients.
+    fn own_descriptors(&self) -> u64 {
+        NODE_DESCRIPTORS + u64::from(self.stores) * STORE_DESCRIPTORS + link_descriptors(self.stores, &self.others)
+    }
+
+    /// The lowest limit of open files with which the node starts.
+    pub(crate) fn descriptors_min(&self) -> u64 {
+        self.own_descriptors() + CLIENT_DESCRIPTORS_MIN
+    }
+}
+
+/// How a limit of open files is divided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DescriptorBudget {
+    allowed: u64,
+    /// See [`ClusterShape::descriptors_min`].
+    needed: u64,
+    /// The limit with which every store can have all its connections.
+    suggested: u64,
+    /// The connections that the settings allow, over all stores.
+    wanted: u64,
+    served: u64,
+    refused: u64,
+}
+
+impl DescriptorBudget {
+    /// Raises the limit of this process as far as it is useful and allowed, and divides it. Each store wants this many
+    /// connections.
+    pub(crate) fn claim(cluster: &ClusterShape, connections: usize) -> DescriptorBudget {
+        let suggested = DescriptorBudget::divide(0, cluster, connections).suggested;
+        DescriptorBudget::divide(raise(Resource::Nofile, suggested), cluster, connections)
+    }
+
+    fn divide(allowed: u64, cluster: &ClusterShape, connections: usize) -> DescriptorBudget {
+        let needed = cluster.descriptors_min();
+        let wanted = u64::from(cluster.stores) * connections as u64;
+        let clients = allowed.saturating_sub(cluster.own_descriptors()).max(CLIENT_DESCRIPTORS_MIN);
+        let refused = clients / REFUSED_DIVISOR;
+        // A quarter more is for refused and lingering connections.
+        let suggested = needed + wanted + wanted / 4;
+        DescriptorBudget { allowed, needed, suggested, wanted, served: clients - refused, refused }
+    }
+
+    /// Refuses a limit that does not suffice for the node itself.
+    pub(crate) fn check(self) -> Result<DescriptorBudget, CheckError> {
+        let DescriptorBudget { allowed, needed, .. } = self;
+        if allowed < needed { Err(CheckError::Files { allowed, needed, suggested: self.advised() }) } else { Ok(self) }
+    }
+
+    fn advised(self) -> u64 {
+        self.suggested.min(DESCRIPTORS_MAX).max(self.needed)
+    }
+
+    /// How many client connections the node can have.
+    pub(crate) fn connections(self) -> u64 {
+        self.served.min(self.wanted)
+    }
+
+    /// A warning if the limit allows too few connections.
+    pub(crate) fn warning(self) -> Option<String> {
+        (self.served < self.wanted.min(AMPLE_CONNECTIONS)).then(|| {
+            format!(
+                "the limit of {} open files allows {} client connections for this node, not {}; raise it with `ulimit -n {}` \
+                 or LimitNOFILE, or lower --connections-max",
+                self.allowed,
+                self.served,
+                self.wanted,
+                self.advised()
+            )
+        })
+    }
+}
+
+/// Keeps the places of a node's clients at what the present cluster leaves.
+pub(super) struct ClientShare {
+    pub(super) places: Arc<ClientPlaces>,
+    cluster: ClusterShape,
+    connections: usize,
+}
+
+impl ClientShare {
+    /// # Errors
+    /// If the limit of open files does not suffice for the node itself.
+    pub(super) fn new(config: &Config, cluster: ClusterShape) -> Result<ClientShare, CheckError> {
+        let connections = config.clients.connections;
+        let budget = DescriptorBudget::claim(&cluster, connections).check()?;
+        let share = ClientShare { places: ClientPlaces::new(cluster.stores), cluster, connections };
+        share.apply(budget);
+        Ok(share)
+    }
+
+    /// Divides the descriptors again if nodes have joined or left. The node goes on even if they no longer suffice: links
+    /// seldom need their whole share.
+    pub(super) fn follow(&mut self, cluster: ClusterShape) {
+        if cluster == self.cluster {
+            return;
+        }
+        let budget = DescriptorBudget::claim(&cluster, self.connections);
+        if let Err(error) = budget.check() {
+            tracing::error!(%error, "the cluster has outgrown the limit of open files; this node will not start again with it");
+        }
+        self.cluster = cluster;
+        self.apply(budget);
+    }
+
+    fn apply(&self, budget: DescriptorBudget) {
+        if let Some(warning) = budget.warning() {
+            tracing::warn!("{warning}");
+        }
+        let count = |places: u64| usize::try_from(places).unwrap_or(usize::MAX);
+        self.places.resize(count(budget.served), count(budget.refused));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::runtime::data_dir::cluster_file::ClusterFile;
+    use crate::runtime::server::descriptors::*;
+    use crate::types::limits::STORE_CONNECTIONS_MAX;
+
+    fn divide(allowed: u64, cluster: &ClusterShape) -> DescriptorBudget {
+        DescriptorBudget::divide(allowed, cluster, STORE_CONNECTIONS_MAX)
+    }
+
+    #[test]
+    fn clients_get_all_that_the_present_cluster_leaves() {
+        let single = divide(4_096, &ClusterShape::single(16));
+        assert!(single.check().is_ok() && single.connections() >= 2_500 && single.warning().is_some());
+        for cluster in [ClusterShape::single(256), ClusterShape::uniform(3, 8)] {
+            let budget = divide(20_000, &cluster);
+            assert_eq!(budget.served + budget.refused + cluster.own_descriptors(), 20_000);
+            let ample = divide(budget.suggested, &cluster);
+            assert_eq!((ample.connections(), ample.warning()), (ample.wanted, None));
+        }
+    }
+
+    #[test]
+    fn a_limit_without_room_for_an_operator_is_refused() {
+        let cluster = ClusterShape::uniform(3, 8);
+        assert!(divide(cluster.descriptors_min(), &cluster).check().is_ok());
+        assert!(divide(cluster.descriptors_min() - 1, &cluster).check().is_err());
+        assert!(divide(0, &cluster).connections() > 0, "a running node stays reachable");
+    }
+
+    #[test]
+    fn the_founders_count_until_the_state_lists_nodes() {
+        let addresses = ["db1", "db2", "db3"].map(|host| (format!("{host}:7400"), format!("{host}:8400")));
+        let node = ClusterFile::new(&addresses, 2, 8, 3).expect("possible").node(1, 64 << 20).expect("there");
+        assert_eq!(ClusterShape::of(&node, &ClusterState::default()), ClusterShape::uniform(3, 2));
+    }
+}

@@ -1,0 +1,205 @@
+//! What the stores of a node share: descriptors, memory and cores. And how their number is fixed.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
+use dkc::node_file::Node;
+use dkc::runtime::os::cores::allowed_cpus;
+use dkc::runtime::server::checks::uring_back_ends;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use crate::admin::metric;
+use crate::back_ends::{count_and_back_end, restricted};
+use crate::harness::raw::RawConnection;
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, stdout};
+
+/// Connects a Redis client. `None` if the server refuses it.
+fn redis_client(server: &Server) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(&server.address).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    stream.write_all(b"PING\r\n").ok()?;
+    let mut line = String::new();
+    BufReader::new(&stream).read_line(&mut line).ok()?;
+    (line == "+PONG\r\n").then_some(stream)
+}
+
+fn allow_many_files() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+}
+
+fn has_checkpoint(data_dir: &Path, store: usize) -> bool {
+    let files = fs::read_dir(data_dir.join(format!("store-{store:03}/checkpoint"))).unwrap();
+    files.flatten().any(|file| dkc::wal::CheckpointFile::parse(&file.file_name().to_string_lossy()).is_some())
+}
+
+#[test]
+#[ignore = "writes 2 GiB"]
+fn sixteen_stores_with_4096_files_serve_1000_connections_and_still_open_their_files() {
+    allow_many_files();
+    let folder = tempfile::tempdir().unwrap();
+    let flags = ["--stores=16", "--checkpoint-log=16MiB"];
+    let server = Server::await_ready(restricted("user-limits", &command(folder.path())).args(flags));
+    let mut writer = server.connect();
+    let _native: Vec<_> = (0..1_000).map(|_| RawConnection::connect_with_hello(&server.address)).collect();
+
+    // Clients take all that they can get, and more of them wait.
+    let redis: Vec<_> = (0..4_096).map_while(|_| redis_client(&server)).collect();
+    assert!((1_000..3_000).contains(&redis.len()), "{}", redis.len());
+    let _refused: Vec<_> = (0..500).map(|_| TcpStream::connect(&server.address).unwrap()).collect();
+
+    // A checkpoint is due after a whole segment, so each store has opened files of both kinds.
+    let keys: Vec<String> = (0..900).map(|key| format!("{key:01000}")).collect();
+    let batch: Vec<(&str, i64)> = keys.iter().map(|key| (key.as_str(), 1)).collect();
+    await_that("every store has a checkpoint", || {
+        (0..20).for_each(|_| drop(writer.increment(&batch).unwrap()));
+        (0..16).all(|store| has_checkpoint(folder.path(), store))
+    });
+    assert_eq!(metric(server.admin.as_ref().unwrap(), "dkc_file_limit_errors_total"), 0.0);
+    let log = server.log();
+    assert!(!log.contains("open files:") && !log.contains("cannot accept"), "{log}");
+}
+
+/// The peak memory of a restart with one key.
+fn restart_peak_bytes(flags: &[&str]) -> u64 {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path(), flags);
+    server.connect().increment(&[("a", 1)]).unwrap();
+    await_that("the next segment is prepared", || folder.path().join("store-000/wal/0000000000000002.wal").exists());
+    server.kill();
+    let server = Server::start(folder.path(), flags);
+    assert_eq!(server.connect().get(&["a"]).unwrap(), [Some(1)]);
+    server.peak_resident_bytes()
+}
+
+#[test]
+#[ignore = "writes 6 GiB"]
+fn a_restart_of_sixteen_stores_needs_at_most_150_mib() {
+    let peak = restart_peak_bytes(&["--stores=16", "--wal-segment=64MiB"]);
+    println!("peak: {} MiB", peak >> 20);
+    assert!(peak <= 150 << 20, "{} MiB", peak >> 20);
+}
+
+#[test]
+#[ignore = "writes 3 GiB"]
+fn sixty_four_stores_with_8_mib_of_locked_memory_use_io_uring() {
+    if let Err(error) = uring_back_ends(1) {
+        return dkc::skip::skip(error);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::await_ready(restricted("user-limits", &command(folder.path())).arg("--stores=64"));
+    assert_eq!(count_and_back_end(&server), (1, "io_uring".into()));
+}
+
+#[test]
+fn the_doctor_finds_the_usual_limits_enough_for_many_stores() {
+    if let Err(error) = uring_back_ends(1) {
+        return dkc::skip::skip(error);
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let mut doctor = restricted("user-limits", &bare_command());
+    let output =
+        doctor.args(["doctor", "--stores=48", "--connections-max=16", "--data-dir"]).arg(folder.path()).output();
+    let text = String::from_utf8(output.unwrap().stdout).unwrap();
+    for line in ["ok    locked memory", "ok    disk I/O        io_uring", "can have 768 client", "stores: 48"] {
+        assert!(text.contains(line), "{text}");
+    }
+}
+
+#[test]
+fn only_the_threads_of_stores_are_pinned() {
+    // With one store for each of two CPUs, the stores are pinned on any machine.
+    let all = allowed_cpus();
+    let [first, second, ..] = all[..] else { return dkc::skip::skip("this needs two CPUs") };
+    let mut cpus = rustix::thread::CpuSet::new();
+    [first, second].into_iter().for_each(|cpu| cpus.set(cpu));
+    rustix::thread::sched_setaffinity(None, &cpus).unwrap();
+
+    for io in ["auto", "threads"] {
+        let folder = tempfile::tempdir().unwrap();
+        let server = Server::start(folder.path(), &["--stores=2", "--io", io]);
+        server.connect().increment(&[("a", 1)]).unwrap();
+        // The kernel places its own workers for io_uring.
+        let pinned = || {
+            let threads = fs::read_dir(server.proc_directory().join("task")).unwrap().flatten();
+            let statuses = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+            let field =
+                |status: &str, name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned();
+            let pinned = statuses.filter(|status| field(status, "Cpus_allowed_list:").parse::<usize>().is_ok());
+            pinned.map(|status| field(&status, "Name:")).filter(|name| !name.starts_with("iou-")).collect::<Vec<_>>()
+        };
+        await_that("all helper threads have left their stores' cores", || pinned().len() <= 2);
+        assert!(pinned().iter().all(|name| name.starts_with("store-")) && pinned().len() == 2, "{:?}", pinned());
+    }
+}
+
+fn stores_of(server: &Server) -> usize {
+    server.connect().status().unwrap().stores.len()
+}
+
+fn refusal(data_dir: &Path, flags: &[&str]) -> String {
+    Server::await_ready_or_end(command(data_dir).args(flags)).err().expect("it is refused")
+}
+
+/// Makes the node file say that the server has never opened, and removes the files of store 1.
+fn pretend_unfinished(data_dir: &Path) {
+    Node { opened: false, ..Node::read_identity(data_dir).unwrap() }.save(data_dir).unwrap();
+    fs::remove_dir_all(data_dir.join("store-001")).unwrap();
+}
+
+#[test]
+fn a_failed_first_start_does_not_fix_the_number_of_stores() {
+    let folder = tempfile::tempdir().unwrap();
+    let limited = Server::await_ready_or_end(restricted("user-limits", &command(folder.path())).arg("--stores=200"));
+    assert!(limited.is_err_and(|log| log.contains("ulimit -n")));
+    assert!(!folder.path().join("node.toml").exists());
+
+    // This start fails after formatting.
+    assert!(refusal(folder.path(), &["--stores=3", "--listen=127.0.0.1:65535"]).contains("port"));
+    let mut server = Server::start(folder.path(), &["--stores=2"]);
+    assert_eq!(stores_of(&server), 2);
+    server.kill();
+    assert!(refusal(folder.path(), &["--stores=1"]).contains("set it to 2"), "a server that has served");
+
+    // As if the disk had been full before store 1 had its log.
+    pretend_unfinished(folder.path());
+    let server = Server::start(folder.path(), &["--stores=1"]);
+    assert_eq!(stores_of(&server), 1);
+    server.connect().increment(&[("a", 1)]).unwrap();
+}
+
+#[test]
+fn counters_are_never_removed_even_if_the_node_file_says_that_there_are_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path(), &["--stores=2"]);
+    let keys: Vec<String> = (0..100).map(|key| key.to_string()).collect();
+    server.connect().increment(&keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>()).unwrap();
+    server.kill();
+    pretend_unfinished(folder.path());
+    assert!(refusal(folder.path(), &["--stores=1"]).contains("set it to 2"));
+    assert!(folder.path().join("store-000/wal/0000000000000001.wal").exists());
+}
+
+#[test]
+fn every_command_that_fixes_the_number_of_stores_prints_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |line: &str| bare_command().current_dir(folder.path()).args(line.split(' ')).output().unwrap();
+    assert!(stdout(&run("new-cluster --nodes=127.0.0.1:7400 --stores=2")).contains("each node has 2 stores"));
+    assert!(stdout(&run("format --node=1 --data-dir=one")).contains("this node has 2 stores"));
+    fs::write(folder.path().join("invitation"), stdout(&run("invite --data-dir=one"))).unwrap();
+    let joined =
+        run("join invitation --at=127.0.0.1:7500 --data-dir=two --stores=3 --format-only -- --wal-segment=16MiB");
+    assert!(stdout(&joined).contains("this node has 3 stores"));
+}
+
+#[test]
+#[ignore = "waits 5 seconds for the port"]
+fn a_local_cluster_that_cannot_listen_is_not_made() {
+    let folder = tempfile::tempdir().unwrap();
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("--listen={}", taken.local_addr().unwrap());
+    let output = bare_command().args(["local", &listen, "--data-dir"]).arg(folder.path()).output().unwrap();
+    assert!(!output.status.success() && !folder.path().join("cluster.toml").exists(), "{output:?}");
+}
