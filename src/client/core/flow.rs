@@ -180,7 +180,7 @@ impl Client {
         let shard_position = self.shard_position_of(id);
         let pending = self.operations.get(&id)?;
         if pending.is_top() {
-            self.links.note_top_request(now);
+            self.links.count_for_move(now, None);
         }
         if pending.is_local() {
             return self.links.choose_any(now, shard_position, &pending.unanswered);

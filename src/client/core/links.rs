@@ -250,8 +250,6 @@ pub(super) struct Links {
     /// A replacement that gets the next request, to show whether it serves.
     on_trial: Option<LinkId>,
     first: Option<FirstLink>,
-    /// Whether the client has sent a TopK request.
-    sends_top: bool,
     /// The number of the last request with keys that a link was chosen for.
     last_turn: u64,
     /// Connections that the caller has to establish.
@@ -278,7 +276,6 @@ impl Links {
             redial_at: Micros(0),
             on_trial: None,
             first: None,
-            sends_top: false,
             last_turn: 0,
             dials: Vec::new(),
             closes: Vec::new(),
@@ -595,7 +592,7 @@ impl Links {
         }
 
         if let Some(shard_position) = shard_position {
-            self.count_for_move(now, shard_position);
+            self.count_for_move(now, Some(shard_position));
         }
         let leaving = self.leaving_link(now);
         if let Some(owner) = shard_position.and_then(|shard_position| self.owner(shard_position)) {
@@ -678,7 +675,7 @@ impl Links {
         }
 
         if let Some(shard_position) = shard_position {
-            self.count_for_move(now, shard_position);
+            self.count_for_move(now, Some(shard_position));
         }
         let leaving = self.leaving_link(now);
         let fastest_micros = self.fastest_micros(now);
@@ -735,7 +732,7 @@ impl Links {
     /// Dials an endpoint, unless it has a link or a back-off, or the client has no room.
     fn dial_if_possible(&mut self, now: Micros, address: &Arc<str>) {
         let is_ready = |endpoint: &Endpoint| endpoint.link.is_none() && endpoint.not_before <= now;
-        if self.endpoints.get(address).is_some_and(is_ready) && self.links.len() < self.links_max(address) {
+        if self.endpoints.get(address).is_some_and(is_ready) && self.links.len() < CLIENT_LINKS_MAX {
             self.dial(now, address);
         }
     }

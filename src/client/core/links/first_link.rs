@@ -1,19 +1,16 @@
 //! Moves a client off its first link. All clients are given the same endpoints, so they all begin at the same store.
 //!
-//! After some requests with keys, the client picks a random store of the same node. Once that store serves, the first
+//! After some requests with keys or for a TopK, the client picks a random store of the same node. Once that store serves, the first
 //! link gets no more requests, and is closed when it is idle. The client stays with the node, because the user has
 //! named it: it may be the nearest node, or the one whose status is wanted.
-//!
-//! TopK requests share their rounds at a gateway, so they should meet at one store. A client that sends them keeps its
-//! first link, or connects there again.
 
 use super::{Link, LinkId, Links};
 use crate::mutant::mutant;
 use crate::types::ids::{Micros, NodeId};
-use crate::types::limits::{CLIENT_DIAL_AFTER, CLIENT_LINKS_MAX};
+use crate::types::limits::CLIENT_DIAL_AFTER;
 use std::sync::Arc;
 
-/// A client moves after this many requests with keys. For fewer, another connection is not worth its handshake.
+/// A client moves after this many requests. For fewer, another connection is not worth its handshake.
 pub(super) const MOVE_AFTER_REQUESTS: u32 = 16;
 
 /// The link that came up while the client had no other one.
@@ -26,7 +23,7 @@ pub(super) struct FirstLink {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Stage {
-    /// Counts the requests with keys, and those whose keys the first link's store owns.
+    /// Counts the requests, and those whose keys the first link's store owns.
     Counting {
         requests: u32,
         owned: u32,
@@ -46,20 +43,21 @@ impl FirstLink {
 }
 
 impl Links {
-    /// Counts a request for the shard at a position of the map, and begins the move when it is due.
-    pub(super) fn count_for_move(&mut self, now: Micros, shard_position: usize) {
+    /// Counts a request for the shard at a position of the map, or for all shards. Begins the move when it is due.
+    pub(in crate::client::core) fn count_for_move(&mut self, now: Micros, shard_position: Option<usize>) {
         let Some(FirstLink { endpoint, node, stage: Stage::Counting { requests, owned } }) = &mut self.first else {
             return;
         };
         let Some(map) = &self.map else { return };
         *requests += 1;
-        *owned += u32::from(map.shards.get(shard_position).is_some_and(|shard| shard.owner.as_ref() == Some(endpoint)));
+        let shard = shard_position.and_then(|position| map.shards.get(position));
+        *owned += u32::from(shard.is_some_and(|shard| shard.owner.as_ref() == Some(endpoint)));
         if *requests < MOVE_AFTER_REQUESTS {
             return;
         }
 
         // A store that owns many of the keys would be dialled again at once.
-        let is_needed = self.sends_top || *owned >= CLIENT_DIAL_AFTER || mutant!("first-link-kept");
+        let is_needed = *owned >= CLIENT_DIAL_AFTER || mutant!("first-link-kept");
         let stores: Vec<&Arc<str>> = map.stores.iter().filter(|(of, _)| of == node).map(|(_, store)| store).collect();
         let picked = (!is_needed && stores.len() > 1).then(|| stores[self.prng.below(stores.len() as u64) as usize]);
         let Some(successor) = picked.filter(|picked| **picked != *endpoint).cloned() else {
@@ -67,16 +65,6 @@ impl Links {
         };
         self.dial_if_possible(now, &successor);
         self.set_stage(Stage::Leaving { successor });
-    }
-
-    /// The client is about to send a TopK request.
-    pub(in crate::client::core) fn note_top_request(&mut self, now: Micros) {
-        self.sends_top = true;
-        match &self.first {
-            Some(FirstLink { stage: Stage::Leaving { .. }, .. }) => self.set_stage(Stage::Kept),
-            Some(FirstLink { stage: Stage::Left, endpoint, .. }) => self.dial_when_wanted(now, &Arc::clone(endpoint)),
-            _ => {}
-        }
     }
 
     fn set_stage(&mut self, stage: Stage) {
@@ -109,27 +97,14 @@ impl Links {
         self.set_stage(Stage::Left);
     }
 
-    /// How many links the client may have after it dials an address. One place stays free for a return.
-    pub(super) fn links_max(&self, address: &str) -> usize {
-        let may_return = self.first.as_ref().is_some_and(|first| {
-            first.stage == Stage::Left && *first.endpoint != *address && self.current_link(&first.endpoint).is_none()
-        });
-        CLIENT_LINKS_MAX - usize::from(may_return)
-    }
-
     pub(super) fn is_on_first_node(&self, link: &Link) -> bool {
         self.first.as_ref().is_some_and(|first| link.node == Some(first.node))
     }
 
-    /// Breaks ties for requests without keys; the lowest wins. They take the oldest link. After a move they take the
-    /// first store if it has a link again, and otherwise its node.
+    /// Breaks ties for requests without keys; the lowest wins. They take the oldest link. After a move they stay with the
+    /// first node, so the TopK requests of all clients share their rounds there.
     pub(super) fn seniority(&self, id: LinkId, link: &Link) -> (u8, u64) {
-        let distance = match &self.first {
-            Some(FirstLink { stage: Stage::Leaving { .. } | Stage::Left, endpoint, .. }) => {
-                u8::from(link.endpoint != *endpoint) + u8::from(!self.is_on_first_node(link))
-            }
-            _ => 0,
-        };
-        (distance, id.0)
+        let has_moved = matches!(&self.first, Some(FirstLink { stage: Stage::Leaving { .. } | Stage::Left, .. }));
+        (u8::from(has_moved && !self.is_on_first_node(link)), id.0)
     }
 }

@@ -193,18 +193,18 @@ fn a_client_with_few_requests_or_no_other_way_keeps_its_first_link() {
 }
 
 #[test]
-fn top_requests_of_all_clients_meet_at_the_first_store() {
-    for seed in 0..4 {
-        let mut early = Served::new(seed, 4, 32);
-        early.top();
-        (0..50).for_each(|key| _ = early.get_one(key));
-        assert_eq!(early.top(), 0);
-
-        // This client has left the first store, and has as many links as it may have.
-        let mut late = Served::new(seed, 4, 32);
-        (0..600).for_each(|key| _ = late.get_one(key));
-        assert!(late.linked_stores().len() >= CLIENT_LINKS_MAX - 1);
-        assert!((0..CLIENT_DIAL_AFTER).all(|_| late.top() < 32), "it stays with the first node");
-        assert_eq!(late.top(), 0);
+fn top_requests_spread_over_the_stores_of_the_first_node() {
+    let mut stores = Vec::new();
+    for seed in 0..16 {
+        let mut dashboard = Served::new(seed, 4, 32);
+        (0..20).for_each(|_| _ = dashboard.top());
+        stores.push(dashboard.top());
     }
+    assert!(stores.iter().all(|store| *store < 32) && busiest(stores.clone()) <= 4, "{stores:?}");
+
+    // This client has left the first store, and has as many links as it may have.
+    let mut busy = Served::new(1, 4, 32);
+    (0..600).for_each(|key| _ = busy.get_one(key));
+    assert!(busy.linked_stores().len() >= CLIENT_LINKS_MAX - 1);
+    assert!(busy.top() < 32);
 }
