@@ -38,6 +38,7 @@ mod checkpoint_ops;
 mod fill_pace;
 mod freeing;
 mod log_ops;
+mod merge_memory;
 pub(crate) mod read_only;
 pub(crate) mod recovery_progress;
 mod ring;

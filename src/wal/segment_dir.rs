@@ -45,9 +45,8 @@ pub trait SegmentDir {
     /// The disk is full, and the file does not exist; or another failure, after which it may or may not exist.
     fn write_segment(&mut self, epoch: SegmentEpoch, content: &AlignedBuffer, bytes: u64) -> Result<(), DiskError>;
 
-    /// Waits until no other store of the node merges large segments, which takes memory. The turn ends when the result is
-    /// dropped.
-    fn await_merge_turn(&mut self) -> Box<dyn Any> {
+    /// Waits until the stores of the node have memory to merge this many more bytes. Dropping the result releases them.
+    fn reserve_merge_memory(&mut self, _bytes: u64) -> Box<dyn Any> {
         Box::new(())
     }
 

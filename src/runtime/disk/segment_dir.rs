@@ -16,12 +16,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use crate::runtime::data_dir::node::log_path;
+use crate::runtime::disk::merge_memory::MergeMemory;
 use crate::runtime::os::durable_directory::create_directory;
 use crate::runtime::os::file_system::FileSystem;
 use crate::types::ids::{SegmentEpoch, StoreId};
@@ -231,9 +231,8 @@ impl SegmentDir for LogDirectory {
         self.sync_dir()
     }
 
-    fn await_merge_turn(&mut self) -> Box<dyn Any> {
-        static MERGING: Mutex<()> = Mutex::new(());
-        Box::new(MERGING.lock().unwrap_or_else(PoisonError::into_inner))
+    fn reserve_merge_memory(&mut self, bytes: u64) -> Box<dyn Any> {
+        Box::new(MergeMemory::reserve(bytes))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {

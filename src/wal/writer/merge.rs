@@ -29,8 +29,6 @@ use crate::wal::{DiskDone, DiskError};
 /// Segments are merged if together they hold at most this fraction of one segment. It limits how much a start copies.
 /// It is also small enough that a log of merged segments has few files.
 const MERGED_DIVISOR: u64 = 4;
-/// The stores of a node take turns to merge more bytes of records than this.
-const CONCURRENT_MERGE_BYTES_MAX: u64 = 256 << 10;
 
 impl Wal {
     /// Merges the segments that recovery found, and removes those that are no longer needed. Call it before anything is
@@ -53,7 +51,7 @@ impl Wal {
         }
         let kept: Vec<UsedSegment> = self.segments.range(unneeded..self.segments.len() - tail.len()).cloned().collect();
         let record_bytes = tail.first().map_or(0, |first| self.submitted.0.saturating_sub(first.header.start.0));
-        let _turn = (record_bytes > CONCURRENT_MERGE_BYTES_MAX).then(|| reader.dir.await_merge_turn());
+        let _memory = reader.dir.reserve_merge_memory(record_bytes);
         let (content, end) = self.merged(&mut reader, &tail, kept.clone(), epoch)?;
         let is_kept = |segment: &&UsedSegment| kept.iter().any(|kept| kept.epoch == segment.epoch);
         let replaced = self.segments.iter().filter(|segment| !is_kept(segment));
