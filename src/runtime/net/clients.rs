@@ -40,6 +40,10 @@ const LINGER_MICROS_MAX: u64 = 1_000_000;
 const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// How many connections a store closes in one loop iteration if the node has too many.
 const TURN_REVOCATIONS_MAX: usize = 64;
+/// A connection that has been silent this long may be closed although the node has free places.
+const SILENT_MICROS_MIN: u64 = 1_000_000;
+/// How many of these are closed for each new connection. With more than one, places become free.
+const STALE_EVICTIONS_MAX: usize = 2;
 /// How many inputs a store handles in one loop iteration, so that no kind of input starves another.
 const TURN_INPUTS_MAX: usize = 512;
 /// How many bytes of requests a store reads in one loop iteration, give or take one receive. The log is written at the
@@ -269,13 +273,30 @@ impl Clients {
         Some((MovedSocket { place: Some(place), ..connection.into_socket().release().ok()? }, received))
     }
 
+    /// Closes connections that have long been silent, while the node is nearly full. Younger ones may be real clients that
+    /// connect at the same time.
+    fn evict_stale(&mut self, now: Micros, gateway: &mut Gateway) {
+        for _ in 0..STALE_EVICTIONS_MAX {
+            let is_stale = self.evictable.first().is_some_and(|(since, _)| since.plus(SILENT_MICROS_MIN) <= now);
+            if is_stale
+                && self.places.should_evict(self.evictable.len())
+                && let Some((_, oldest)) = self.evictable.pop_first()
+            {
+                self.end(now, oldest, gateway);
+            }
+        }
+    }
+
     fn add(&mut self, now: Micros, mut socket: MovedSocket, gateway: &mut Gateway) -> Option<ConnectionId> {
         // It fails if the client has reset the connection already.
         let address = socket.stream.peer_addr().unwrap_or(([0; 4], 0).into());
 
         // A connection that has moved here has its place in the node, and needs only a slot of this store.
-        let is_node_short = socket.place.is_none() && self.places.must_evict(self.evictable.len());
-        if (is_node_short || self.count() >= self.limits.connections)
+        let needs_place = socket.place.is_none();
+        if needs_place {
+            self.evict_stale(now, gateway);
+        }
+        if ((needs_place && self.places.is_full()) || self.count() >= self.limits.connections)
             && let Some((_, oldest)) = self.evictable.pop_first()
         {
             self.end(now, oldest, gateway);
@@ -488,9 +509,18 @@ impl Clients {
         if !self.places.is_overfull() {
             return;
         }
-        let slots = self.slots.iter_mut().enumerate().rev();
-        let revoked = slots.filter_map(|(index, slot)| slot.place.as_mut()?.revoke().then(|| slot.id(index as u32)));
-        for id in revoked.take(TURN_REVOCATIONS_MAX).collect::<Vec<_>>() {
+
+        // Idle connections go first: a request in flight would be left in doubt.
+        let mut revoked = Vec::new();
+        for takes_busy in [false, true] {
+            let is_idle = |slot: &Slot| slot.connection.as_ref().is_none_or(|connection| connection.waiting == 0);
+            let slots = self.slots.iter_mut().enumerate().rev().filter(|(_, slot)| takes_busy || is_idle(slot));
+            let ids = slots.filter_map(|(index, slot)| slot.place.as_mut()?.revoke().then(|| slot.id(index as u32)));
+            let room = TURN_REVOCATIONS_MAX - revoked.len();
+            revoked.extend(ids.take(room));
+        }
+
+        for id in revoked {
             if connection_mut(&mut self.slots, id).is_some_and(|connection| connection.state == ConnectionPhase::Open) {
                 let text = "too many connections: the node needs their file descriptors for new nodes; try again later";
                 self.close(id, ErrorCode::Overloaded, text, gateway);

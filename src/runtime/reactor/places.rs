@@ -74,14 +74,19 @@ impl ClientPlaces {
         self.refused.take().then(|| Place { places: self.clone(), is_served: false })
     }
 
-    /// Whether a store with this many silent connections has to close one before it accepts another.
+    /// Whether no place is free.
+    pub(in crate::runtime) fn is_full(&self) -> bool {
+        self.served.taken() >= self.served.max()
+    }
+
+    /// Whether a store with this many silent connections should close old ones before it accepts another.
     ///
     /// A store can close only its own connections. So it begins before the node is full: otherwise silent connections at one
     /// port would lock clients out of all others.
-    pub(in crate::runtime) fn must_evict(&self, silent: usize) -> bool {
-        let (taken, max) = (self.served.taken(), self.served.max());
+    pub(in crate::runtime) fn should_evict(&self, silent: usize) -> bool {
+        let max = self.served.max();
         let reserve = max / NEARLY_FULL_DIVISOR;
-        taken >= max || (taken + reserve >= max && silent > reserve / 2 / self.stores)
+        self.served.taken() + reserve >= max && silent > reserve / 2 / self.stores
     }
 
     /// Whether more connections are served than there are places.

@@ -47,9 +47,9 @@ impl TestStore {
         (client, line)
     }
 
-    fn connect_silently(&mut self) -> TcpStream {
+    fn connect_silently(&mut self, now: Micros) -> TcpStream {
         let (client, server) = sockets();
-        self.clients.admit(Micros(0), server, &mut self.gateway);
+        self.clients.admit(now, server, &mut self.gateway);
         client
     }
 }
@@ -99,9 +99,27 @@ fn a_connection_keeps_its_place_while_it_moves() {
 fn silent_connections_at_one_store_leave_places_for_the_others() {
     let places = places(32, 9);
     let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
-    let _silent: Vec<_> = (0..50).map(|_| one.connect_silently()).collect();
+    let _burst: Vec<_> = (0..32).map(|_| one.connect_silently(Micros(0))).collect();
+    assert_eq!(one.clients.count(), 32, "they may be real clients");
+    let _later: Vec<_> = (0..20).map(|_| one.connect_silently(Micros(1_000_000))).collect();
     assert_eq!(one.clients.count(), 28);
     assert_eq!(other.ask("ping").1, PONG);
+}
+
+#[test]
+fn a_connection_with_a_request_in_flight_is_closed_last() {
+    let places = places(2, 0);
+    let mut store = TestStore::new(&places);
+    let (idle, _) = store.ask("ping");
+    // No store answers this command.
+    let (_busy, server) = sockets();
+    store.clients.admit_redis(Micros(0), moved(server), b"get a\r\n".into(), &mut store.gateway);
+    store.settle();
+
+    places.resize(1, 0);
+    store.clients.close_excess(&mut store.gateway);
+    store.settle();
+    assert!(line_of(&idle).starts_with("-ERR too many connections"));
 }
 
 #[test]
