@@ -76,7 +76,7 @@ use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_addr
 use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
 use small_files::SmallFiles;
-use startup_message::{ListenAddresses, fixed_stores, print_startup_message, print_to_stdout};
+use startup_message::{ListenAddresses, print_startup_message, print_to_stdout, stores_line};
 use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
@@ -125,9 +125,9 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let (node, is_new) = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         print_to_stdout(&format!(
-            "{} is formatted; start the node with this data directory\n{}",
+            "{} is formatted; start the node with this data directory\n{}\n",
             config.data_dir.display(),
-            fixed_stores(config, node.shape.stores)
+            stores_line("this node", node.shape.stores)
         ));
         return Ok(());
     }

@@ -165,6 +165,8 @@ pub struct StoreConfig {
     pub wal: WalConfig,
     /// When checkpoints are made, and how fast.
     pub checkpoints: CheckpointConfig,
+    /// The rate of snapshot transfers in bytes per second, if it is not that of checkpoints.
+    pub transfer_rate: Option<u64>,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
     /// The election timeout. `None` if it follows the measured round trips.
@@ -337,7 +339,7 @@ impl Store {
             wal,
             checkpoints: Checkpoints::new(
                 scheduler,
-                Transfers::new(identity, config.checkpoints.bytes_per_second, now),
+                Transfers::new(identity, config.transfer_rate.unwrap_or(config.checkpoints.bytes_per_second), now),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             latencies: Latencies::new(config.election_micros),

@@ -12,6 +12,7 @@ use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::os::disk_space::existing_directory;
 use crate::runtime::server::descriptors::ClusterShape;
+use crate::runtime::server::first_start::has_never_served;
 use crate::runtime::server::serve_error::ServeError;
 use finding::Finding;
 
@@ -31,7 +32,13 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         // If nobody reads the output, the exit code still tells the result.
         let _ = print(&format!("{verdict:<4}  {check:<14}  {text}\n"));
     };
-    let opened = Node::open(&config.data_dir, config.shape);
+    let opened = match Node::read_identity(&config.data_dir) {
+        // The server would format it again.
+        Ok(node) if has_never_served(&config.data_dir, &node) => {
+            Err(NodeError::NoDataDirectory { directory: config.data_dir.clone() })
+        }
+        _ => Node::open(&config.data_dir, config.shape),
+    };
     let node = opened.as_ref().ok();
     let shape = node.map_or_else(|| config.new_shape(), |node| node.shape);
     let nodes = nodes_file::read(&config.data_dir).unwrap_or_default();

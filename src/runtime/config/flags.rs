@@ -148,7 +148,7 @@ pub(super) struct Flags {
 
     /// Maximum rate, in bytes per second, at which a store writes checkpoints, and reads them for other nodes, such as
     /// 64MiB. Usually it writes more slowly, because a checkpoint is spread over the log that is written until the next
-    /// one is due [default: 512MiB divided by the number of stores, and at most 64MiB]
+    /// one is due [default: 64MiB; above 8 stores, they write 512MiB together]
     #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: Option<u64>,
 

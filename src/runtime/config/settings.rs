@@ -120,19 +120,28 @@ impl Config {
     }
 
     pub(super) fn shape_on(&self, machine: Machine) -> Shape {
-        let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
-        // The log is kept from the older of two checkpoints on.
-        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(WAL_SEGMENTS_MIN * segment_bytes);
-        let stores = machine.stores_that_fit(log_bytes);
+        let stores = self.stores_that_fit(machine);
         self.shape.or_stores(if self.is_first_try { stores.min(FIRST_TRY_STORES_MAX) } else { stores })
     }
 
-    /// A line that says how to use all cores, if the default has given a new node fewer stores.
+    fn stores_that_fit(&self, machine: Machine) -> u16 {
+        let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
+        // The log is kept from the older of two checkpoints on.
+        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(WAL_SEGMENTS_MIN * segment_bytes);
+        machine.stores_that_fit(log_bytes)
+    }
+
+    /// A line that says how to use all cores, if the default has given a new single server fewer stores.
     #[must_use]
     pub fn advice_on_stores(&self, stores: u16) -> Option<String> {
-        let cores = Machine::read(&self.data_dir).stores_for_cores();
-        (self.shape.stores.is_none() && stores < cores)
-            .then(|| format!("for one store on each core, start with --stores {cores} and an empty --data-dir"))
+        let machine = Machine::read(&self.data_dir);
+        let cores = machine.stores_for_cores();
+        if self.shape.stores.is_some() || cores <= stores {
+            return None;
+        }
+        let condition =
+            if self.stores_that_fit(machine) < cores { "provide more memory or disk space, and " } else { "" };
+        Some(format!("for one store on each core, {condition}start with --stores {cores} and an empty --data-dir"))
     }
 }
 

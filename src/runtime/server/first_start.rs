@@ -9,8 +9,9 @@ use std::{fs, io};
 use super::checks::CheckError;
 use super::descriptors::{ClusterShape, DescriptorBudget};
 use super::serve_error::ServeError;
+use crate::cluster::codec::Encode;
+use crate::cluster::state::ClusterCommand;
 use crate::node_file::Shape;
-use crate::raft::configuration::{Configuration, NO_OP};
 use crate::runtime::config::{Config, RequestedShape};
 use crate::runtime::data_dir::checksummed_file::{FileError, failed, sync};
 use crate::runtime::data_dir::node::{Node, NodeError, log_path};
@@ -18,7 +19,8 @@ use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::read_only::ReadOnlyStore;
 use crate::runtime::os::disk_space::free_bytes_for;
 use crate::store::checkpoint::StoreDir;
-use crate::types::ids::{ShardId, StoreId};
+use crate::store::command::{self, Command, MetaPart};
+use crate::types::ids::StoreId;
 use crate::types::limits::STORE_CONNECTIONS_MAX;
 use crate::wal::{LogSummary, Record, WalConfig, WalIdentity};
 
@@ -66,13 +68,13 @@ pub(crate) fn check(directory: &Path, cluster: &ClusterShape, log_bytes: u64) ->
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StoreContent {
     NoLog,
-    /// A log without a client's entry in any shard of counters, and no checkpoint.
-    NoCounters,
+    /// A log without a client's entry, and no checkpoint.
+    NoData,
 }
 
 /// Whether this is a single server that cannot have acknowledged anything. The node file says so, but it may be an old
-/// copy. So the stores must confirm it: one has no log yet, and none has counters.
-fn has_never_served(directory: &Path, node: &Node) -> bool {
+/// copy. So the stores must confirm it: one has no log yet, and none has data of clients.
+pub(crate) fn has_never_served(directory: &Path, node: &Node) -> bool {
     if node.opened || node.removed || !node.nodes.is_empty() || node.own.is_some() {
         return false;
     }
@@ -80,7 +82,7 @@ fn has_never_served(directory: &Path, node: &Node) -> bool {
     stores.collect::<Option<Vec<_>>>().is_some_and(|stores| stores.contains(&StoreContent::NoLog))
 }
 
-/// `None` if the store may have counters, or cannot be read.
+/// `None` if the store may have data of clients, or cannot be read.
 fn content_of(directory: &Path, node: &Node, store: StoreId) -> Option<StoreContent> {
     let mut files = ReadOnlyStore::default();
     files.open(directory, store).ok()?;
@@ -94,22 +96,41 @@ fn content_of(directory: &Path, node: &Node, store: StoreId) -> Option<StoreCont
     if log.is_empty() {
         return Some(StoreContent::NoLog);
     }
-    let mut has_counters = false;
+    let mut has_data = false;
     let replayed = log.replay_read_only(files.log(), &mut |_, record| {
-        has_counters |= may_have_counters(&record);
+        has_data |= may_be_from_a_client(&record);
         Ok(())
     });
-    (replayed.is_ok() && !has_counters).then_some(StoreContent::NoCounters)
+    (replayed.is_ok() && !has_data).then_some(StoreContent::NoData)
 }
 
 /// False for what a store writes before it has clients: elections, and the first entries of the controller.
-fn may_have_counters(record: &Record) -> bool {
-    match record {
-        Record::HardState { .. } | Record::ReplicaAdded { .. } => false,
-        Record::Entry { shard, payload, .. } => {
-            *shard != ShardId::META && payload[..] != NO_OP && Configuration::decode(payload).is_none()
-        }
+fn may_be_from_a_client(record: &Record) -> bool {
+    let payload = match record {
+        Record::HardState { .. } | Record::ReplicaAdded { .. } => return false,
+        Record::Entry { payload, .. } => payload,
+        _ => return true,
+    };
+    match command::decode(payload) {
+        Ok(Command::NoOp | Command::Configuration | Command::Map(_)) => false,
+        Ok(Command::Meta(mut batch)) => loop {
+            match batch.next_part() {
+                Ok(None) => break false,
+                Ok(Some(part)) if is_from_the_controller(part) => {}
+                _ => break true,
+            }
+        },
         _ => true,
+    }
+}
+
+fn is_from_the_controller(part: MetaPart<'_>) -> bool {
+    match part {
+        MetaPart::Level(_) => true,
+        MetaPart::Cluster(bytes) => {
+            ClusterCommand::decode(bytes).is_ok_and(|command| !matches!(command, ClusterCommand::Change(_)))
+        }
+        _ => false,
     }
 }
 

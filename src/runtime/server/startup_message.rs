@@ -56,7 +56,9 @@ pub(crate) fn print_startup_message(
         },
     );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
-    let advice = is_new.then(|| config.advice_on_stores(node.shape.stores)).flatten();
+    // A member of a cluster must not be formatted again.
+    let is_new_single_server = is_new && config.join.is_none() && node.nodes.is_empty();
+    let advice = is_new_single_server.then(|| config.advice_on_stores(node.shape.stores)).flatten();
     let advice = advice.map_or_else(String::new, |advice| format!("           {advice}\n"));
     let shards = node.shape.shards as usize + nodes.splits().len();
     print_to_stdout(&format!(
@@ -70,12 +72,6 @@ pub(crate) fn print_startup_message(
         try_it = first_commands(&[first], config.security.of_port(first), &config.data_dir),
     ));
     tracing::info!(address = %first, stores = node.shape.stores, shards, %disk_io, "serving");
-}
-
-/// The lines of a command that has fixed a node's number of stores, and does not serve.
-pub(crate) fn fixed_stores(config: &Config, stores: u16) -> String {
-    let advice = config.advice_on_stores(stores).map_or_else(String::new, |advice| advice + "\n");
-    format!("{}\n{advice}", stores_line("this node", stores))
 }
 
 /// Says that a number of stores is fixed now.

@@ -37,6 +37,7 @@ pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfi
         scrub_every_micros: 0,
         election_micros: None,
         page_keys_max: PAGE_KEYS_MAX,
+        transfer_rate: None,
         sketch_members_max: None,
         compression: Some(Compression::DEFAULT),
         cache_bytes_max: STORE_CACHE_BYTES_MAX,

@@ -108,6 +108,7 @@ pub(super) fn store_config(
         controller_poll_micros: 40_000 << prng.below(6),
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),
+        transfer_rate: None,
         scrub_every_micros: 0,
         election_micros: None,
         page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },
