@@ -12,7 +12,8 @@ use super::output::Admission;
 use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::requests::refusals::LEVEL_TOO_LOW;
-use super::top::round::{Asker, Member, PassedRound, RoundResult};
+use super::top::passed::{PassedRound, RoundResult};
+use super::top::round::{Asker, Member};
 use super::{ConnectionId, Gateway};
 use crate::mutant::mutant;
 use crate::store::part::PartAnswer;
@@ -250,7 +251,8 @@ impl Gateway {
 
     /// Lets a round of another gateway join the open round of its kind. That gateway has checked its requests, and has
     /// reserved their memory.
-    pub(super) fn join_passed_round(&mut self, PassedRound { ticket: first, kind, k }: PassedRound) {
+    pub(super) fn join_passed_round(&mut self, passed: PassedRound) {
+        let PassedRound { ticket: first, kind, k, since, is_translated } = passed;
         if !self.in_flight.has_room(0) {
             let refusal = GatewayMessage::RoundEnded(first, RoundResult::refused(ErrorCode::Overloaded));
             return self.router.neighbours.send(first.origin.store, refusal);
@@ -260,9 +262,9 @@ impl Gateway {
         let ticket = self.in_flight.open(self.now);
         let member = Member { ticket, k, asker: Asker::Gateway(first) };
         self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
-        let envelope = Envelope::new(self.now, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
+        let envelope = Envelope::new(since, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
         let pending = Pending {
-            envelope: Envelope { is_read: true, ..envelope },
+            envelope: Envelope { is_read: true, is_framed: !is_translated, ..envelope },
             state: RequestState::AwaitsRound { kind, k, wants_parts: false },
             audit: None,
             started: self.now,

@@ -44,6 +44,7 @@ mod timers;
 mod timing;
 mod top;
 mod view;
+mod wait;
 
 use std::mem;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ pub use access::{audit, login};
 use connections::{Connections, Envelope, Responder};
 use in_flight::InFlight;
 pub use neighbours::{GatewayMessage, Sharing};
-pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded, Wait};
+pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use requests::RequestState;
 use requests::scan::ScanTracker;
 use routing::Router;
@@ -80,6 +81,7 @@ use timers::{Timers, earlier};
 pub use timing::Timing;
 use top::rounds::TopRounds;
 use view::ClusterView;
+pub use wait::Wait;
 
 /// Configuration of a gateway.
 #[derive(Clone, Debug)]
@@ -390,6 +392,12 @@ impl Gateway {
     #[must_use]
     pub fn leader_wait_micros(&self) -> u64 {
         self.timing.leader_wait_micros()
+    }
+
+    /// How many TopK rounds this gateway has run, each with a part for every shard.
+    #[must_use]
+    pub fn top_rounds(&self) -> u64 {
+        self.top_rounds.run_here
     }
 
     /// Number of requests that wait for parts.

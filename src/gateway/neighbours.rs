@@ -16,7 +16,7 @@
 
 use std::collections::BTreeMap;
 
-use super::top::round::{PassedRound, RoundResult};
+use super::top::passed::{PassedRound, RoundResult};
 use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
 use crate::types::error::ErrorCode;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::ConnectionId;
 use super::access::audit::AuditEvent;
 use super::neighbours::GatewayMessage;
+use super::wait::Wait;
 use crate::store::part::PartRequest;
-use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
+use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wire::client::{IncrementReply, Reply};
@@ -32,28 +33,6 @@ impl RequestInfo {
     #[must_use]
     pub fn new(kind: u8, keys: u32, since: Micros) -> RequestInfo {
         RequestInfo { kind, keys, since, last_shard: 0, wait: Wait::Shard }
-    }
-}
-
-/// What a request had to wait for, as far as the gateway knows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Wait {
-    /// Only the replies of its shards.
-    #[default]
-    Shard,
-    /// A shard without a known leader.
-    Leader,
-    /// The cluster's time.
-    Clock,
-    /// A reply that did not come in time.
-    Timeout,
-}
-
-impl Wait {
-    /// The text of the error for a request that has waited for this. A wait for the clock that has ended is not the cause.
-    pub(super) fn refusal_text(self, code: ErrorCode, has_clock: bool) -> &'static str {
-        let lacks_time = self == Wait::Clock && !has_clock;
-        if lacks_time && code == ErrorCode::Unavailable { NO_CLUSTER_TIME } else { code.advice() }
     }
 }
 

@@ -2,10 +2,10 @@
 
 use super::in_flight::Pending;
 use super::neighbours::GatewayMessage;
-use super::output::Wait;
 use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::timers::Timer;
+use super::wait::Wait;
 use super::{ConnectionId, Gateway};
 use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
 use crate::types::calendar::UtcOffsets;

@@ -3,11 +3,11 @@
 //! While a shard has no leader, its parts wait in `timers` and are retried. After some election timeouts (`timing`) they
 //! are refused.
 
-use super::Gateway;
-use super::output::Wait;
 use super::requests::RequestState;
 use super::routing::children::parts_for_children;
 use super::timers::Timer;
+use super::wait::Wait;
+use super::{ConnectionId, Gateway};
 use crate::store::part::{PartAnswer, PartBody, PartRequest};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
@@ -51,7 +51,11 @@ impl Gateway {
         if !known || redirects > REDIRECTS_AT_ONCE {
             pending.envelope.info.wait = Wait::Leader;
         }
-        let until = match self.connections.get(pending.envelope.connection).is_some_and(|state| state.is_translated) {
+        let is_translated = match pending.envelope.connection {
+            ConnectionId::PASSED_ROUND => !pending.envelope.is_framed,
+            connection => self.connections.get(connection).is_some_and(|state| state.is_translated),
+        };
+        let until = match is_translated {
             // The timeout of a Redis command is fixed, and runs from its arrival. After it, a write would be `UNKNOWN`.
             true => pending.envelope.info.since.plus(LEADER_WAIT_MICROS_MAX),
             false => pending.started.plus(self.timing.leader_wait_micros()),

@@ -231,7 +231,7 @@ impl Driver {
 
         // Each mailbox and each socket is written once, with all that the engine has for it.
         core.run(now, self);
-        self.mesh.flush(&mut self.state.mail);
+        self.mesh.flush();
         self.links.flush(now);
         self.clients.flush(now, has_light_client, &mut core.gateway);
 
@@ -477,7 +477,7 @@ impl Driver {
         }
 
         // A decoded chunk of a snapshot is acknowledged now, and a page of a scan is sent.
-        self.mesh.flush(&mut self.state.mail);
+        self.mesh.flush();
         if self.links.has_queued() {
             self.links.flush(now);
         }
@@ -530,6 +530,7 @@ impl Driver {
         let mut metrics = self.state.metrics.clone();
         (metrics.expiring_keys, metrics.swept_keys) = (core.store.expiring_keys(), core.store.swept_keys());
         metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
+        metrics.top_rounds = core.gateway.top_rounds();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
         (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();
         metrics.session_bytes = core.store.session_bytes();

@@ -51,6 +51,10 @@ impl Ticket {
     /// A gateway's own slots are below this number. In the ticket of a forwarded part, the higher bits of the slot name the
     /// store of the first gateway.
     pub const SLOTS: u32 = 1 << 20;
+    /// The slot of a part whose answer nobody waits for. No request has it.
+    pub const UNAWAITED_SLOT: u32 = Ticket::SLOTS - 1;
+    /// The slot of a gateway's lookups. No request has it.
+    pub const LOOKUP_SLOT: u32 = Ticket::SLOTS - 2;
 
     /// The ticket under which another store of the node forwards this part.
     #[must_use]
@@ -80,6 +84,19 @@ pub struct PartRequest {
     pub shard: ShardId,
     /// What it is asked.
     pub body: PartBody,
+}
+
+impl PartRequest {
+    /// About how much memory it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let content_bytes = match self.body.question() {
+            PartBody::Increment { encoded, .. } => encoded.len(),
+            PartBody::Get { keys, .. } => keys.size_bytes(),
+            _ => 0,
+        };
+        size_of::<PartRequest>() + content_bytes
+    }
 }
 
 /// The question of a [`PartRequest`].

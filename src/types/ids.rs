@@ -198,6 +198,8 @@ impl FormatLevel {
     pub const TOP_FLOORS: FormatLevel = FormatLevel(8);
     /// An invitation has the number of stores of the inviting node.
     pub const INVITER_STORES: FormatLevel = FormatLevel(8);
+    /// Every node of a large cluster forwards its parts, so no node connects each pair of stores.
+    pub const FORWARDERS: FormatLevel = FormatLevel(8);
     /// The highest level that this program knows.
     pub const NEWEST: FormatLevel = FormatLevel(8);
 }

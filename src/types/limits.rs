@@ -402,7 +402,7 @@ pub const WAL_WRITE_BYTES_MAX: usize = 2 << 20;
 pub const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Smallest size of a log segment that can be configured, bytes.
 pub const WAL_SEGMENT_BYTES_MIN: u64 = 16 << 20;
-/// Largest size of a log segment that can be configured, bytes. Recovery reads a whole segment into memory.
+/// Largest size of a log segment that can be configured, bytes.
 pub const WAL_SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// The log segments that each store creates at its first start.
 pub const WAL_SEGMENTS_MIN: u64 = 3;

@@ -1,5 +1,7 @@
 //! What the stores of a node share: descriptors, memory and cores. And how their number is fixed.
 
+mod sharing;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,7 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::admin::metric;
 use crate::back_ends::{count_and_back_end, restricted};
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, run_dkc, stdout};
 
 /// Connects a Redis client. `None` if the server refuses it.
 fn redis_client(server: &Server) -> Option<TcpStream> {
@@ -180,6 +182,16 @@ fn counters_are_never_removed_even_if_the_node_file_says_that_there_are_none() {
     pretend_unfinished(folder.path());
     assert!(refusal(folder.path(), &["--stores=1"]).contains("set it to 2"));
     assert!(folder.path().join("store-000/wal/0000000000000001.wal").exists());
+}
+
+#[test]
+fn a_namespace_without_counters_is_not_removed_either() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path(), &["--stores=2"]);
+    stdout(&run_dkc(&server, &["namespace", "create", "kept"]));
+    server.kill();
+    pretend_unfinished(folder.path());
+    assert!(refusal(folder.path(), &["--stores=1"]).contains("set it to 2"));
 }
 
 #[test]

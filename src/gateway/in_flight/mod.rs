@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::access::audit::AuditEvent;
 use super::connections::Envelope;
-use super::output::Wait;
 use super::requests::RequestState;
 use super::timers::earlier;
 use super::timing::Timing;
+use super::wait::Wait;
 use crate::mutant::mutant;
 use crate::store::part::Ticket;
 use crate::types::ids::{Micros, ShardId};

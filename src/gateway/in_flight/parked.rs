@@ -4,8 +4,8 @@
 use super::{InFlight, OVERLOADED};
 use crate::cluster::PresentMap;
 use crate::gateway::connections::Envelope;
-use crate::gateway::output::Wait;
 use crate::gateway::timing::Timing;
+use crate::gateway::wait::Wait;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
 use crate::types::keys::PackedKeys;

@@ -28,7 +28,8 @@ mod zones;
 
 use super::routing::PartSender;
 use super::routing::key_order::KeyParts;
-use super::top::round::{RoundKind, TopRound, window_start};
+use super::top::kind::{RoundKind, window_start};
+use super::top::round::TopRound;
 use super::view::ClusterView;
 use crate::store::part::{PartAnswer, PartBody};
 use crate::types::error::ErrorCode;

@@ -102,7 +102,8 @@ impl ScanTracker {
     /// Cancels a scan in its replica. No request waits for the answer, so the ticket has a slot that does not exist.
     fn cancel(&mut self, router: &mut Router, at: StoreLocation, scan: ScanRequest) {
         self.cancelled += 1;
-        let ticket = Ticket { origin: router.routes.here, slot: u32::MAX, generation: self.cancelled, part: 0 };
+        let ticket =
+            Ticket { origin: router.routes.here, slot: Ticket::UNAWAITED_SLOT, generation: self.cancelled, part: 0 };
         let part = PartRequest { ticket, shard: scan.shard, body: PartBody::Scan(scan) };
         router.send_to(at, part);
     }

@@ -19,8 +19,6 @@ const LOOKUP_MICROS_MIN: u64 = 1_000_000;
 const LOOKUP_RETRY_MICROS: u64 = 10_000;
 /// How often a lookup is sent at most, unless the gateway needs it again.
 const LOOKUP_ATTEMPTS_MAX: u32 = 200;
-/// The slot in the ticket of a lookup. No request has it.
-const LOOKUP_SLOT: u32 = Ticket::SLOTS - 2;
 
 /// The state of a gateway's lookups.
 #[derive(Default)]
@@ -57,14 +55,14 @@ impl Router {
     pub(crate) fn send_due_lookup(&mut self, now: Micros) {
         if self.deadline().is_some_and(|due| due <= now) {
             (self.lookups.is_wanted, self.lookups.not_before) = (false, now.plus(LOOKUP_MICROS_MIN));
-            let ticket = Ticket { origin: self.routes.here, slot: LOOKUP_SLOT, generation: 0, part: 0 };
+            let ticket = Ticket { origin: self.routes.here, slot: Ticket::LOOKUP_SLOT, generation: 0, part: 0 };
             self.sender(now, ticket).send_to_meta(PartBody::Call(Arc::new(LocateShards.into())));
         }
     }
 
     /// Handles a reply of the meta shard if it belongs to a lookup. Returns whether it does.
     pub(crate) fn take_lookup(&mut self, now: Micros, reply: &PartReply) -> bool {
-        if reply.ticket.slot != LOOKUP_SLOT {
+        if reply.ticket.slot != Ticket::LOOKUP_SLOT {
             return false;
         }
         match &reply.body {

@@ -3,74 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::merge::{MergedTop, ShardTop, TopKMerge};
+use super::kind::RoundKind;
+use super::merge::{ShardTop, TopKMerge};
+use super::passed::{PassedRound, RoundResult};
 use crate::gateway::connections::{Envelope, Responder};
 use crate::gateway::neighbours::{GatewayMessage, Neighbours};
-use crate::gateway::output::{Unencoded, Wait};
+use crate::gateway::output::Unencoded;
 use crate::gateway::requests::refusals::Refusals;
 use crate::gateway::routing::{PartSender, Router, SECOND_ROUND_PART};
 use crate::gateway::view::ClusterView;
+use crate::gateway::wait::Wait;
 use crate::mutant::mutant;
 use crate::store::part::{PartAnswer, PartBody, Ticket};
-use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, ShardId, UnixSeconds};
+use crate::types::ids::{Micros, ShardId};
 use crate::types::namespace::PartScope;
-use crate::types::prng::mix;
 use crate::wire::client::{Reply, TopKReply};
-
-/// The properties that the requests of a round share.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RoundKind {
-    scope: PartScope,
-    /// Where the window begins, for trending keys.
-    from: Option<UnixSeconds>,
-    is_local: bool,
-    /// Size reads have their own rounds, because a TopK waits longer for a sweep.
-    is_size: bool,
-    /// Whether the shards wait only for due keys that can be in the answer.
-    has_floor: bool,
-    /// `k`, rounded up to a power of two. A round reads the highest `k` of its requests, and a much higher one would
-    /// delay the others.
-    pub(crate) k_max: u32,
-}
-
-impl RoundKind {
-    pub(crate) fn new(scope: PartScope, from: Option<UnixSeconds>, reading: ReadConsistency, k: u32) -> RoundKind {
-        let is_size = k == 0 && !mutant!("sizes-share-rounds-with-tops");
-        RoundKind {
-            scope,
-            from,
-            is_size,
-            has_floor: false,
-            is_local: reading == ReadConsistency::Local,
-            k_max: k.next_power_of_two(),
-        }
-    }
-
-    /// The kind for requests that need no exact totals. Local reads and size reads hardly wait anyway.
-    pub(crate) fn with_floor(self) -> RoundKind {
-        RoundKind { has_floor: !self.is_local && !self.is_size, ..self }
-    }
-
-    /// Spreads the kinds over the stores of a node.
-    fn hash(&self) -> u64 {
-        let flags = u64::from(self.is_local) | u64::from(self.is_size) << 1 | u64::from(self.has_floor) << 2;
-        let from = self.from.map_or(0, |from| from.0);
-        let fields = [self.scope.namespace.0.into(), self.scope.period, from, flags, self.k_max.into()];
-        fields.into_iter().fold(0, |hash, field| mix(hash ^ field))
-    }
-
-    /// The part that asks a shard for `k` keys.
-    fn part(&self, k: u32, floor: i64) -> PartBody {
-        let reading = ReadConsistency::of(self.is_local);
-        let body = match self.from {
-            None => PartBody::TopK { k, reading, floor: self.has_floor.then_some(floor) },
-            Some(from) => PartBody::TopRecent { k, from, reading },
-        };
-        body.within(self.scope)
-    }
-}
 
 /// A request of a round.
 #[derive(Clone, Copy)]
@@ -87,35 +35,6 @@ pub(crate) enum Asker {
     Client { wants_parts: bool },
     /// Another gateway of the node, which has passed the round with this ticket.
     Gateway(Ticket),
-}
-
-/// A round that a gateway passes to the store that runs its kind. Rights were checked, and the kind is complete.
-#[derive(Clone, Copy, Debug)]
-pub struct PassedRound {
-    pub(crate) ticket: Ticket,
-    pub(crate) kind: RoundKind,
-    /// The highest `k` of its requests.
-    pub(crate) k: u32,
-}
-
-/// What a round has found. All its requests share it, also those at other gateways.
-#[derive(Clone, Debug)]
-pub struct RoundResult {
-    top: Result<Arc<MergedTop>, ErrorCode>,
-    /// For the slow log: what the round has waited for, and the shard that replied last.
-    wait: Wait,
-    last_shard: u16,
-}
-
-impl RoundResult {
-    pub(crate) fn refused(code: ErrorCode) -> RoundResult {
-        RoundResult { top: Err(code), wait: Wait::Shard, last_shard: 0 }
-    }
-
-    /// Bytes of its keys and counts.
-    pub(crate) fn bytes(&self) -> usize {
-        self.top.as_ref().map_or(0, |top| top.bytes())
-    }
 }
 
 /// Where the result of a round comes from.
@@ -139,18 +58,21 @@ pub(crate) struct TopRound {
 
 impl TopRound {
     /// Sends the parts of a round, or passes it to the store that runs its kind. Returns the round, and the number of
-    /// answers that it waits for.
+    /// answers that it waits for. `envelope` is that of the newest request.
     pub(super) fn start(
         now: Micros,
         router: &mut Router,
         kind: RoundKind,
         newest: Member,
+        envelope: &Envelope,
         others: Vec<Member>,
         margin: usize,
     ) -> (TopRound, usize) {
         let k = others.iter().fold(newest.k, |k, other| k.max(other.k));
         if let Some(runner) = router.neighbours.round_runner(kind.hash()) {
-            router.neighbours.send(runner, GatewayMessage::Round(PassedRound { ticket: newest.ticket, kind, k }));
+            let is_translated = !envelope.is_framed;
+            let passed = PassedRound { ticket: newest.ticket, kind, k, since: envelope.info.since, is_translated };
+            router.neighbours.send(runner, GatewayMessage::Round(passed));
             let source = Source::Runner(RoundResult::refused(ErrorCode::Unavailable));
             return (TopRound { kind, k, source, newest, others }, 1);
         }
@@ -160,6 +82,11 @@ impl TopRound {
         sender.send_to_all_shards(&kind.part(tops.asked() as u32, tops.floor()));
         let source = Source::Shards { tops, refused: Refusals::default() };
         (TopRound { kind, k, source, newest, others }, sender.sent())
+    }
+
+    /// Whether another store runs it.
+    pub(super) fn is_passed(&self) -> bool {
+        matches!(self.source, Source::Runner(_))
     }
 
     pub(crate) fn merge(&mut self, shard: ShardId, answer: PartAnswer) {
@@ -254,15 +181,4 @@ impl TopRound {
             }
         }
     }
-}
-
-/// When a window of the last seconds begins: with a whole minute, hour or day, depending on its length.
-pub(crate) fn window_start(now: UnixSeconds, last_seconds: u32) -> UnixSeconds {
-    let unit = match last_seconds {
-        0..=3_600 => 60,
-        3_601..=86_400 => 3_600,
-        _ => 86_400,
-    };
-    let start = now.0.saturating_sub(last_seconds.into());
-    UnixSeconds(start - start % unit)
 }

@@ -23,7 +23,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::round::{Asker, Member, RoundKind, TopRound};
+use super::kind::RoundKind;
+use super::round::{Asker, Member, TopRound};
 use crate::gateway::in_flight::InFlight;
 use crate::gateway::requests::RequestState;
 use crate::gateway::routing::Router;
@@ -59,6 +60,8 @@ pub(crate) struct TopRounds {
     changed: VecDeque<RoundKind>,
     /// When open rounds begin at the latest, each with the ticket of its first request. Some may have begun already.
     due: VecDeque<(Micros, RoundKind, Ticket)>,
+    /// How many rounds have read the shards from here.
+    pub(crate) run_here: u64,
 }
 
 impl TopRounds {
@@ -147,8 +150,9 @@ impl TopRounds {
             return;
         };
         rounds.running += 1;
-        let (round, answers) = TopRound::start(now, router, kind, newest, others, self.margin);
         let pending = in_flight.get(newest.ticket).expect("it was retained");
+        let (round, answers) = TopRound::start(now, router, kind, newest, &pending.envelope, others, self.margin);
+        self.run_here += u64::from(!round.is_passed());
         pending.state = RequestState::TopK(Box::new(round));
         pending.parts_outstanding = answers;
     }

@@ -180,6 +180,11 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         report.metrics.sweep_scanned_keys as f64
     }),
     (
+        "dkc_top_rounds_total",
+        "TopK rounds run here. Each reads all shards, for the node's requests that wait together.",
+        |report| report.metrics.top_rounds as f64,
+    ),
+    (
         "dkc_top_scanned_keys_total",
         "Keys that table scans have visited because a TopK found too few candidates.",
         |report| report.metrics.top_scanned_keys as f64,

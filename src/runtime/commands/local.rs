@@ -91,7 +91,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));
     let copies = wanted.copies.unwrap_or(count.min(3) as u8);
     let file = ClusterFile::new(&addresses, wanted.stores, shards, copies)?;
-    let descriptors = ClusterShape::uniform(count, wanted.stores).descriptors_min();
+    let descriptors = ClusterShape::uniform(count, wanted.stores, shards, copies).descriptors_min();
     if descriptors > DESCRIPTORS_MAX {
         return Err(impossible(format!(
             "each node would need {descriptors} file descriptors, and Linux allows {DESCRIPTORS_MAX} by default; choose fewer \
@@ -195,7 +195,8 @@ fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
 
         // The file fixes the shape and the addresses, so it is written only if the nodes can start with them.
         let log_bytes = Shape { stores, shards, segment_bytes }.log_bytes_min() * count as u64;
-        first_start::check(&wanted.data_dir, &ClusterShape::uniform(count, stores), log_bytes)?;
+        let cluster = ClusterShape::uniform(count, stores, shards, count.min(3) as u8);
+        first_start::check(&wanted.data_dir, &cluster, log_bytes)?;
         for address in addresses.iter().flat_map(|(clients, peers)| [clients, peers]).flat_map(|one| one.parse()) {
             net::bind("--listen of `local`", address, stores, PORT_WAIT_MICROS_MAX)?;
         }

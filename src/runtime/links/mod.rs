@@ -11,7 +11,8 @@
 //!   a question of which of two connections counts. Answers to parts return on the connection that the parts came by:
 //!   if it breaks, its owner knows which of them will never be answered.
 //! - **Idle links are closed** by the store that has connected (`timers.rs`). So only stores that share a shard, or that
-//!   have requests for each other, stay connected. The controller stays connected with all.
+//!   have requests for each other, stay connected. The controller stays connected with all. In a large cluster only one
+//!   store of a node sends parts to a remote store (`gateway/neighbours.rs`); `descriptors.rs` counts the links.
 //! - **Bounded queues.** What cannot be sent is queued up to a limit. Beyond it, messages are dropped, which Raft
 //!   tolerates; parts are refused, and their gateway learns that at once; and a store that does not read the answers to
 //!   its own parts is disconnected.
@@ -37,6 +38,7 @@
 //!   that was off meanwhile. It is refused, connects again, and sends its cluster state behind its hello. The links of a
 //!   node that was removed are closed. When it connects again, it is told, and its process ends.
 
+mod descriptors;
 mod detour;
 mod dialler;
 mod former_leaders;
@@ -54,6 +56,7 @@ pub(crate) mod starts_file;
 mod timers;
 mod transport;
 
+pub use descriptors::LinkShape;
 pub use handshake::Greeter;
 pub use peer_addresses::PeerAddresses;
 pub use peer_identities::PeerIdentities;

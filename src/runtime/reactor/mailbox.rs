@@ -34,8 +34,8 @@ use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
 /// How many parts of one store's requests may wait in the mailbox of another one.
 pub(crate) const REQUESTS_MAX: usize = 2_048;
-/// The same for parts to forward, and for rounds. One forwarder may get the parts for thousands of shards.
-pub(crate) const GATEWAY_REQUESTS_MAX: usize = 65_536;
+/// The same for parts to forward and for rounds, in bytes. One forwarder may get small parts for thousands of shards.
+pub(crate) const GATEWAY_REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// A message from one store to another of the same node.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ struct State {
 #[derive(Clone, Copy, Debug, Default)]
 struct WaitingRequests {
     for_store: usize,
-    for_gateway: usize,
+    gateway_bytes: usize,
 }
 
 /// What a store has been told.
@@ -179,9 +179,8 @@ impl Mailbox {
         self.change(|state| state.mail.messages.push_back((from, message)));
     }
 
-    /// Sends the messages of a turn of another store, and empties `batch`. Requests of which too many wait already are
-    /// given to `refuse`.
-    pub(super) fn send_batch(&self, from: StoreId, batch: &mut Vec<MeshMessage>, mut refuse: impl FnMut(MeshMessage)) {
+    /// Sends the messages of a turn of a store. Requests of which too many wait already stay in `batch`.
+    pub(super) fn send_batch(&self, from: StoreId, batch: &mut Vec<MeshMessage>) {
         self.change(|state| {
             let sender = usize::from(from.0);
             if state.requests.len() <= sender {
@@ -190,26 +189,23 @@ impl Mailbox {
             let waiting = &mut state.requests[sender];
 
             // Only earlier batches count: a receiver that keeps up refuses nothing, however large a batch is.
-            let is_store_full = waiting.for_store >= REQUESTS_MAX;
-            let is_gateway_full = waiting.for_gateway >= GATEWAY_REQUESTS_MAX;
-            for message in batch.drain(..) {
-                let limit = match &message {
-                    MeshMessage::Request(_) => Some((is_store_full, &mut waiting.for_store)),
-                    MeshMessage::Gateway(GatewayMessage::Forward(..) | GatewayMessage::Round(_)) => {
-                        Some((is_gateway_full, &mut waiting.for_gateway))
+            let store_has_room = waiting.for_store < REQUESTS_MAX;
+            let gateway_has_room = waiting.gateway_bytes < GATEWAY_REQUEST_BYTES_MAX;
+            let admit = |message: &mut MeshMessage| {
+                let (has_room, used, size) = match message {
+                    MeshMessage::Request(_) => (store_has_room, &mut waiting.for_store, 1),
+                    MeshMessage::Gateway(GatewayMessage::Forward(_, part)) => {
+                        (gateway_has_room, &mut waiting.gateway_bytes, part.bytes())
                     }
-                    _ => None,
+                    MeshMessage::Gateway(GatewayMessage::Round(_)) => {
+                        (gateway_has_room, &mut waiting.gateway_bytes, size_of::<MeshMessage>())
+                    }
+                    _ => return true,
                 };
-                match limit {
-                    Some((true, _)) => {
-                        refuse(message);
-                        continue;
-                    }
-                    Some((false, count)) => *count += 1,
-                    None => {}
-                }
-                state.mail.messages.push_back((from, message));
-            }
+                *used += if has_room { size } else { 0 };
+                has_room
+            };
+            state.mail.messages.extend(batch.extract_if(.., admit).map(|message| (from, message)));
         });
     }
 

@@ -2,11 +2,12 @@
 //! [`mailbox`](super::mailbox) of the receiving store.
 //!
 //! A store gathers the messages of a turn, and sends one batch to each receiver. So it takes each lock once, and wakes each
-//! receiver once. The receiver finds all parts together, and puts them into one log write.
+//! receiver once. The receiver finds all parts together, and puts them into one log write. Only the few messages of
+//! background jobs follow in a second batch, because requests must not wait for those jobs.
 
 use std::sync::Arc;
 
-use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage};
+use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::output::Broadcast;
 use crate::types::ids::StoreId;
 
@@ -37,11 +38,20 @@ impl Mesh {
 
     /// Adds a message to the batch for another store. A request for a store that does not exist is refused.
     pub fn send(&mut self, to: StoreId, message: MeshMessage) {
-        // The store's own batch holds these refusals.
-        let exists = to != self.here && usize::from(to.0) < self.mailboxes.len();
-        let addressed = if exists { Some((to, message)) } else { message.overloaded().map(|reply| (self.here, reply)) };
-        let Some((to, message)) = addressed else { return };
+        match to != self.here && usize::from(to.0) < self.mailboxes.len() {
+            true => self.push(to, message),
+            false => self.refuse(&message),
+        }
+    }
 
+    /// Answers a request with `Overloaded`. The answer goes through this store's own mailbox, so it holds up no other mail.
+    fn refuse(&mut self, request: &MeshMessage) {
+        if let Some(refusal) = request.overloaded() {
+            self.push(self.here, refusal);
+        }
+    }
+
+    fn push(&mut self, to: StoreId, message: MeshMessage) {
         let batch = &mut self.batches[usize::from(to.0)];
         if batch.is_empty() {
             self.receivers.push(to);
@@ -58,14 +68,16 @@ impl Mesh {
         }
     }
 
-    /// Sends the batches. The answers to requests that a receiver has no room for are added to this store's `mail`.
+    /// Sends the batches, and refuses the requests that a receiver has no room for.
     #[inline]
-    pub fn flush(&mut self, mail: &mut Mail) {
+    pub fn flush(&mut self) {
         while let Some(to) = self.receivers.pop() {
-            let batch = &mut self.batches[usize::from(to.0)];
-            let refuse = |request: MeshMessage| mail.messages.extend(request.overloaded().map(|reply| (to, reply)));
-            self.mailboxes[usize::from(to.0)].send_batch(self.here, batch, refuse);
+            let position = usize::from(to.0);
+            let mut batch = std::mem::take(&mut self.batches[position]);
+            self.mailboxes[position].send_batch(self.here, &mut batch);
+            batch.drain(..).for_each(|request| self.refuse(&request));
             batch.shrink_to(BATCH_CAPACITY_MAX);
+            self.batches[position] = batch;
         }
     }
 
@@ -80,12 +92,14 @@ impl Mesh {
 #[cfg(test)]
 mod tests {
     use crate::gateway::GatewayMessage;
-    use crate::runtime::reactor::mailbox::{GATEWAY_REQUESTS_MAX, REQUESTS_MAX};
+    use crate::runtime::reactor::mailbox::{GATEWAY_REQUEST_BYTES_MAX, Mail, REQUESTS_MAX};
     use crate::runtime::reactor::mesh::*;
     use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
     use crate::types::error::ErrorCode;
     use crate::types::ids::ShardId;
     use crate::types::location::StoreLocation;
+
+    const NO_REFUSALS: [i64; 0] = [];
 
     fn mailboxes(stores: usize) -> Vec<Arc<Mailbox>> {
         (0..stores).map(|_| Arc::new(Mailbox::new().expect("a descriptor"))).collect()
@@ -128,10 +142,9 @@ mod tests {
 
     /// Sends one batch to store 1, and returns the refusals.
     fn turn(mesh: &mut Mesh, messages: impl IntoIterator<Item = MeshMessage>) -> Vec<i64> {
-        let mut mail = Mail::default();
         messages.into_iter().for_each(|message| mesh.send(StoreId(1), message));
-        mesh.flush(&mut mail);
-        slots(mail)
+        mesh.flush();
+        take(&mesh.mailboxes[usize::from(mesh.here.0)])
     }
 
     #[test]
@@ -142,7 +155,7 @@ mod tests {
         (1..=6).for_each(|slot| mesh.send(StoreId(1 + slot as u16 % 2), request(slot)));
         assert!(mailboxes.iter().all(|mailbox| mailbox.fall_asleep()), "nothing has left yet");
 
-        mesh.flush(&mut Mail::default());
+        mesh.flush();
         assert_eq!(mailboxes.iter().map(|mailbox| mailbox.wakeups()).collect::<Vec<_>>(), [0, 1, 1, 0]);
         assert_eq!([take(&mailboxes[1]), take(&mailboxes[2])], [[2, 4, 6], [1, 3, 5]]);
     }
@@ -152,21 +165,38 @@ mod tests {
     fn requests_are_refused_at_a_limit_and_answers_never() {
         let mailboxes = mailboxes(3);
         let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
-        assert_eq!(turn(&mut mesh, (0..=REQUESTS_MAX).map(request)), [], "a batch is judged as a whole");
+        assert_eq!(turn(&mut mesh, (0..=REQUESTS_MAX).map(request)), NO_REFUSALS, "a batch is judged as a whole");
         let answer = request(8).overloaded().expect("a request");
         assert_eq!(turn(&mut mesh, [request(7), answer, forward(9)]), [-7]);
-        assert_eq!(turn(&mut Mesh::new(StoreId(2), mailboxes.clone()), [request(5)]), [], "each sender has a limit");
+        assert_eq!(
+            turn(&mut Mesh::new(StoreId(2), mailboxes.clone()), [request(5)]),
+            NO_REFUSALS,
+            "each sender has a limit"
+        );
 
         assert!(take(&mailboxes[1]).into_iter().eq((0..=REQUESTS_MAX as i64).chain([-8, 9, 5])));
-        assert_eq!(turn(&mut mesh, [request(7)]), [], "there is room again");
+        assert_eq!(turn(&mut mesh, [request(7)]), NO_REFUSALS, "there is room again");
     }
 
     #[test]
     fn parts_to_forward_have_a_limit_of_their_own() {
         let mut mesh = Mesh::new(StoreId(0), mailboxes(2));
-        assert_eq!(turn(&mut mesh, (1..GATEWAY_REQUESTS_MAX).map(forward)), []);
-        assert_eq!(turn(&mut mesh, [forward(1)]), []);
+        let body = PartBody::Increment { count: 0, encoded: vec![0; 1 << 20], want_values: false, stamp: None };
+        let large = GatewayMessage::Forward(StoreLocation::default(), PartRequest { body, ..part(1) });
+        for _ in 0..GATEWAY_REQUEST_BYTES_MAX >> 20 {
+            assert_eq!(turn(&mut mesh, [MeshMessage::Gateway(large.clone())]), NO_REFUSALS);
+        }
         assert_eq!(turn(&mut mesh, [forward(2), request(3)]), [-2]);
+    }
+
+    #[test]
+    fn a_refusal_does_not_hold_up_the_mail_of_other_stores() {
+        let mailboxes = mailboxes(3);
+        let [mut mesh, mut other] = [0, 2].map(|store| Mesh::new(StoreId(store), mailboxes.clone()));
+        turn(&mut mesh, (0..REQUESTS_MAX).map(request));
+        other.send(StoreId(0), request(4));
+        other.flush();
+        assert_eq!(turn(&mut mesh, [request(7)]), [4, -7]);
     }
 
     #[test]
@@ -183,7 +213,7 @@ mod tests {
         let mut mesh = Mesh::new(StoreId(0), mailboxes.clone());
         mesh.send(StoreId(0), request(1));
         mesh.send(StoreId(9), request(2));
-        mesh.flush(&mut Mail::default());
+        mesh.flush();
         assert_eq!(take(&mailboxes[0]), [-1, -2]);
     }
 }

@@ -161,6 +161,8 @@ pub struct Metrics {
     pub swept_keys: u64,
     /// Keys that the store has visited in search of due keys.
     pub sweep_scanned_keys: u64,
+    /// TopK rounds that the store has run.
+    pub top_rounds: u64,
     /// Keys that table scans have visited because a TopK found too few candidates.
     pub top_scanned_keys: u64,
     /// Event ids in all replicas here.

@@ -7,6 +7,7 @@
 //! The first three get the most that they can need in the present cluster, and clients get the rest. So clients never take
 //! the descriptors of logs, checkpoints and links. When nodes join, the share of clients shrinks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustix::process::Resource;
@@ -15,8 +16,10 @@ use super::checks::{CheckError, raise};
 use crate::cluster::state::ClusterState;
 use crate::node_file::Node;
 use crate::runtime::config::Config;
+use crate::runtime::links::LinkShape;
 use crate::runtime::reactor::places::ClientPlaces;
 use crate::types::cluster::NodeState;
+use crate::types::ids::{FormatLevel, NodeId};
 
 /// The highest limit that Linux allows by default (`fs.nr_open`). The systemd unit sets it.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
@@ -33,44 +36,50 @@ const REFUSED_DIVISOR: u64 = 8;
 /// A node with this many connections gets no warning, even if its stores could have more.
 const AMPLE_CONNECTIONS: u64 = 65_536;
 
-/// The most descriptors that the links of a node need. `others` has the number of stores of each other node.
-fn link_descriptors(stores: u16, others: &[u16]) -> u64 {
-    // Each of two stores opens a connection for each of three lanes.
-    6 * u64::from(stores) * others.iter().copied().map(u64::from).sum::<u64>()
-}
-
 /// The stores of a cluster, as one node sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterShape {
     /// Of this node.
     pub(crate) stores: u16,
-    /// Of each other node that was not removed.
-    others: Vec<u16>,
+    /// The descriptors for its links.
+    links: u64,
 }
 
 impl ClusterShape {
     /// A single server.
     pub(crate) fn single(stores: u16) -> ClusterShape {
-        ClusterShape::uniform(1, stores)
+        ClusterShape { stores, links: 0 }
     }
 
-    /// A cluster of equal nodes.
-    pub(crate) fn uniform(nodes: usize, stores: u16) -> ClusterShape {
-        ClusterShape { stores, others: vec![stores; nodes.saturating_sub(1)] }
+    /// A new cluster of equal nodes.
+    pub(crate) fn uniform(nodes: usize, stores: u16, shards: u32, copies: u8) -> ClusterShape {
+        ClusterShape { stores, links: LinkShape::uniform(nodes, stores, shards, copies).descriptors() }
     }
 
     /// The present cluster of a node. While the state lists no nodes, that is the founding nodes.
     pub(crate) fn of(node: &Node, state: &ClusterState) -> ClusterShape {
         let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
-        let listed = present.map(|(_, record)| (record.description.node, record.description.stores));
-        let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| (member.node, member.stores));
-        let others = listed.chain(founders).filter(|(id, _)| *id != node.node).map(|(_, stores)| stores);
-        ClusterShape { stores: node.shape.stores, others: others.collect() }
+        let listed = present.map(|(_, record)| &record.description).map(|one| (one.node, one.stores, &one.zone[..]));
+        let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| (member.node, member.stores, ""));
+        let nodes: Vec<(NodeId, u16, &str)> = listed.chain(founders).collect();
+
+        let own_zone = nodes.iter().find(|(id, ..)| *id == node.node).map_or("", |(.., zone)| zone);
+        let in_own_zone = nodes.iter().filter(|(.., zone)| *zone == own_zone);
+        let links = LinkShape {
+            stores: node.shape.stores,
+            others: nodes.iter().filter(|(id, ..)| *id != node.node).map(|(_, stores, _)| *stores).collect(),
+            shards: node.shape.shards + state.splits().len() as u32,
+            copies: if state.is_empty() { node.copies } else { state.settings().copies },
+            zones: nodes.iter().map(|(.., zone)| zone).collect::<BTreeSet<_>>().len(),
+            zone_stores: in_own_zone.map(|(_, stores, _)| u64::from(*stores)).sum(),
+            all_nodes_forward: node.founding_level.max(state.level()) >= FormatLevel::FORWARDERS,
+        };
+        ClusterShape { stores: links.stores, links: links.descriptors() }
     }
 
     /// What the node needs without clients.
     fn own_descriptors(&self) -> u64 {
-        NODE_DESCRIPTORS + u64::from(self.stores) * STORE_DESCRIPTORS + link_descriptors(self.stores, &self.others)
+        NODE_DESCRIPTORS + u64::from(self.stores) * STORE_DESCRIPTORS + self.links
     }
 
     /// The lowest limit of open files with which the node starts.
@@ -196,7 +205,7 @@ mod tests {
     fn clients_get_all_that_the_present_cluster_leaves() {
         let single = divide(4_096, &ClusterShape::single(16));
         assert!(single.check().is_ok() && single.connections() >= 2_500 && single.warning().is_some());
-        for cluster in [ClusterShape::single(256), ClusterShape::uniform(3, 8)] {
+        for cluster in [ClusterShape::single(256), ClusterShape::uniform(3, 8, 48, 3)] {
             let budget = divide(20_000, &cluster);
             assert_eq!(budget.served + budget.refused + cluster.own_descriptors(), 20_000);
             let ample = divide(budget.suggested, &cluster);
@@ -205,8 +214,14 @@ mod tests {
     }
 
     #[test]
+    fn large_clusters_fit_into_usual_limits() {
+        assert!(divide(20_000, &ClusterShape::uniform(3, 64, 384, 3)).connections() > 3_000);
+        assert!(ClusterShape::uniform(100, 32, 4_096, 3).descriptors_min() <= 50_000);
+    }
+
+    #[test]
     fn a_limit_without_room_for_an_operator_is_refused() {
-        let cluster = ClusterShape::uniform(3, 8);
+        let cluster = ClusterShape::uniform(3, 8, 48, 3);
         assert!(divide(cluster.descriptors_min(), &cluster).check().is_ok());
         assert!(divide(cluster.descriptors_min() - 1, &cluster).check().is_err());
         assert!(divide(0, &cluster).connections() > 0, "a running node stays reachable");
@@ -216,6 +231,6 @@ mod tests {
     fn the_founders_count_until_the_state_lists_nodes() {
         let addresses = ["db1", "db2", "db3"].map(|host| (format!("{host}:7400"), format!("{host}:8400")));
         let node = ClusterFile::new(&addresses, 2, 8, 3).expect("possible").node(1, 64 << 20).expect("there");
-        assert_eq!(ClusterShape::of(&node, &ClusterState::default()), ClusterShape::uniform(3, 2));
+        assert_eq!(ClusterShape::of(&node, &ClusterState::default()), ClusterShape::uniform(3, 2, 8, 3));
     }
 }

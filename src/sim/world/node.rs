@@ -84,6 +84,8 @@ pub(super) struct Process {
     pub(super) reusing_connections: BTreeSet<ConnectionId>,
     /// Parts that were sent to other nodes.
     pub(super) remote_parts: RemoteParts,
+    /// Whether only its forwarders send parts to other nodes.
+    pub(super) forwards: bool,
     /// The addresses of nodes that have connected since.
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// Its connections to stores of other nodes: from which store to which.
@@ -752,6 +754,7 @@ impl World {
             numbers: BTreeMap::new(),
             reusing_connections: BTreeSet::new(),
             remote_parts: RemoteParts::default(),
+            forwards: self.sharing(node).direct_pairs_max == 0,
             addresses: BTreeMap::new(),
             connected: BTreeSet::new(),
             peers: self.load_peers(node),

@@ -15,7 +15,7 @@ use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, Nod
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
 
 /// The slot in the tickets of operators. No gateway has this many.
-pub(super) const OPERATOR_SLOT: u32 = Ticket::SLOTS - 1;
+pub(super) const OPERATOR_SLOT: u32 = Ticket::SLOTS - 3;
 
 impl World {
     /// Whether the cluster has a controller, which moves replicas by itself.

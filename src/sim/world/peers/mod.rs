@@ -330,6 +330,7 @@ impl World {
             process.stores[usize::from(from.store.0)].inbox.push_back(Event::Reply(reply));
             return;
         }
+        assert!(!process.forwards || from.store == to.store, "only its forwarder sends parts to a store: {part:?}");
         process.remote_parts.sent(to, &part);
         self.report.remote_parts += 1;
         self.send_packet(from, to, Content::Part(part));
