@@ -13,11 +13,9 @@
 //! The keys have a Zipf distribution, and large counts from before the window. 5 % of the increments go to 50 keys that were
 //! rare before. They begin to rise with the window, or in its middle. With only 1,000 keys the answers have to be exact.
 //!
-//! With `ACCESS_LOG=FILE` the request paths of an access log are compared, too, for its last 5 minutes. The file, with an
-//! absolute path, is one of nginx in the combined format. In test mode (`cargo test --benches`) there are only a few
-//! thousand keys.
+//! In test mode (`cargo test --benches`) there are only a few thousand keys.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks and files")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
 
 mod mode;
 
@@ -317,41 +315,6 @@ fn few_keys(scale: &Scale) {
     }
 }
 
-/// The time and the request path of a line of an access log, such as
-/// `::1 - - [23/Dec/2026:00:08:36 +0000] "GET /a?b=1 HTTP/1.1" 200 3 "-" "curl/8.5.0"`. All lines have the same time zone.
-fn parse(line: &str) -> Option<(UnixSeconds, &str)> {
-    let (time, request) = line.split_once(" [")?.1.split_once("] \"")?;
-    let path = request.split([' ', '?', '"']).nth(1).filter(|path| path.starts_with('/'))?;
-    let (date, clock) = time.split_once(':')?;
-    let [day, month, year] = date.split('/').collect::<Vec<_>>()[..] else { return None };
-    let month = "MarAprMayJunJulAugSepOctNovDecJanFeb".find(month)? as u64 / 3;
-    // Years begin in March, so that a leap day is the last one.
-    let year = year.parse::<u64>().ok()? - u64::from(month >= 10);
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day.parse::<u64>().ok()?;
-    let clock = clock.split([':', ' ']).take(3).map(|part| part.parse::<u64>().ok());
-    let seconds = clock.reduce(|sum, part| Some(60 * sum? + part?))??;
-    Some((UnixSeconds(86_400 * days + seconds), path))
-}
-
-/// The last 5 minutes of an access log.
-fn access_log(file: &str) {
-    let text = std::fs::read_to_string(file).expect("ACCESS_LOG is a file that can be read");
-    let (mut minutes, mut numbers) = (Vec::<Minute>::new(), HashMap::new());
-    for (time, path) in text.lines().filter_map(parse) {
-        let (start, next) = (UnixSeconds(time.0 - time.0 % 60), numbers.len() as u32);
-        let number = *numbers.entry(path).or_insert(next);
-        match minutes.last_mut() {
-            // Several workers may write lines in a slightly different order.
-            Some(minute) if minute.start >= start => minute.numbers.push(number),
-            _ => minutes.push(Minute { start, numbers: vec![number] }),
-        }
-    }
-    let last = minutes.last().expect("the log has requests").start;
-    let requests: usize = minutes.iter().map(|minute| minute.numbers.len()).sum();
-    println!("{requests} requests for {} paths in {} minutes", numbers.len(), minutes.len());
-    compare("access log, 5 minutes", &mut SHARDS.map(Server::empty), &minutes, UnixSeconds(last.0 - 300), 20);
-}
-
 /// The time of an increment if entries have a time, and if they have none and no window is kept. Two servers take turns
 /// each second. The rates are those of all shards together.
 fn cost(scale: &Scale, shards: u32) {
@@ -406,8 +369,5 @@ fn main() {
     println!("{:<32}{}", "Zipf exponent, window", ["found     error others"; 4].join(" |"));
     windows(&scale);
     few_keys(&scale);
-    if let Ok(file) = std::env::var("ACCESS_LOG") {
-        access_log(&file);
-    }
     SHARDS.into_iter().for_each(|shards| cost(&scale, shards));
 }

@@ -6,7 +6,7 @@
 //!
 //! The order of the steps and the meaning of their errors exist once, above the [`BackEnd`]. A durable append is a
 //! linked pair, *write, then sync the data*. Small appends may sync by themselves instead (`RWF_DSYNC`), while that proves
-//! faster (`sync_method`). `benches/raw.rs` measures both.
+//! faster (`sync_method`).
 //!
 //! # How a driver uses it
 //!

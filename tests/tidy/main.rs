@@ -45,7 +45,6 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/os/task_io.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
     ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
-    ("benches/raw.rs", "measures the bare ring that src/runtime/disk is compared with"),
     ("tools/clients/c/src/ffi/", "exports functions to C, and reads their pointer arguments"),
     ("tools/fuzz/src/allocator.rs", "counts what decoders allocate, so that fuzzing can demand a bound"),
 ];
@@ -55,7 +54,7 @@ const NAMES: &[NameRule] = &[
     NameRule {
         names: &["glommio", "io_uring"],
         inside: &[""],
-        except: &["src/runtime/", "benches/raw.rs"],
+        except: &["src/runtime/"],
         reason: "only the runtime knows how I/O is done; clients, tools and the simulator build without it",
     },
     NameRule {

@@ -32,7 +32,7 @@ mod server;
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use long_tests::{chaos, fuzz, long, mutants, network, outsiders, upgrade};
-use measure::{access_log, capacity, chart, compare_redis, instructions};
+use measure::{capacity, chart, compare_redis, instructions};
 use package::libdkc;
 use std::path::Path;
 use std::process::ExitCode;
@@ -47,7 +47,6 @@ struct Flags {
 
 #[derive(Subcommand)]
 enum Command {
-    AccessLog(access_log::Flags),
     Capacity(capacity::Flags),
     Chaos(chaos::Chaos),
     Chart(chart::Flags),
@@ -84,7 +83,6 @@ fn run(command: Command) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     std::env::set_current_dir(&root).with_context(|| format!("cannot work in {}", root.display()))?;
     match command {
-        Command::AccessLog(flags) => access_log::run(&flags),
         Command::Capacity(flags) => capacity::run(&flags),
         Command::Chaos(flags) => chaos::chaos(&flags),
         Command::Chart(flags) => chart::run(&flags),
