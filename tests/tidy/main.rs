@@ -179,16 +179,16 @@ fn every_file_begins_by_saying_what_it_is() {
 fn functions_and_files_are_short() {
     let mut violations = Vec::new();
     for file in sources() {
-        let lines = file.text.lines().count();
+        let lines = file.code_lines(0, file.text.len());
         if lines > FILE_LINES_MAX && !LONG_FILES.iter().any(|(path, _)| *path == file.path) {
-            violations.push(format!("{}: {lines} lines, at most {FILE_LINES_MAX} are allowed", file.path));
+            violations.push(format!("{}: {lines} lines of code, at most {FILE_LINES_MAX} are allowed", file.path));
         }
         for function in file.functions() {
             let (name, lines) = (function.name, function.lines);
             let allowed = LONG_FUNCTIONS.iter().any(|(path, long, _)| *path == file.path && *long == name);
             if lines > FUNCTION_LINES_MAX && !allowed {
                 let at = file.at(function.offset);
-                violations.push(format!("{at}: `{name}` has {lines} lines, at most {FUNCTION_LINES_MAX} are allowed"));
+                violations.push(format!("{at}: `{name}` has {lines} lines of code, the limit is {FUNCTION_LINES_MAX}"));
             }
         }
     }

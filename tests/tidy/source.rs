@@ -19,7 +19,7 @@ pub(crate) struct Function<'a> {
     pub(crate) name: &'a str,
     /// The offset of its `fn`.
     pub(crate) offset: usize,
-    /// From the line of `fn` to the line of the closing brace.
+    /// The lines of code, from the line of `fn` to the line of the closing brace.
     pub(crate) lines: usize,
 }
 
@@ -37,6 +37,12 @@ impl Source {
         format!("{}:{line}", self.path)
     }
 
+    /// How many lines between two offsets have code or a literal. Blank lines and comments do not count.
+    pub(crate) fn code_lines(&self, start: usize, end: usize) -> usize {
+        let lines = self.text[start..end].lines().zip(self.comments[start..end].lines());
+        lines.filter(|(line, comment)| line.trim() != comment.trim()).count()
+    }
+
     /// The identifiers, keywords and numbers of the code, with their offsets.
     pub(crate) fn words(&self) -> impl Iterator<Item = (usize, &str)> {
         words(&self.code)
@@ -47,7 +53,7 @@ impl Source {
         let function = |(offset, _)| {
             let name = words(self.code[offset + 2..].trim_start()).next().filter(|(at, _)| *at == 0)?.1;
             let end = closing_brace(&self.code, body(&self.code, offset)?)?;
-            let lines = self.code[offset..end].matches('\n').count() + 1;
+            let lines = self.code_lines(offset, end + 1);
             Some(Function { name, offset, lines })
         };
         self.words().filter(|(_, word)| *word == "fn").filter_map(function).collect()
@@ -256,6 +262,13 @@ mod tests {
         let found: Vec<(&str, usize)> = file.functions().iter().map(|f| (f.name, f.lines)).collect();
         assert_eq!(found, [("one", 1), ("outer", 6), ("inner", 2)]);
         assert_eq!(file.at(file.functions()[1].offset), "a.rs:5");
+    }
+
+    #[test]
+    fn blank_lines_and_comments_are_not_counted() {
+        let file = source("//! a\n\nfn f() {\n    // b\n\n    g(); // c\n    /* d\n    e */\n    \"h\n    // i\"\n}\n");
+        assert_eq!(file.functions()[0].lines, 5);
+        assert_eq!(file.code_lines(0, file.text.len()), 5);
     }
 
     #[test]
