@@ -5,14 +5,14 @@
 //! | 1 | calls [`Core::begin_turn`] |
 //! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
 //! | 3 | calls [`Core::tick`] and [`Core::run`] |
-//! | 4 | calls [`Core::run_background_work`], when everything urgent is on its way; again while [`Core::may_continue_background_work`] |
+//! | 4 | calls [`Core::run_background_work`] after all urgent work, and while [`Core::may_continue_background_work`] |
 //! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
 //!
 //! Effects leave through a [`Host`], in the order of [`Core::run`]. It is a trait, and no returned struct, so that the
 //! disk can write while the store applies entries.
 //!
-//! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest waits
-//! for the next turn.
+//! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest
+//! waits for the next turn.
 
 use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, Timing};
 use crate::mutant::mutant;
@@ -48,8 +48,8 @@ pub trait Host {
     /// Starts an operation on the log.
     fn submit(&mut self, op: DiskOp);
 
-    /// Starts the disk operations of an output, sends its messages, and reports its events. It leaves events, broadcasts
-    /// and replies in place: the core delivers them.
+    /// Starts the disk operations of an output, sends its messages, and reports its events. It leaves events,
+    /// broadcasts and replies in place: the core delivers them.
     fn perform(&mut self, now: Micros, store: &Store, output: &mut Output);
 
     /// Sends a broadcast to the other cores of the node.
@@ -114,7 +114,8 @@ impl Core {
 
         if let Some(wall_clock) = wall_clock {
             self.store.set_wall_clock(wall_clock);
-            // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start again.
+            // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start
+            // again.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
             // Use the fsync time of small writes. That of large writes would make the throttle admit still larger ones.
@@ -127,6 +128,8 @@ impl Core {
 
     /// Handles a part of a request from any gateway.
     pub fn take_part(&mut self, now: Micros, part: PartRequest, host: &mut impl Host) {
+        // The saved format level belongs to the node, so the host answers parts about it. The store gets all other
+        // parts.
         let body = match (host.inspect_part(now, &part), &part.body) {
             (Some(code), _) => PartAnswer::Refused { code },
             (None, PartBody::AskLevel(_)) => PartAnswer::Level(host.adopted_level()),
@@ -144,6 +147,7 @@ impl Core {
                 return self.store.step(now, Input::Part(part));
             }
         };
+
         self.deliver_reply(PartReply { ticket: part.ticket, shard: part.shard, body }, host);
     }
 
@@ -187,6 +191,8 @@ impl Core {
             if !front.messages.is_empty() {
                 front.messages.drain(..).for_each(|(to, message)| host.send_to_gateway(to, message));
             }
+
+            // Parts for other stores wait until the log write has started.
             let mut remote_parts = Vec::new();
             for (to, part) in front.parts.drain(..) {
                 if to == here {
@@ -196,7 +202,8 @@ impl Core {
                 }
             }
 
-            // Long reads get one step in a turn. A local read reports the age of its state, so it needs the current time.
+            // Long reads get one step in a turn. A local read reports the age of its state, so it needs the current
+            // time.
             if !std::mem::replace(&mut has_read, true) {
                 let now = if self.store.has_reads_waiting() { host.current_time(now) } else { now };
                 self.store.step(now, Input::RunLongReads);
@@ -205,6 +212,8 @@ impl Core {
             // The disk writes the new entries while the store applies the committed ones.
             self.store.take_log_ops().into_iter().for_each(|op| host.submit(op));
             let mut output = self.store.take_output();
+
+            // A round without output gives neither side new input, so the turn's work is done.
             if is_idle && output.is_empty() {
                 self.note_deadline(&output);
                 self.gateway.recycle(front);
@@ -225,6 +234,7 @@ impl Core {
         if output.is_empty() {
             return;
         }
+
         // These are input for gateway or store, whose output only the next turn takes.
         if !(output.replies.is_empty() && output.broadcasts.is_empty() && output.events.is_empty()) {
             self.gateway_deadline = Some(now);
@@ -260,7 +270,8 @@ impl Core {
     }
 
     fn note_deadline(&mut self, output: &Output) {
-        (self.store_deadline, self.has_background_work) = (output.deadline, output.has_background_work);
+        self.store_deadline = output.deadline;
+        self.has_background_work = output.has_background_work;
     }
 
     fn perform(
@@ -270,11 +281,16 @@ impl Core {
         remote_parts: Vec<(StoreLocation, PartRequest)>,
         host: &mut impl Host,
     ) {
+        // Disks and other replicas come first: commits wait for them.
         host.perform(now, &self.store, output);
+
+        // A broadcast is for all cores of the node, including this core.
         for broadcast in output.broadcasts.drain(..) {
             host.broadcast(now, &broadcast);
             self.take_broadcast(now, broadcast);
         }
+
+        // A part that cannot be sent is answered at once, so its request does not wait for a timeout.
         for (to, part) in remote_parts {
             if let Some(refusal) = host.send_part(now, to, part) {
                 self.gateway.answer(refusal);
@@ -283,6 +299,8 @@ impl Core {
         for reply in output.replies.drain(..) {
             self.deliver_reply(reply, host);
         }
+
+        // Some events, such as a new leader, concern the other cores too.
         for broadcast in output.events.iter().filter_map(|event| event.broadcast()) {
             host.broadcast(now, &broadcast);
             self.take_broadcast(now, broadcast);

@@ -102,7 +102,8 @@ pub struct Driver {
     pub state: LoopState,
 }
 
-/// How often the machine's clock is read, at most. After a suspension of the machine, the store has a wrong time until then.
+/// How often the machine's clock is read, at most. After a suspension of the machine, the store has a wrong time until
+/// then.
 const WALL_CLOCK_MICROS: u64 = 1_000;
 
 /// State of the event loop.
@@ -150,7 +151,9 @@ impl Driver {
         self.inbox.epoll().add_eventfd(self.mailbox.eventfd())?;
         self.state.slow_log = SlowLog::new(self.slow_request_micros);
         core.gateway.zone_reads = Some(Vec::new());
+
         self.state.mail.phase = Some(self.lifecycle.phase());
+
         while self.state.phase != Some(Phase::Stopped) {
             self.sleep(core);
             self.turn(core);
@@ -163,13 +166,17 @@ impl Driver {
         self.await_log_write(core);
         loop {
             let now = self.clock.now();
+
             // Under its lock the mailbox is found empty and told that the store sleeps, so no message is missed.
             let may_sleep = !self.has_work() && now < self.state.wake_at && self.mailbox.fall_asleep();
             let timeout_micros = if may_sleep { self.state.wake_at.0 - now.0 } else { 0 };
             self.inbox.wait(Duration::from_micros(timeout_micros));
+
+            // Collect what has arrived during the wait, to learn whether it needs a turn.
             self.mailbox.take(&mut self.state.mail);
             self.disk.reap(&mut self.state.disk_done);
             self.disk.reap_files(&mut self.state.files_done);
+
             // The kernel also wakes the store to submit the sync of a log write, or for the first half of an operation.
             // That needs no turn.
             let has_ended = !(self.state.disk_done.is_empty() && self.state.files_done.is_empty());
@@ -196,6 +203,8 @@ impl Driver {
         if !core.store.is_gathering() {
             return;
         }
+
+        // The wait is bounded, because reads and timers must not wait for a slow disk.
         let until = self.state.scheduler.gather_until(self.clock.now()).min(self.state.wake_at);
         while !self.has_work()
             && let Some(left @ 1..) = until.0.checked_sub(self.clock.now().0)
@@ -207,6 +216,7 @@ impl Driver {
 
     /// Takes the input that is ready, steps the engine with it, and carries out what the engine has decided.
     fn turn(&mut self, core: &mut Core) {
+        // The engine has no clock of its own. The wall clock and the timeouts change slowly, so few turns read them.
         let now = self.clock.now();
         let reads_clock = self.state.clock_read_at.is_none_or(|at| at.plus(WALL_CLOCK_MICROS) <= now);
         if reads_clock {
@@ -215,7 +225,8 @@ impl Driver {
         }
         core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
 
-        // Disks and other stores come before clients: most clients wait for them, and the next log write can start in this turn.
+        // Disks and other stores come before clients: most clients wait for them, and the next log write can start in
+        // this turn.
         self.take_disk_results(now, core);
         self.take_mail(now, core);
         self.take_arrived(now, core);
@@ -237,6 +248,8 @@ impl Driver {
 
         // Everything urgent is on its way now.
         self.run_background_work(now, core);
+
+        // Only the runtime can read the file of a time zone. The offsets come back as mail.
         while let Some((ticket, zone)) = core.gateway.zone_reads.as_mut().and_then(Vec::pop) {
             let mailbox = Arc::clone(&self.mailbox);
             let id = self.id;
@@ -247,6 +260,7 @@ impl Driver {
         if self.links.has_arrived() {
             self.inbox.wake(Source::Continue);
         }
+
         self.measure_turn(now, core);
         self.state.wake_at = self.next_turn_at(now, core);
         if self.state.warnings.is_due(now) {
@@ -339,6 +353,7 @@ impl Driver {
 
     /// Handles what other threads have told this store, as much as one turn may.
     fn take_mail(&mut self, now: Micros, core: &mut Core) {
+        // Phases, status requests and scrub messages are rare, so they need no budget.
         if let Some(phase) = self.state.mail.phase.take() {
             self.apply_phase(now, phase, core);
         }
@@ -352,6 +367,8 @@ impl Driver {
             let messages = std::mem::take(&mut self.state.mail.scrub);
             messages.into_iter().for_each(|message| self.take_scrub_message(now, message, core));
         }
+
+        // Messages over the budget stay queued, so that busy neighbours cannot keep clients waiting.
         let mut allowance = TurnBudget::of_a_turn();
         while allowance.is_left()
             && let Some((from, message)) = self.state.mail.messages.pop_front()
@@ -411,7 +428,8 @@ impl Driver {
     fn handle_source(&mut self, now: Micros, source: Source, allowance: &mut TurnBudget, core: &mut Core) {
         match source {
             Source::ClientListener => {
-                let (clients, gateway) = (&mut self.clients, &mut core.gateway);
+                let clients = &mut self.clients;
+                let gateway = &mut core.gateway;
                 let mut admit = |stream| clients.admit(now, stream, gateway);
                 self.state.clients.iter_mut().for_each(|listener| listener.accept(now, &self.inbox, &mut admit));
             }
@@ -520,15 +538,18 @@ impl Driver {
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();
         if let Some(space) = self.disk_watch.space() {
-            (status.disk_free_bytes, status.disk_total_bytes) = (space.free_bytes, space.total_bytes);
+            status.disk_free_bytes = space.free_bytes;
+            status.disk_total_bytes = space.total_bytes;
         }
     }
 
     /// Answers all status requests.
     fn report_status(&self, askers: &[ReplyTo<StoreReport>], core: &Core) {
-        let (status, namespaces) = (core.store.status(), core.store.namespace_sizes());
+        let status = core.store.status();
+        let namespaces = core.store.namespace_sizes();
         let mut metrics = self.state.metrics.clone();
-        (metrics.expiring_keys, metrics.swept_keys) = (core.store.expiring_keys(), core.store.swept_keys());
+        metrics.expiring_keys = core.store.expiring_keys();
+        metrics.swept_keys = core.store.swept_keys();
         metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
         metrics.top_rounds = core.gateway.top_rounds();
         metrics.top_scanned_keys = core.store.top_scanned_keys();
@@ -569,6 +590,8 @@ impl Driver {
         if before == Some(phase) {
             return;
         }
+
+        // A store may skip a phase, so each step tests whether its phase was passed.
         if phase >= Phase::Starting && before.is_none_or(|before| before < Phase::Starting) {
             self.links.start();
             let listener = self.peer_listener.take();
@@ -578,6 +601,8 @@ impl Driver {
             let listener = self.listener.take();
             self.state.clients = self.listen(listener, Source::ClientListener);
         }
+
+        // A stopping store accepts nothing new, and finishes what it has accepted.
         if phase >= Phase::Draining {
             self.state.clients = None;
             self.clients.stop_receiving();
@@ -605,6 +630,8 @@ impl Driver {
             self.state.reported_ready = true;
             self.notify_main_thread(ServerEvent::Ready(self.id));
         }
+
+        // A lack of files looks like a full disk to the store, but needs other advice.
         let store = self.id.0;
         if !self.state.reported_file_limit && self.state.metrics.file_limit_errors > 0 {
             self.state.reported_file_limit = true;
@@ -623,6 +650,7 @@ impl Driver {
                 false => tracing::warn!(store, "disk full: no space for a log segment; the store serves once there is"),
             }
         }
+
         let draining = self.state.phase.is_some_and(|phase| phase >= Phase::Draining);
         if draining && !self.state.reported_quiet && self.is_quiet(core) {
             self.state.reported_quiet = true;
