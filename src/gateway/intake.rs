@@ -28,6 +28,14 @@ use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
 use crate::wire::spec::Spec;
 
+/// What a request costs the current turn.
+struct TurnCost {
+    /// The size of the largest reply that this turn may have to produce.
+    reply_bytes: usize,
+    /// Whether the request is a long read. Long reads get turns of their own, so `reply_bytes` has only their parts.
+    is_long: bool,
+}
+
 impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
@@ -35,8 +43,8 @@ impl Gateway {
         self.handle(envelope, frame.payload, decode_request(frame.kind, frame.payload))
     }
 
-    /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply is
-    /// not encoded either: two frames would take a fifth of this process's work for a single increment.
+    /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply
+    /// is not encoded either: two frames would take a fifth of this process's work for a single increment.
     pub fn increment(
         &mut self,
         now: Micros,
@@ -49,8 +57,8 @@ impl Gateway {
         self.handle(Envelope { is_framed: false, ..envelope }, &[], request.map(Request::Increment))
     }
 
-    /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not encoded,
-    /// unless it is an error.
+    /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not
+    /// encoded, unless it is an error.
     pub fn translated(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
         let Frame { request_id: id, kind, payload } = frame;
         let request = decode_request(kind, payload);
@@ -94,47 +102,64 @@ impl Gateway {
     ) -> Admission {
         let info = envelope.info;
         self.now = self.now.max(info.since);
-        let (frames, charged_bytes) = (self.connections.frames().len(), self.in_flight.charged_bytes());
-        let (reply_bytes, is_long) = match request {
-            Ok(Request::Hello(hello)) => (self.hello(&envelope, &hello, None), false),
-            Ok(Request::Login(hello, token)) => (self.hello(&envelope, &hello, Some(token)), false),
+
+        // The request's effect is measured as the difference from this state.
+        let frames = self.connections.frames().len();
+        let charged_bytes = self.in_flight.charged_bytes();
+
+        let TurnCost { reply_bytes, is_long } = match request {
+            Ok(Request::Hello(hello)) => TurnCost { reply_bytes: self.hello(&envelope, &hello, None), is_long: false },
+            Ok(Request::Login(hello, token)) => {
+                TurnCost { reply_bytes: self.hello(&envelope, &hello, Some(token)), is_long: false }
+            }
             Ok(request) => self.dispatch(&mut envelope, payload, request),
             Err(PayloadError { code, text }) => {
                 let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
                 self.reply_to(&envelope).closing(close).error(code, &text);
-                (0, false)
+                TurnCost { reply_bytes: 0, is_long: false }
             }
         };
+
+        // The request may have been answered at once. If that reply ends the connection, the runtime must read no more.
         let at_once = &mut self.connections.frames()[frames..];
         at_once.iter_mut().for_each(|frame| frame.asked = info);
         let close = at_once.iter().any(|frame| frame.close);
+
         // A request that has started and ended already is counted, because its reply releases it.
         let released: usize = at_once.iter().map(|frame| frame.released).sum();
         let in_flight_bytes = self.in_flight.charged_bytes() + released - charged_bytes;
         Admission { bytes: envelope.payload_bytes + reply_bytes, in_flight_bytes, close, is_long }
     }
 
-    /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce, and
-    /// whether the request is a long read. Long reads get turns of their own, so only their parts count here.
-    fn dispatch(&mut self, envelope: &mut Envelope, payload: &[u8], request: Request<'_>) -> (usize, bool) {
+    /// Starts, parks or refuses a request.
+    fn dispatch(&mut self, envelope: &mut Envelope, payload: &[u8], request: Request<'_>) -> TurnCost {
+        // A request reserves memory for its largest reply in advance, so that it never has to be refused halfway.
         let Envelope { connection, payload_bytes, .. } = *envelope;
         let spec = request.spec();
         let shard_bytes = spec.shard_bytes * self.router.routes.map().shards().len();
         let bytes = payload_bytes + spec.reply_bytes + shard_bytes;
-        let (this_turn, is_long) = (shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes }, spec.is_long);
+        let is_long = spec.is_long;
+        let this_turn = shard_bytes + if is_long { 0 } else { spec.reply_bytes };
+        let not_started = TurnCost { reply_bytes: 0, is_long };
+
         // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
         let is_top = matches!(request, Request::TopK { .. } | Request::TopRecent { .. });
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
         if !self.check_admission(envelope, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
-            return (0, is_long);
+            return not_started;
         }
-        (envelope.is_read, envelope.info.keys) = (spec.is_read, keys_of(&request));
+
+        envelope.is_read = spec.is_read;
+        envelope.info.keys = keys_of(&request);
+
+        // Writes over the throttle's window wait here, so that the queues of the shards stay short.
         let throttle = self.in_flight.throttle();
         let is_throttled = writes_keys(&request) && !throttle.may_start(connection, payload_bytes);
         if is_throttled && !throttle.may_queue(connection) {
             self.reply_to(envelope).error(ErrorCode::Overloaded, OVERLOADED);
-            return (0, is_long);
+            return not_started;
         }
+
         // Even with a known clock, a request must not pass earlier requests that have waited for it.
         let awaits_clock = self.view.clock.is_none() || self.in_flight.awaits_clock();
         let queue = if awaits_memory {
@@ -146,25 +171,31 @@ impl Gateway {
         } else {
             let audit = is_audited(&spec).then(|| self.access.audit_event(&self.view, connection, &request));
             let has_started = self.start(envelope.info.since, envelope, request, bytes, audit);
-            return (if has_started { this_turn } else { 0 }, is_long);
+            return if has_started { TurnCost { reply_bytes: this_turn, is_long } } else { not_started };
         };
+
+        // The runtime reuses the buffer of the frame, so a parked request needs its own copy.
         envelope.charged_bytes = bytes;
         self.in_flight.park(queue, Parked::new(self.connections.encoder(), *envelope, payload, &request));
-        (0, is_long)
+        not_started
     }
 
-    /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns false
-    /// if it has refused the request.
+    /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns
+    /// false if it has refused the request.
     #[inline]
     fn check_admission(&mut self, envelope: &Envelope, request: &Request<'_>, spec: &Spec<'_>, bytes: usize) -> bool {
         let connection = envelope.connection;
         let caller = self.access.caller(self.now, &self.view, connection);
+
         // A login implies `Hello`, which saves a lookup.
         if !caller.is_logged_in() && self.connections.get(connection).is_none() {
             let text = "the first frame of a connection must be Hello";
             self.reply_to(envelope).closing(true).error(ErrorCode::Malformed, text);
             return false;
         }
+
+        // Rights come before the other checks, so that a stranger learns nothing from those. Only lasting denials are
+        // audited.
         if let Err(Denial { code, text }) = caller.authorize(request, spec.access) {
             if !code.is_transient() {
                 let event = self.access.audit_event(&self.view, connection, request);
@@ -173,6 +204,8 @@ impl Gateway {
             self.reply_to(envelope).closing(code == ErrorCode::Unauthenticated).error(code, &text);
             return false;
         }
+
+        // The remaining refusals leave the connection open.
         let (code, text) =
             if credentials(request).is_some_and(|credentials| !self.view.config.session_secret.verifies(credentials)) {
                 (ErrorCode::BadSession, ErrorCode::BadSession.advice())
@@ -197,7 +230,8 @@ impl Gateway {
         false
     }
 
-    /// Gives an admitted request a slot and `bytes` of the budget, and sends its parts. Returns false if it is refused instead.
+    /// Gives an admitted request a slot and `bytes` of the budget, and sends its parts. Returns false if it is refused
+    /// instead.
     fn start(
         &mut self,
         now: Micros,
@@ -206,6 +240,7 @@ impl Gateway {
         bytes: usize,
         audit: Option<Box<AuditEvent>>,
     ) -> bool {
+        // The period is chosen once, here, so that all parts of the request use the same counters.
         let (scope, bounds) = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
             Ok(counters) => counters,
             Err((code, text)) => {
@@ -213,11 +248,15 @@ impl Gateway {
                 return false;
             }
         };
+
+        // Each part carries the ticket, by which its answer finds the request.
         let ticket = self.in_flight.open(now);
         let window_bytes = if writes_keys(&request) { envelope.payload_bytes } else { 0 };
         let mut sender = self.router.sender(self.now, ticket);
         let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
         let mut parts = sender.sent();
+
+        // Some requests have sent no parts yet, or need a second deadline.
         match &state {
             &RequestState::AwaitsRound { kind, k, wants_parts } => {
                 let member = Member { ticket, k, asker: Asker::Client { wants_parts } };
@@ -237,10 +276,15 @@ impl Gateway {
             }
             _ => {}
         }
+
+        // The request stays in its slot until its last part is answered, or it times out.
         let envelope = Envelope { charged_bytes: bytes, ..*envelope };
         let pending =
             Pending { envelope, state, audit, started: now, parts_outstanding: parts, redirects: BTreeMap::new() };
         self.in_flight.insert(ticket, pending, window_bytes);
+
+        // A stalled shard must not fill the throttle's window. The parts have not left yet, so they can still be
+        // refused.
         if self.in_flight.has_stalled_shards() && window_bytes > 0 {
             for part in self.router.recall(parts, |part| self.in_flight.sheds(part, window_bytes)) {
                 self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
@@ -277,6 +321,7 @@ impl Gateway {
     /// Starts the parked writes and TopK requests that fit now. Refuses requests that have waited too long.
     #[cold]
     pub(super) fn resume_with_room(&mut self) {
+        // Expired writes go first, so that they take no room.
         for write in self.in_flight.expire_writes(self.now, self.timing, self.router.routes.map()) {
             self.resume(write);
         }
@@ -294,6 +339,8 @@ impl Gateway {
         if let Some((code, text)) = refusal {
             return self.reply_to(&envelope).error(code, text);
         }
+
+        // A parked request is kept encoded. The clock may have been lost while it waited.
         match parked.decode() {
             Ok(request) if self.view.clock.is_none() && self.view.namespaces.needs_time(&request) => {
                 self.in_flight.park(Queue::Clock, parked);
@@ -303,8 +350,8 @@ impl Gateway {
         }
     }
 
-    /// Replies to a `Hello`. Returns the size of the reply: the map of a large cluster is large, and every client fetches
-    /// it when it has changed.
+    /// Replies to a `Hello`. Returns the size of the reply: the map of a large cluster is large, and every client
+    /// fetches it when it has changed.
     fn hello(&mut self, envelope: &Envelope, hello: &Hello<'_>, token: Option<Token>) -> usize {
         let before = self.connections.reply_bytes();
         match self.welcome(envelope.connection, hello, token) {
@@ -321,8 +368,11 @@ impl Gateway {
         token: Option<Token>,
     ) -> Result<Welcome, Denial> {
         let config = &self.view.config;
+
+        // A client of another version or another cluster is refused before its login is checked.
         if hello.protocol_min > PROTOCOL_VERSION || hello.protocol_max < PROTOCOL_VERSION {
-            let (min, max) = (hello.protocol_min, hello.protocol_max);
+            let min = hello.protocol_min;
+            let max = hello.protocol_max;
             let text = format!(
                 "the client supports protocol versions {min} to {max}, the server only {PROTOCOL_VERSION}; upgrade \
                  the older side"
@@ -333,9 +383,11 @@ impl Gateway {
             let text = format!("this node belongs to cluster {:032x}; check the address", config.cluster.0);
             return Err(Denial { code: ErrorCode::Unsupported, text });
         }
+
         if let Some(token) = token {
             self.access.log_in(self.now, connection, self.view.authenticate(token))?;
         }
+
         self.connections.open(connection).routes_seen = self.router.routes.changes;
         let mut welcome = Welcome {
             protocol: PROTOCOL_VERSION,
@@ -347,6 +399,7 @@ impl Gateway {
             stores: Vec::new(),
             shards: Vec::new(),
         };
+
         // A new node has no login, and needs no map.
         if !config.requires_login || self.is_logged_in(connection) {
             welcome.routing_seed = config.founding_map.routing_seed;

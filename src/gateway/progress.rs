@@ -17,6 +17,7 @@ use crate::wire::frame::FrameKind;
 impl Gateway {
     /// Handles a shard's answer to a part.
     pub fn answer(&mut self, reply: PartReply) {
+        // Some answers are not merged here: they are for another gateway, a lookup of routes, or a change of users.
         if let Some(first) = reply.ticket.first_ticket() {
             return self.router.neighbours.pass_back(first, reply);
         }
@@ -24,6 +25,8 @@ impl Gateway {
         {
             return;
         }
+
+        // An answer shows that its route works, so later parts take the same route.
         let routes = &mut self.router.routes;
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.
@@ -38,6 +41,8 @@ impl Gateway {
             PartAnswer::Incremented { .. } => routes.answered(reply.shard, true),
             _ => routes.answered(reply.shard, false),
         }
+
+        // After a redirect or a split the part is sent again. Any other answer is final.
         let PartReply { ticket, shard, body } = reply;
         match body {
             PartAnswer::Redirect { leader, members, body } => {
@@ -89,9 +94,12 @@ impl Gateway {
     /// Adds the final answer of a part to its request.
     #[inline]
     pub(super) fn merge(&mut self, ticket: Ticket, shard: ShardId, answer: PartAnswer) {
+        // An applied write proves that its shard works again, even if the request has timed out.
         if self.in_flight.has_stalled_shards() && matches!(answer, PartAnswer::Incremented { .. }) {
             self.in_flight.end_stall(shard);
         }
+
+        // A late answer finds no request, and is dropped.
         let Some(pending) = self.in_flight.get(ticket) else { return };
         if shard == ShardId::META
             && let RequestState::Finalize(finalization) = &pending.state
@@ -99,6 +107,8 @@ impl Gateway {
         {
             return self.timers.set(self.now.plus(pause_micros), Timer::Repeat(ticket));
         }
+
+        // Only the last answer lets the request go on.
         pending.state.merge(ticket.part as usize, shard, answer);
         pending.parts_outstanding -= 1;
         if pending.parts_outstanding == 0 {
@@ -111,6 +121,7 @@ impl Gateway {
     pub(super) fn continue_or_finish(&mut self, ticket: Ticket) {
         let Some(pending) = self.in_flight.get(ticket) else { return };
         let sender = &mut self.router.sender(self.now, ticket);
+
         let continues = match &mut pending.state {
             RequestState::TopK(round) => round.next_step(sender, &self.view),
             RequestState::Finalize(finalization) => finalization.next_step(sender),
@@ -121,6 +132,7 @@ impl Gateway {
             }
             _ => false,
         };
+
         match continues {
             true => pending.parts_outstanding = sender.sent(),
             false => self.finish(ticket),
@@ -147,6 +159,8 @@ impl Gateway {
         let Some(Pending { envelope, state, audit, .. }) = self.close(ticket) else { return };
         let to = &mut self.connections.responder(self.now, self.router.routes.changes, &envelope);
         let has_clock = self.view.clock.is_some();
+
+        // A request that was refused as a whole gets an error. Otherwise its own type makes the reply.
         if let Some(code) = state.refusal() {
             to.error(code, envelope.info.wait.refusal_text(code, has_clock));
         } else {
@@ -174,11 +188,14 @@ impl Gateway {
                     }
                 }
                 RequestState::Status(status) => {
-                    let (uptime_micros, map_epoch) = (self.now.0 - self.started.0, self.router.routes.map().epoch());
+                    let uptime_micros = self.now.0 - self.started.0;
+                    let map_epoch = self.router.routes.map().epoch();
                     status.reply(to, &self.view.config, uptime_micros, map_epoch, self.disk_io);
                 }
             }
         }
+
+        // The audit log records the outcome that the client sees, so it comes after the reply.
         if let Some(event) = audit {
             let code = self.connections.frames().last().and_then(|frame| frame.refused);
             self.access.audit_outcome(self.now, *event, code);
@@ -196,11 +213,15 @@ impl Gateway {
             let ticket = self.in_flight.renew(ticket, self.now.plus(REQUEST_WAIT_MICROS_MAX - LOST_AFTER_MICROS));
             return self.continue_or_finish(ticket);
         }
+
         let Some(Pending { mut envelope, audit, .. }) = self.close(ticket) else { return };
+
         // The gateway that has passed a round began to wait earlier, so it has timed out already.
         if envelope.connection == ConnectionId::PASSED_ROUND {
             return;
         }
+
+        // A read has changed nothing, so it is safe to repeat.
         let (code, text) = match envelope.is_read {
             true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
             false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
@@ -216,6 +237,8 @@ impl Gateway {
     #[inline]
     fn close(&mut self, ticket: Ticket) -> Option<Pending> {
         let Pending { envelope, state, .. } = self.in_flight.get(ticket)?;
+
+        // Sessions that are being opened, and running rounds, have limits of their own.
         if envelope.info.kind == FrameKind::OpenSession as u8
             && let Some(connection) = self.connections.get_mut(envelope.connection)
         {
@@ -224,6 +247,7 @@ impl Gateway {
         if let RequestState::TopK(round) = state {
             self.top_rounds.ended(round.kind);
         }
+
         self.in_flight.close(self.now, self.timing, ticket)
     }
 }

@@ -29,16 +29,22 @@ impl PendingGet {
         request: &GetRequest<'_>,
         scope: PartScope,
     ) -> Self {
-        let (keys, reading) = (&request.keys, request.reading);
+        let keys = &request.keys;
+        let reading = request.reading;
+
+        // Group the keys by shard. The split has counted their bytes, so each buffer is allocated once.
         sender.split_keys(scope.namespace, keys);
         let empty = |part: &SplitPart| PackedKeys::with_capacity(part.keys as usize, part.key_bytes as usize);
         let mut packed: Vec<PackedKeys> = sender.split().parts.iter().map(empty).collect();
         for (position, key) in keys.iter().enumerate() {
             packed[sender.split().part(position)].push(key);
         }
+
         for (part, keys) in packed.into_iter().enumerate() {
             sender.send_to_owner(part, PartBody::Get { keys, reading }.within(scope));
         }
+
+        // Answers arrive in any order, so the reply has a place for each key from the start.
         let (order, ends) = sender.split().order();
         let reply = GetReply {
             parts: sender.reply_parts(),
@@ -59,17 +65,25 @@ impl PendingGet {
         let PartAnswer::Counts { index, age_micros, counts, deadlines, time } = answer else {
             return refused.note_answer(&answer);
         };
+
+        // The answer may come from another node, so its length is checked before it is used.
         if counts.len() != reply.parts[part].keys as usize {
             return refused.note(ErrorCode::Unknown);
         }
+
+        // The reply is as old as its oldest part.
         reply.age_micros = reply.age_micros.max(age_micros);
         reply.parts[part].applied_index = index;
+
+        // Put each count at the position of its key in the request.
         let order = ends.positions(&reply.parts, &reply.order, part);
         for (offset, count) in counts.into_iter().enumerate() {
             let position = order.position(offset);
             reply.counts[position] = count.unwrap_or(0);
             reply.found[position] = u8::from(count.is_some());
         }
+
+        // Most keys have no deadline, so these columns stay empty until a shard reports one.
         for (offset, deadline) in deadlines.into_iter().enumerate() {
             reply.deadlines.resize(reply.counts.len(), None);
             reply.millis_left.resize(reply.counts.len(), 0);

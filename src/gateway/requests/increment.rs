@@ -52,16 +52,23 @@ impl PendingIncrement {
         scope: PartScope,
         bounds: Bounds,
     ) -> Self {
+        // Group the keys by shard. `order` has the position of each key in the request, part after part.
         let (update, bounds_from) = update_of(view, request, bounds);
         let parts = sender.split_keys(scope.namespace, &request.keys);
-        let (want_values, (order, ends)) = (request.want_values, sender.split().order());
+        let want_values = request.want_values;
+        let (order, ends) = sender.split().order();
+
+        // With the digest, a shard can tell a retry from another request with the same number.
         let stamp = request.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
+
+        // Encode each part as the log stores it, so that the leader only has to copy the bytes.
         let mut rest = &order[..];
         for part in 0..parts {
             let SplitPart { keys: count, key_bytes, .. } = sender.split().parts[part];
             // There is no order if the part is the whole request.
             let positions = rest.split_off(..count as usize);
+
             let stamped = stamp.as_ref().map(|stamp| (stamp, Original { digest, want_values, positions }));
             let mut encoded = Vec::with_capacity(command::part_bytes_usual(count as usize, key_bytes as usize));
             if let Some(events) = &request.events {
@@ -73,6 +80,8 @@ impl PendingIncrement {
             push_increments(&mut encoded, request, positions);
             sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values, stamp });
         }
+
+        // The request's frame is gone when the answers arrive, so keep what `merge` needs.
         let reply = IncrementReply { parts: sender.reply_parts(), order, ..IncrementReply::default() };
         let deltas = if update.saturates() { request.deltas().collect() } else { Vec::new() };
         let has_bounds = !request.unbounded
@@ -107,20 +116,29 @@ impl PendingIncrement {
             true => BoundsFrom::Request,
             false => BoundsFrom::Namespace,
         };
+
+        // Group the keys by shard, and stamp them, as for increments.
         let parts = sender.split_keys(scope.namespace, keys);
         let (order, ends) = sender.split().order();
         let stamp = options.stamp.as_ref().map(part_stamp);
         let digest = if stamp.is_some() { request.digest() } else { 0 };
+
         let mut rest = &order[..];
         for part in 0..parts {
             let count = sender.split().parts[part].keys;
             // There is no order if the part is the whole request.
             let positions = rest.split_off(..count as usize);
-            let (mut lists, mut pairs, mut encoded) = (CaseListsWriter::default(), Vec::new(), Vec::new());
+
+            // The cases come first in the encoding, but are known only after all keys. So the keys get a buffer of
+            // their own.
+            let mut lists = CaseListsWriter::default();
+            let mut pairs = Vec::new();
+            let mut encoded = Vec::new();
             for nth in 0..count as usize {
                 let position = positions.map_or(nth, |positions| positions[nth] as usize);
                 command::push_increment(&mut pairs, keys.key(position), lists.add(operations.cases(position)));
             }
+
             lists.lists().push_to(&mut encoded);
             command::push_bounds_from(&mut encoded, bounds_from);
             command::push_scope(&mut encoded, scope);
@@ -129,18 +147,19 @@ impl PendingIncrement {
             encoded.append(&mut pairs);
             sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values: true, stamp });
         }
+
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
-        let (update, deltas, refused) = (Update::Add, Vec::new(), Refusals::default());
+
         Self {
             namespace: scope.namespace,
             reply,
             ends,
-            update,
+            update: Update::Add,
             has_bounds: false,
-            deltas,
+            deltas: Vec::new(),
             values: Values::Operations,
-            refused,
+            refused: Refusals::default(),
         }
     }
 
@@ -148,18 +167,23 @@ impl PendingIncrement {
         let PartAnswer::Incremented { index, first_position, overflowed, mut values, limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
+
+        // The answer may come from another node, so its lengths are checked before they are used as indexes.
         let PendingIncrement { reply, ends, update, has_bounds, deltas, values: kind, .. } = self;
         let keys = reply.parts[part].keys;
         if values.len() != keys as usize * *kind as usize || overflowed.iter().any(|offset| *offset >= keys) {
             return self.refuse(part, ErrorCode::Unknown);
         }
+
         // While the settings change, shards may differ. The choice must not depend on which one answers first.
         reply.limit = reply.limit.max(limit.filter(|limit| limit.bounds != Bounds::NONE));
         reply.parts[part].applied_index = index;
         reply.parts[part].first_position = first_position;
+
         if matches!(kind, Values::Events | Values::Operations) {
             return self.note_outcomes(part, &values);
         }
+
         // The bounds may have changed since the first attempt, so the bounds that the shard has recorded decide.
         let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
         let order = ends.positions(&reply.parts, &reply.order, part);
@@ -170,9 +194,12 @@ impl PendingIncrement {
             // A saturating key that is refused, yet reports its whole delta, has overflowed.
             if let Some(added) = values.get_mut(offset as usize).filter(|added| deltas.get(position) == Some(&**added))
             {
-                (reply.outcomes[position], *added) = (ErrorCode::Overflow as u8, 0);
+                reply.outcomes[position] = ErrorCode::Overflow as u8;
+                *added = 0;
             }
         }
+
+        // A single part has its values in the order of the request already.
         if *kind == Values::Counts && reply.parts.len() == 1 {
             reply.values = values;
         } else if *kind == Values::Counts {
@@ -219,9 +246,12 @@ impl PendingIncrement {
 
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &ClusterView) {
+        // Of a calendar period, a shard knows only the first slot. The gateway has the calendar.
         if let Some(end) = self.reply.limit.as_mut().and_then(|limit| limit.resets_at.as_mut()) {
             *end = view.namespaces.period_end(self.namespace, *end);
         }
+
+        // The parts that a split has added are last in the list. The reply needs them in the order of their keys.
         self.ends.sort(&mut self.reply.parts);
         match to.envelope.is_framed {
             true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),
@@ -242,14 +272,20 @@ impl PendingIncrement {
 /// The update of each key, and whose bounds apply. `bounds` are the namespace's, as far as this node knows.
 fn update_of(view: &ClusterView, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
     let update = request.update;
+
+    // The shard adds the namespace's bound on the side where the request names none.
     if update.own_bound().is_some() {
         return (update, BoundsFrom::Namespace);
     }
+
+    // The default namespace has no bounds of its own.
     if request.scope.namespace == NamespaceId::DEFAULT {
         let is_level_4 = || view.level() >= FormatLevel::RETENTION;
         let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();
         return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
     }
+
+    // Once settings can change, only the shard knows the bounds that hold at its entry.
     let has_none = update == Update::Add && !request.unbounded;
     match (view.namespaces.all().has_settings(), has_none) {
         (true, true) if mutant!("bounds-by-the-gateway") && bounds == Bounds::NONE => (update, BoundsFrom::Request),

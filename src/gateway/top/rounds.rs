@@ -1,8 +1,9 @@
 //! Shared TopK rounds: requests that wait together are answered from one read of all shards.
 //!
-//! A *round* is that read, including any shards that are asked again (`merge`). It is *open* until its parts are sent, and
-//! *running* from then on. **A request joins only an open round** (rule T5). So every shard is read after each request of
-//! the round has arrived, and notes its time for deadlines after that, too. That keeps the read linearizable.
+//! A *round* is that read, including any shards that are asked again (`merge`). It is *open* until its parts are sent,
+//! and *running* from then on. **A request joins only an open round** (rule T5). So every shard is read after each
+//! request of the round has arrived, and notes its time for deadlines after that, too. That keeps the read
+//! linearizable.
 //!
 //! ```text
 //! requests   a  b │    c     d  e │
@@ -14,12 +15,12 @@
 //! [`RUNNING_ROUNDS_MAX`] rounds of its kind are running, it stays open until one ends, but at most for
 //! [`OPEN_MICROS_MAX`]. So the load of many dashboards on the shards does not grow with their number.
 //!
-//! Each request has passed the checks of rights and limits by itself, and keeps its own slot and timeout. The parts of a
-//! round carry the ticket of its newest request, which times out last.
+//! Each request has passed the checks of rights and limits by itself, and keeps its own slot and timeout. The parts of
+//! a round carry the ticket of its newest request, which times out last.
 //!
-//! **The stores of a node share their rounds.** One store, the *runner*, reads the shards for all rounds of a kind. Other
-//! gateways *pass* their round to it instead of sending parts. A passed round joins the runner's open round like a single
-//! request, so rule T5 holds for all its requests. Each gateway cuts its own replies from the result.
+//! **The stores of a node share their rounds.** One store, the *runner*, reads the shards for all rounds of a kind.
+//! Other gateways *pass* their round to it instead of sending parts. A passed round joins the runner's open round like
+//! a single request, so rule T5 holds for all its requests. Each gateway cuts its own replies from the result.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -107,10 +108,14 @@ impl TopRounds {
         {
             return running.others.push(member);
         }
+
+        // A full round begins at once, because all its replies are made in one turn.
         let requests_max = (ROUND_KEYS_MAX / kind.k_max as usize).min(ROUND_REQUESTS_MAX);
         if self.by_kind.get(&kind).is_some_and(|rounds| rounds.open.len() >= requests_max) {
             self.begin(now, in_flight, router, kind);
         }
+
+        // The first request opens the round, and starts the bound on its wait.
         let open = &mut self.by_kind.entry(kind).or_default().open;
         if open.is_empty() {
             self.changed.push_back(kind);
@@ -121,11 +126,14 @@ impl TopRounds {
 
     /// Begins the open rounds that need not wait, or have waited long enough.
     pub(crate) fn begin_due(&mut self, now: Micros, in_flight: &mut InFlight, router: &mut Router) {
+        // A kind is queued when a round of it opens or ends. Only then can its open round find room.
         while let Some(kind) = self.changed.pop_front() {
             if self.by_kind.get(&kind).is_some_and(|rounds| rounds.running < RUNNING_ROUNDS_MAX) {
                 self.begin(now, in_flight, router, kind);
             }
         }
+
+        // The other rounds begin when they are due. If the first ticket differs, the round has begun already.
         while let Some(&(at, kind, first)) = self.due.front() {
             let oldest = self.by_kind.get(&kind).and_then(|rounds| rounds.open.first());
             match oldest.is_some_and(|oldest| oldest.ticket == first) {
@@ -141,6 +149,7 @@ impl TopRounds {
     fn begin(&mut self, now: Micros, in_flight: &mut InFlight, router: &mut Router, kind: RoundKind) {
         let Some(rounds) = self.by_kind.get_mut(&kind) else { return };
         let mut others = std::mem::take(&mut rounds.open);
+
         // Requests time out in an open round if the process was suspended.
         others.retain(|member| in_flight.get(member.ticket).is_some());
         let Some(newest) = others.pop() else {
@@ -149,6 +158,8 @@ impl TopRounds {
             }
             return;
         };
+
+        // The newest request times out last, so the round lives in its slot.
         rounds.running += 1;
         let pending = in_flight.get(newest.ticket).expect("it was retained");
         let (round, answers) = TopRound::start(now, router, kind, newest, &pending.envelope, others, self.margin);
