@@ -1,7 +1,7 @@
 //! Applying committed entries within the budget of a turn.
 //!
-//! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed entries
-//! left are the *backlog*. They take turns, an entry each. What depends on a pause:
+//! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed
+//! entries left are the *backlog*. They take turns, an entry each. What depends on a pause:
 //!
 //! | concern | rule |
 //! |---|---|
@@ -70,8 +70,8 @@ impl Backlog {
 }
 
 impl Store {
-    /// Applies what a replica has newly committed, unless it has to queue behind the backlog. Afterwards the position may
-    /// belong to another replica.
+    /// Applies what a replica has newly committed, unless it has to queue behind the backlog. Afterwards the position
+    /// may belong to another replica.
     #[inline]
     pub(super) fn apply_or_queue(&mut self, position: usize) {
         self.apply(position, if self.backlog.is_empty() { usize::MAX } else { 0 });
@@ -116,6 +116,8 @@ impl Store {
         let seed = self.cluster.map().routing_seed;
         let applied =
             replica.apply_committed(seed, entries_max, &mut self.budget, &mut self.output.replies, &mut watch);
+
+        // Entries change the memory in use, and may leave work for the background jobs.
         if replica
             .machine
             .counting()

@@ -39,8 +39,9 @@
 //! | `scrub` | which damage matters, and how it is repaired |
 //! | `status` | what operators see: status, metrics and warnings |
 //!
-//! A feature is a type that owns its state and does not know [`Store`]. It gets the time and its few inputs as arguments, and
-//! returns messages or proposes to one group. The store only routes events, so each type is tested alone.
+//! A feature is a type that owns its state and does not know [`Store`]. It gets the time and its few inputs as
+//! arguments, and returns messages or proposes to one group. The store only routes events, so each type is tested
+//! alone.
 //!
 //! | one for each | types |
 //! |---|---|
@@ -317,11 +318,14 @@ impl Store {
         now: Micros,
         progress: &mut dyn FnMut(OpenProgress),
     ) -> Result<(Store, RecoveryReport), OpenError> {
+        // Recovery reads checkpoints and log, and gives the replicas as they were.
         let identity = config.identity();
         let Recovery { mut replicas, opened, kept, retained, leftovers, next_number } =
             recovery::recover(&config, &pool, dir, opened_before, now, progress)?;
         let mut wal = Wal::new(identity, config.wal, &opened.log);
         let mut scheduler = CheckpointScheduler::new(identity, config.checkpoints, next_number, leftovers, now);
+
+        // The log needs only the entries after the kept checkpoints.
         kept.iter().for_each(|(shard, kept, _)| wal.release(*shard, kept.released()));
         wal.merge_segments(dir.log(), config.adopted_level > FormatLevel::FIRST)?;
         for (shard, kept, unreadable) in kept {
@@ -329,10 +333,13 @@ impl Store {
             let newest_at = wal.total_disk_bytes_before(shard, begins);
             scheduler.adopt(shard, kept, newest_at, unreadable, wal.first_index(shard));
         }
+
+        // The files of a split shard are kept until its children have checkpoints of their own.
         let is_new_child =
             |shard: &ShardId| config.founding_map.parent_of(*shard).is_some_and(|one| retained.contains_key(&one));
         let children: Vec<ShardId> = replicas.iter().map(|replica| replica.shard).filter(is_new_child).collect();
         children.iter().for_each(|child| scheduler.request_both(*child));
+
         let cluster = ClusterView::new(now, &config);
         let ended = opened.log.groups.iter().filter(|(_, group)| group.has_ended);
         let mut store = Store {
@@ -377,6 +384,7 @@ impl Store {
             #[cfg(any(test, feature = "sim"))]
             keeps_applied_entries: false,
         };
+
         store.divide_cache();
         for position in 0..store.replicas.len() {
             let group = &mut store.replicas[position].group;
@@ -406,6 +414,7 @@ impl Store {
     pub fn step(&mut self, now: Micros, input: Input) {
         self.now = self.now.max(now);
         self.disk_health.observe(self.now, self.wal.is_all_durable(), self.is_disk_full() || self.is_read_only());
+
         match input {
             Input::Tick => {
                 self.run_timers();
@@ -445,6 +454,7 @@ impl Store {
 
     /// What the runtime has to do about everything stepped since the last call.
     pub fn take_output(&mut self) -> Output {
+        // Finish what the disk has made durable. That answers parts, and makes room for new proposals.
         if self.wal.poisoned().is_none() {
             self.release_synced();
             self.apply_backlog();
@@ -454,24 +464,30 @@ impl Store {
             self.continue_splits();
         }
         self.reads.bound_scans(STORE_SCANS_BYTES_MAX, &mut self.replicas, &mut self.memory);
+
+        // Each step may have poisoned the log. A poisoned store must propose and send nothing.
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
             self.maintain_sessions();
             self.flush_groups();
         }
+
         #[cfg(any(test, feature = "sim"))]
         if !self.keeps_applied_entries {
             self.applied_entries.clear();
         }
+
+        // Disk operations come last, so that one write has all records of the steps above.
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
         output.has_background_work = self.has_background_work();
+
+        // The runtime sleeps until the earliest deadline. A timer that is missing here would never run in an idle
+        // store.
         let own = self.schedule.deadline(self.now);
-        let (commit_updates, checkpoints) = (
-            self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody")),
-            self.checkpoints.deadline(self.now, self.shutdown.is_some()),
-        );
+        let commit_updates = self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody"));
+        let checkpoints = self.checkpoints.deadline(self.now, self.shutdown.is_some());
         let clock = self.clock.deadline(self.now, &self.cluster);
         let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
         let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
@@ -480,6 +496,8 @@ impl Store {
         if let Some(until) = self.lingers_until() {
             output.deadline = Some(output.deadline.map_or(until, |deadline| deadline.min(until)));
         }
+
+        // A poisoned log is reported once. The runtime then stops the process.
         if let Some(why) = self.wal.poisoned()
             && !std::mem::replace(&mut self.poison_reported, true)
         {
@@ -586,7 +604,8 @@ impl Store {
         self.wal.has_durable_segment()
     }
 
-    /// Up to here the log survives a power failure. Other nodes may be told of no more than that (`store/peer/starts.rs`).
+    /// Up to here the log survives a power failure. Other nodes may be told of no more than that
+    /// (`store/peer/starts.rs`).
     #[must_use]
     pub fn durable(&self) -> Lsn {
         if mutant!("positions-told-too-early") { self.wal.appended() } else { self.wal.durable() }
@@ -630,6 +649,8 @@ impl Store {
     fn route_part(&mut self, request: PartRequest) {
         let PartRequest { ticket, shard, body } = request;
         let PartSpec { target, is_read, .. } = body.spec();
+
+        // Parts for the store itself need no replica.
         if target == Target::Store {
             let body = match body {
                 PartBody::Status => PartAnswer::Status(Box::new(self.status())),
@@ -639,6 +660,8 @@ impl Store {
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
+
+        // Without a replica here, the gateway has to learn where to ask.
         let Some(position) = self.position_of(shard) else {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
             let body = match self.cluster.map().locations_of(shard) {
@@ -648,10 +671,14 @@ impl Store {
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
         };
+
+        // The meta shard has no counters, and counting shards have nothing else.
         if (target == Target::Counting) == (shard == ShardId::META) {
             let body = PartAnswer::Refused { code: ErrorCode::WrongShard };
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
+
+        // Reads need no log entry. Parts for the controller need the leader, like writes.
         if is_read && target != Target::Controller {
             return self.read(position, ticket, body);
         }
@@ -661,18 +688,24 @@ impl Store {
     }
 
     fn disk(&mut self, done: DiskDone) {
-        let (durable, bytes) = (self.wal.durable(), done.buffer.as_ref().map_or(0, |buffer| buffer.len()));
+        let durable = self.wal.durable();
+        let bytes = done.buffer.as_ref().map_or(0, |buffer| buffer.len());
         self.wal.done(self.now, done);
+
         // A poisoned log answers nobody, not even for what was durable before.
         if self.wal.poisoned().is_some() {
             return;
         }
+
+        // The time of a write tells whether the disk is healthy, and which timeouts fit it.
         if self.wal.durable() > durable {
             let micros = self.disk_health.log_waits_micros(self.now);
             self.latencies.note_log_write(bytes, micros);
             self.health.speed.note_log_write(bytes, micros);
             self.disk_health.log_progressed(self.now);
         }
+
+        // The write may have made a checkpoint's record durable, so that older files are no longer needed.
         self.checkpoints.free_obsolete(&mut self.wal);
     }
 }

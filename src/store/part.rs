@@ -268,7 +268,7 @@ impl PartBody {
         }
     }
 
-    /// What it asks, of whatever counters.
+    /// The request without its scope.
     #[must_use]
     pub fn question(&self) -> &PartBody {
         match self {

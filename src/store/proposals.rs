@@ -1,5 +1,5 @@
-//! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory or the
-//! disk are full (backpressure).
+//! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory or
+//! the disk are full (backpressure).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -26,6 +26,8 @@ impl Store {
     pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartAnswer> {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartAnswer::Refused { code });
+
+        // Only a leader that will stay takes writes. The gateway tries another replica.
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
         let is_remote = ticket.origin.node != self.cluster.here.node;
         if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
@@ -34,16 +36,20 @@ impl Store {
             }
             return Err(replica.redirect(body));
         }
+
         // The gateways of this node accept no new requests. Their parts belong to requests that must be finished.
         if self.shutdown.is_some() && is_remote {
             return refused(ErrorCode::ShuttingDown);
         }
+
         // An entry without a time admits every period.
         if matches!(&body, PartBody::Increment { encoded, .. } if command::is_for_retries_only(encoded))
             && self.clock.at(self.now, &self.cluster).entry_time().is_none()
         {
             return refused(ErrorCode::Unavailable);
         }
+
+        // The leader answers some calls, and requests to the controller, without an entry.
         if let PartBody::Call(call) = &body
             && let Some(answer) = self.lead_call(position, call)
         {
@@ -57,7 +63,10 @@ impl Store {
             Some(answer) => return Err(answer),
             None => {}
         }
-        let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
+
+        // The shard's log must have a namespace before any part that uses it.
+        let time = self.clock.at(self.now, &self.cluster);
+        let replica = &mut self.replicas[position];
         let is_admitted = match replica.namespace_proposals.admit(time, &replica.group, &replica.machine, &body) {
             Admission::Now => true,
             Admission::Later => false,
@@ -71,6 +80,8 @@ impl Store {
         if !is_admitted {
             return Err(replica.postpone(body));
         }
+
+        // Refuse before proposing: once an entry is in the log, every replica has to apply it.
         let has_room = match &body {
             PartBody::Increment { stamp: Some(stamp), .. } | PartBody::Resolve(stamp) => replica.has_room_for(stamp),
             PartBody::Attach { session, .. } => replica.has_room_for_session(*session),
@@ -86,6 +97,8 @@ impl Store {
         if !has_room || !replica.has_room_to_wait(part.encoded.len()) {
             return refused(ErrorCode::Overloaded);
         }
+
+        // The part waits for `propose_waiting`, so that it shares an entry with other parts (group commit).
         if !replica.has_waiting() {
             self.proposing.push_back(replica.shard);
         }
@@ -108,21 +121,30 @@ impl Store {
         if self.proposing.is_empty() {
             return;
         }
+
         let target = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 2);
         let mut blocked = VecDeque::new();
+
         // Nothing is applied within this loop, so memory use cannot change.
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
         let backlog_memory = MEMORY_PER_ENTRY_BYTE * self.backlog.bytes() as u64;
         let backlog_may_fill_memory =
             backlog_memory > 0 && self.memory.is_full(self.config.memory_bytes_max.saturating_sub(backlog_memory));
         let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
+
+        // All entries of this call get the same time.
         let routing_seed = self.cluster.map().routing_seed;
         let clock = self.clock.at(self.now, &self.cluster);
-        let (time, millis) = (clock.entry_time(), clock.entry_millis());
+        let time = clock.entry_time();
+        let millis = clock.entry_millis();
+
         // The shards whose timed parts are postponed already. A shard may come up once for each of its parts.
         let mut untimed = BTreeSet::new();
         while let Some(shard) = self.proposing.pop_front() {
             let Some(position) = self.position_of(shard) else { continue };
+
+            // Periods and deadlines need the cluster's time in the entry. Without it, parts wait or go back to their
+            // gateways.
             let lacks_time = time.is_none() && shard != ShardId::META && self.shutdown.is_none();
             if lacks_time && self.replicas[position].has_waiting() && self.clock.delays_entry(self.now, &self.cluster) {
                 blocked.push_back(shard);
@@ -138,8 +160,9 @@ impl Store {
                     continue;
                 }
             }
+
             let replica = &self.replicas[position];
-            // No follower waits for the entry, so it takes all parts that come until the next write can begin.
+            // Without followers, parts can keep joining this entry until the current write ends.
             let gathers = self.wal.is_writing() && !replica.has_peers();
             // Whether there is memory for a part must not depend on where applying has paused.
             let awaits_backlog = backlog_may_fill_memory && replica.group.unapplied_bytes() > 0;
@@ -147,6 +170,8 @@ impl Store {
                 blocked.push_back(shard);
                 continue;
             }
+
+            // Refuse before proposing: applying an entry must never depend on free space.
             let memory_full = own_memory_full || self.memory.is_full_at_voter(self.now, replica);
             let Some(part) = replica.next_waiting() else { continue };
             let bytes = target.max(part.encoded.len()) + RECORD_HEADER_BYTES + ENTRY_OVERHEAD_BYTES;
@@ -164,7 +189,8 @@ impl Store {
             } else {
                 None
             };
-            // Leadership is transferred to a store with room.
+
+            // If a voter has disk space, leadership will move there. So the part is redirected instead of refused.
             let has_room = |peer: PeerView| {
                 let location = replica.locate(peer.replica).filter(|location| !self.disk_health.is_full_at(*location));
                 let votes = replica.group.configuration().1.votes(peer.replica);
@@ -178,6 +204,7 @@ impl Store {
                 }
                 continue;
             }
+
             let replica = &mut self.replicas[position];
             match refusal {
                 Some(code) => self.output.replies.extend(replica.refuse_waiting(code)),
@@ -193,11 +220,14 @@ impl Store {
                     );
                 }
             }
+
+            // The shard queues again at the back, so that a busy shard cannot take all the room in the log.
             if self.replicas[position].has_waiting() {
                 self.proposing.push_back(shard);
             }
             self.handle_effects(position);
         }
+
         self.proposing = blocked;
     }
 

@@ -2,9 +2,9 @@
 //!
 //! It takes two passes. The first goes through the parts in order: the sessions decide whether a part is applied, and
 //! increments go to their table in chunks that may span several parts. The second records the outcomes of single
-//! increments, and replies to parts that repeat or resolve other requests, which may be in the same entry. Sessions never
-//! depend on counters, and counters depend on sessions only for which parts are applied. That is why a checkpoint can be
-//! taken page by page.
+//! increments, and replies to parts that repeat or resolve other requests, which may be in the same entry. Sessions
+//! never depend on counters, and counters depend on sessions only for which parts are applied. That is why a checkpoint
+//! can be taken page by page.
 
 use crate::cluster::codec::Encode;
 use crate::counters::{Increment, IncrementOutcome};
@@ -86,9 +86,11 @@ impl CountingShard {
     ) -> Result<(), ApplyError> {
         // An entry of another epoch was routed by another hash range: nothing in it is applied, and no request number
         // is used up.
-        let fits = batch.epoch == self.epoch;
+        let epoch_matches = batch.epoch == self.epoch;
         self.tables.begin_entry(index, batch.time);
         self.tables.set_entry_millis(batch.millis);
+
+        // The first pass. Increments gather in a chunk, because a table applies many keys faster than single keys.
         let mut chunk = Chunk::new(index, &batch);
         let mut position = 0;
         let mut deferred = Vec::new();
@@ -96,6 +98,8 @@ impl CountingShard {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
                 CommandPart::Increments { scope, update, bounds_from, count, stamped, cases, events } => {
+                    // Decide about the part as a whole. That uses only the entry and the shard's state, so all replicas
+                    // agree.
                     let refusal = match cases {
                         // A leader of format level 6 lost the cluster's clock after it had queued the part.
                         Some(_) if !batch.applies_operations => Some(ErrorCode::Unavailable),
@@ -103,7 +107,7 @@ impl CountingShard {
                         _ => self.tables.refusal(scope, bounds_from, batch.time),
                     };
                     let decision = match &stamped {
-                        _ if !fits => Decision::Refuse(ErrorCode::WrongShard),
+                        _ if !epoch_matches => Decision::Refuse(ErrorCode::WrongShard),
                         // A retry gets the reply of the first attempt, even if its period is over by now.
                         stamped if let Some(code) = refusal.filter(|_| !self.was_applied(stamped.as_ref())) => {
                             Decision::Refuse(code)
@@ -111,12 +115,17 @@ impl CountingShard {
                         None => Decision::Apply,
                         Some(stamped) => self.windows.decide(&stamped.stamp, stamped.digest, index, position, count),
                     };
-                    let (first, first_position) = (chunk.taken, position);
+
+                    // A part that is not applied keeps its positions in the entry too.
+                    let first = chunk.taken;
+                    let first_position = position;
                     position += count;
                     let head = move || PartHead { scope, bounds_from, update, count, stamped, first_position };
                     if events.is_some() && decision != Decision::Apply {
                         self.verdicts.skip(index, count);
                     }
+
+                    // Operations and events read counts, so the increments before them must be applied first.
                     match decision {
                         Decision::Apply if let Some(lists) = cases => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
@@ -127,13 +136,19 @@ impl CountingShard {
                             self.apply_events((routing_seed, index), &mut batch, &head(), events)?
                         }
                         Decision::Apply => {
-                            self.aim(&mut chunk, (scope, update, bounds_from), batch.time, &mut results.outcomes);
-                            let (seed, mut left) = (scope.namespace.routing_seed(routing_seed), count as usize);
+                            let target = (scope, update, bounds_from);
+                            self.select_table(&mut chunk, target, batch.time, &mut results.outcomes);
+                            let seed = scope.namespace.routing_seed(routing_seed);
+                            let mut left = count as usize;
                             while chunk.fill(&mut batch, seed, &mut left)? {
                                 self.flush(&mut chunk, &mut results.outcomes);
                             }
+
+                            // The last increments are still in the chunk, so the session records the outcomes in the
+                            // second pass.
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
-                            let (outcomes, limit) = (first..chunk.taken, self.limit(scope, update, bounds_from));
+                            let outcomes = first..chunk.taken;
+                            let limit = self.limit(scope, update, bounds_from);
                             PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals: false }
                         }
                         Decision::Repeat => {
@@ -152,7 +167,7 @@ impl CountingShard {
                     self.tables.learn(NamespaceList::decode(encoded).map_err(ApplyError::Cluster)?, batch.time);
                     PartOutcome::NamespacesLearned
                 }
-                CommandPart::Attach { .. } | CommandPart::Resolve(_) | CommandPart::Call(_) if !fits => {
+                CommandPart::Attach { .. } | CommandPart::Resolve(_) | CommandPart::Call(_) if !epoch_matches => {
                     PartOutcome::Refused(ErrorCode::WrongShard)
                 }
                 CommandPart::Call(encoded) => {
@@ -172,13 +187,15 @@ impl CountingShard {
             results.part_outcomes.push(part_outcome);
             self.tables.charge(PART_WORK);
         }
+
+        // The second pass needs the outcome of every increment.
         self.flush(&mut chunk, &mut results.outcomes);
         deferred.iter().try_for_each(|deferred| self.second_pass(deferred, index, results))
     }
 
     /// Makes the chunk take the increments of a part. If they have another target, it is flushed first.
     #[inline]
-    fn aim(
+    fn select_table(
         &mut self,
         chunk: &mut Chunk<'_>,
         (scope, update, bounds_from): (PartScope, Update, BoundsFrom),
@@ -191,6 +208,7 @@ impl CountingShard {
             }
             _ => scope,
         };
+
         let target = Target { table: key_of(scope), update, is_bounded: bounds_from == BoundsFrom::Namespace };
         if chunk.target != target {
             self.flush(chunk, outcomes);
@@ -199,8 +217,8 @@ impl CountingShard {
         }
     }
 
-    /// To be called before a part that changes tables or settings: the increments before it must not see the change, and
-    /// those after it must enter their table again.
+    /// To be called before a part that changes tables or settings: the increments before it must not see the change,
+    /// and those after it must enter their table again.
     fn end_chunk(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
         self.flush(chunk, outcomes);
         chunk.target = Target::DEFAULT;
@@ -208,9 +226,12 @@ impl CountingShard {
 
     /// Applies the increments of a chunk, and empties it.
     fn flush(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
+        // The bounds are those of this place in the log, so all replicas use the same.
         let Target { table: key, update, is_bounded } = chunk.target;
         let settings = if is_bounded { self.tables.list.settings_of(key.0) } else { None };
         let bounds = settings.map(|settings| settings.bounds).filter(|bounds| *bounds != Bounds::NONE);
+
+        // After a restart, a page of the checkpoint may contain this entry already. The replay skips such pages.
         let Table { counters, applied, .. } = self.tables.get_mut(key).expect("the table of a chunk was entered");
         let mut apply = |update, increments: &[Increment<'_>]| {
             let overflows = |one: &Increment<'_>| {
@@ -226,6 +247,7 @@ impl CountingShard {
                 _ => counters.update(update, increments, outcomes),
             }
         };
+
         match bounds {
             _ if chunk.increments.is_empty() => {}
             None => apply(update, &chunk.increments),
@@ -240,6 +262,7 @@ impl CountingShard {
                 });
             }
         }
+
         chunk.increments.clear();
         self.tables.account(key);
     }
@@ -279,9 +302,13 @@ impl CountingShard {
                 let outcomes = &results.outcomes[outcomes.clone()];
                 let mut overflowed = overflowed(outcomes);
                 *has_no_refusals = overflowed.is_empty();
+
                 if mutant!("refusals-decided-again") {
                     overflowed.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
                 }
+
+                // A retry must get the same reply. Without values and refusals, the window has all that it needs
+                // already.
                 if stamped.want_values || !overflowed.is_empty() {
                     let limit = limit.filter(|_| !overflowed.is_empty() && !mutant!("limits-not-recorded"));
                     let values = if stamped.want_values { values(outcomes, limit).into() } else { Box::default() };
@@ -323,8 +350,8 @@ pub(crate) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
     refused.map(|(nth, _)| nth as u32).collect()
 }
 
-/// The numbers that the answer has for them. With a limit, a saturating increment that would overflow has its own delta: no
-/// other capped one can have that.
+/// The reply's value for each outcome. With a limit, a saturating increment that would overflow has its own delta: no
+/// other capped increment can have that value.
 pub(crate) fn values(outcomes: &[IncrementOutcome], limit: Option<Limit>) -> Vec<i64> {
     let value = |outcome: &IncrementOutcome| match *outcome {
         IncrementOutcome::TooFar(delta) if limit.is_some() => delta,

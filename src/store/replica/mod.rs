@@ -248,7 +248,8 @@ impl Replica {
     /// The shard has a new placement. The pauses protect against a preferred leader that keeps failing, and this may be
     /// another one.
     pub(super) fn end_transfer_pause(&mut self) {
-        (self.leader_transfers, self.next_transfer_at) = (0, Micros(0));
+        self.leader_transfers = 0;
+        self.next_transfer_at = Micros(0);
     }
 
     /// Whether it became leader only a short while ago.
@@ -293,8 +294,8 @@ impl Replica {
         self.known_senders.insert(0, (replica, location));
     }
 
-    /// Where another replica of the group is, as far as this replica knows: where it last sent a message from, if it has.
-    /// The configuration is less reliable, because it may never be committed, and the same id may then belong to a
+    /// Where another replica of the group is, as far as this replica knows: where it last sent a message from, if it
+    /// has. The configuration is less reliable, because it may never be committed, and the same id may then belong to a
     /// replica elsewhere.
     pub(super) fn locate(&self, replica: ReplicaId) -> Option<StoreLocation> {
         let written = self.known_senders.iter().find(|(known, _)| *known == replica).map(|(_, location)| *location);
@@ -344,8 +345,8 @@ impl Replica {
         PartAnswer::Redirect { leader, members, body: Box::new(body) }
     }
 
-    /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the gateway
-    /// asks there again after a pause.
+    /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the
+    /// gateway asks there again after a pause.
     pub(super) fn postpone(&self, body: PartBody) -> PartAnswer {
         PartAnswer::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
     }
@@ -452,6 +453,7 @@ impl Replica {
         effects: &mut Effects,
         replies: &mut Vec<PartReply>,
     ) {
+        // The header carries the leader's time, so that no replica needs its own clock to apply the entry.
         let mut payload = Vec::new();
         match (&self.machine, millis) {
             (StateMachine::Counters(shard), Some(millis)) => {
@@ -468,10 +470,14 @@ impl Replica {
             }
             _ => payload = self.begin_entry(now, time),
         }
+
+        // The parts have the log's encoding already.
         let (count, bytes) = self.next_entry_size(bytes_target.saturating_sub(payload.len()));
         let parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
         payload.reserve_exact(bytes);
         parts.iter().for_each(|part| payload.extend_from_slice(&part.encoded));
+
+        // The parts are kept until the entry is applied. Then they get their answers.
         match self.propose_entry(now, payload, effects) {
             Ok(index) => {
                 let entry = EntryId { index, term: self.group.term() };
@@ -499,7 +505,10 @@ impl Replica {
             {
                 tables.push(key_of(scope));
             }
+
             keys += part.keys();
+
+            // The first part is taken whatever its size. Otherwise a large part would wait for ever.
             let is_too_large = bytes + part.encoded.len() > bytes_target
                 || keys > ENTRY_KEYS_TARGET
                 || tables.len() > ENTRY_TABLES_MAX;
@@ -540,8 +549,8 @@ impl Replica {
         payload
     }
 
-    /// Proposes an entry that was begun at this time. If it is refused, the time since the last entry goes into the next
-    /// one. Otherwise sessions would live longer.
+    /// Proposes an entry that was begun at this time. If it is refused, the time since the last entry goes into the
+    /// next one. Otherwise sessions would live longer.
     fn propose_entry(&mut self, now: Micros, payload: Vec<u8>, effects: &mut Effects) -> Result<Index, Refusal> {
         let index = self.group.propose(payload, effects)?;
         self.session_proposals.measured = (self.group.term(), now);
@@ -639,6 +648,7 @@ impl Replica {
             StateMachine::Meta(meta) => (0, meta.registry.len(), self.session_limits.open_max),
         };
         let (_, configuration) = self.group.configuration();
+
         let peer = |peer: PeerView| PeerStatus {
             replica: peer.replica,
             place: self.locate(peer.replica).unwrap_or_default(),
@@ -647,6 +657,7 @@ impl Replica {
             silent_micros: now.0.saturating_sub(peer.last_contact.0),
             is_lost: peer.is_lost,
         };
+
         ShardStatus {
             shard: self.shard,
             role: self.group.role_name().to_string(),
@@ -713,7 +724,8 @@ mod tests {
 
     #[test]
     fn log_time_goes_on_when_an_entry_is_refused() {
-        let (shard, replica) = (ShardId::META, ReplicaId(1));
+        let shard = ShardId::META;
+        let replica = ReplicaId(1);
         let setup = GroupSetup { shard, replica, timing: Timing::default(), batch_entries_max: 1, seed: 0 };
         let group = Group::new(&setup, RecoveredReplica::default(), Micros(0));
         let range = (KeyHash(0), KeyHash(u64::MAX));
