@@ -29,8 +29,8 @@ impl Group {
         self.finish(effects);
     }
 
-    /// Gives up the leadership without a successor. This replica has the longest log and would win again, so it does not
-    /// campaign until the other voters have had time for an election. It still votes.
+    /// Gives up the leadership without a successor. This replica has the longest log and would win again, so it does
+    /// not campaign until the other voters have had time for an election. It still votes.
     pub fn step_down(&mut self, now: Micros, effects: &mut Effects) {
         if self.is_leader() {
             self.become_follower(now, None, effects);
@@ -43,7 +43,10 @@ impl Group {
         if self.history.latest().1.is_sole_voter(self.me) {
             return self.campaign(now, false, effects);
         }
-        (self.leader, self.is_leader_idle) = (None, false);
+
+        // A pre-vote changes neither term nor vote, so its requests need no fsync.
+        self.leader = None;
+        self.is_leader_idle = false;
         self.role = Role::PreCandidate(vec![(self.me, true)]);
         self.reset_election_timer(now);
         let message = Message::PreVoteRequest { campaign: self.term.next(), last: self.log.last() };
@@ -56,11 +59,17 @@ impl Group {
         self.term = self.term.next();
         self.vote = self.me;
         self.unsaved = true;
-        (self.leader, self.is_leader_idle) = (None, false);
-        (self.verified, self.round) = (Index(0), Round(0));
+
+        // What this replica knew about the leader belongs to the old term.
+        self.leader = None;
+        self.is_leader_idle = false;
+        self.verified = Index(0);
+        self.round = Round(0);
         self.role = Role::Candidate(Votes::new());
         self.await_election(now, transfer);
         self.failed_elections = self.failed_elections.saturating_add(1);
+
+        // Its own vote arrives as a message after the fsync, so it counts only when it is durable.
         self.save(effects);
         let message = Message::VoteRequest { last: self.log.last(), transfer };
         if mutant!("vote-requests-not-awaited") {
@@ -121,6 +130,8 @@ impl Group {
         if self.is_idle() {
             self.on_idle_pre_vote(now, from, campaign, effects);
         }
+
+        // While it hears a leader, a replica refuses. So one replica with a bad link cannot depose that leader.
         let granted = campaign > self.term && self.is_up_to_date(last) && !self.has_active_leader(now);
         self.send_now(from, Message::PreVoteReply { campaign, granted }, effects);
         if campaign == self.term.next() {
@@ -128,8 +139,8 @@ impl Group {
         }
     }
 
-    /// Another replica asks for pre-votes for the next term. If this replica does too, the better log goes on, or else the
-    /// lower id. Only the present pre-vote is given up, so a rival that cannot win blocks nobody.
+    /// Another replica asks for pre-votes for the next term. If this replica does too, the better log goes on, or else
+    /// the lower id. Only the present pre-vote is given up, so a rival that cannot win blocks nobody.
     fn break_tie(&mut self, rival: ReplicaId, last: EntryId, effects: &mut Effects) {
         let own = self.log.last();
         let is_behind = !self.is_up_to_date(last);
@@ -154,10 +165,13 @@ impl Group {
         if mutant!("pre-votes-count-as-votes") && campaign == self.term {
             return self.on_vote_reply(now, from, granted, effects);
         }
+
+        // A reply for another term, or of a replica without a vote, does not count.
         let Role::PreCandidate(votes) = &mut self.role else { return };
         if campaign != self.term.next() || !self.history.latest().1.votes(from) {
             return;
         }
+
         record_vote(votes, from, granted);
         match self.tally() {
             VoteCount::Won => {
@@ -177,6 +191,7 @@ impl Group {
         transfer: bool,
         effects: &mut Effects,
     ) {
+        // One vote in a term, and only for a log with all committed entries (Raft paper 5.2, 5.4.1).
         let free = self.vote == from || (self.vote == ReplicaId::NONE && self.leader.is_none());
         let free = free || (mutant!("votes-twice") && !self.is_leader());
         let stranger = mutant!("only-members-get-votes") && !self.history.latest().1.votes(from);
@@ -187,6 +202,8 @@ impl Group {
             self.vote = from;
             self.await_election(now, transfer);
         }
+
+        // The reply waits for the fsync. Otherwise this replica could vote again after a crash.
         let reply = Message::VoteReply { granted };
         if mutant!("votes-not-awaited") {
             return self.send_now(from, reply, effects);
@@ -200,6 +217,7 @@ impl Group {
         if from != self.me && !self.history.latest().1.votes(from) {
             return;
         }
+
         record_vote(votes, from, granted);
         match self.tally() {
             VoteCount::Won => self.become_leader(now, effects),

@@ -9,6 +9,7 @@ use crate::wal::Record;
 impl Group {
     /// Notes that the leader of this term has sent something. Returns false if the sender cannot be the leader.
     pub(super) fn accept_leader(&mut self, now: Micros, from: ReplicaId, effects: &mut Effects) -> bool {
+        // A term has at most one leader. Only lost state or a bug can cause a second leader.
         let other = match self.role {
             Role::Leader(_) => true,
             _ => self.leader.is_some_and(|leader| leader != from),
@@ -17,7 +18,10 @@ impl Group {
             self.fault("there are two leaders in the same term", effects);
             return false;
         }
-        (self.failed_elections, self.has_deferred) = (0, false);
+
+        // The leader is alive, so no election is needed.
+        self.failed_elections = 0;
+        self.has_deferred = false;
         if self.leader.is_none() || !matches!(self.role, Role::Follower) {
             self.become_follower(now, Some(from), effects);
         } else {
@@ -39,12 +43,16 @@ impl Group {
         if !are_entries(previous, &entries, self.term) {
             return;
         }
+
+        // The logs must match at `previous` (Raft paper 5.3). The hint lets the leader skip whole terms in its search.
         let known = previous.index < self.log.before().index || self.log.holds(previous);
         if !known {
             let hint = self.log.last_with_term_up_to(previous.index, previous.term).unwrap_or(self.log.before());
             let last = self.log.last().index;
             return self.send_after(from, Message::Rejected { number, previous: previous.index, hint, last }, effects);
         }
+
+        // Truncate only at a conflict: a late append must not remove entries that were acknowledged since.
         let end = Index(previous.index.0 + entries.len() as u64);
         if mutant!("stale-appends-truncate") && end < self.log.last().index && end >= self.commit {
             self.truncate(end.next(), effects);
@@ -62,10 +70,15 @@ impl Group {
             }
             self.append_entry(entry, effects);
         }
+
         // Committed entries are in the log of every later leader.
         self.verified = self.verified.max(end).max(self.commit);
+
+        // Entries after `end` may be those of an older leader, so the commit index stops there.
         let seen = if mutant!("commit-beyond-what-was-verified") { self.log.last().index } else { end };
         self.commit_to(commit.min(seen));
+
+        // The leader counts the reply as a durable copy, so it leaves only after the fsync.
         let reply = Message::Appended { matched: end.max(self.commit) };
         if mutant!("appends-acknowledged-at-once") {
             return self.send_now(from, reply, effects);
@@ -74,12 +87,15 @@ impl Group {
     }
 
     /// Reduces an append to what may be written on a full disk: entries that are in the log already, and those without
-    /// which the group makes no progress. These are configurations, split entries, and no-ops, without which a new leader
-    /// commits nothing. If nothing new remains, the append becomes an empty one at the index up to which the logs are known to
-    /// match. It is not rejected, because then the leader would send the same entries again and again.
+    /// which the group makes no progress. These are configurations, split entries, and no-ops, without which a new
+    /// leader commits nothing. If nothing new remains, the append becomes an empty one at the index up to which the
+    /// logs are known to match. It is not rejected, because then the leader would send the same entries again and
+    /// again.
     pub fn strip_for_full_disk(&self, envelope: &mut Envelope) {
         let follows = envelope.term == self.term && self.leader == Some(envelope.from);
         let Message::Append { previous, entries, .. } = &mut envelope.message else { return };
+
+        // Entries must have no gaps, so only a prefix can stay.
         let before = self.log.before().index;
         let is_there = |id: EntryId| id.index < before || self.log.holds(id);
         let is_spared = |entry: &&Entry| {
@@ -87,6 +103,8 @@ impl Group {
             is_there(entry.id()) || is_marker || Configuration::decode(&entry.payload).is_some()
         };
         let spared = entries.iter().take_while(is_spared).count();
+
+        // The append is kept only if it can bring the leader further than `verified`.
         let verified = if follows { self.verified } else { Index(0) };
         let is_news = match is_there(*previous) {
             true => spared == entries.len() || previous.index.0 + spared as u64 > verified.0,
@@ -104,6 +122,7 @@ impl Group {
         if from <= self.commit {
             return self.fault("the leader's log conflicts with committed entries", effects);
         }
+
         self.save(effects);
         self.log.truncate(from);
         if !mutant!("truncation-not-logged") {
@@ -119,9 +138,12 @@ impl Group {
         (round, commit, answered): (Round, Index, ReadNumber),
         effects: &mut Effects,
     ) {
+        // A heartbeat names no previous entry, so it commits only entries that are known to match the leader's log.
         let verified = if mutant!("heartbeats-commit-anything") { self.log.last().index } else { self.verified };
         self.commit_to(commit.min(verified));
         self.on_question_answered(now, answered, commit);
+
+        // The reply promises nothing about the disk, so it leaves at once. Reads at the leader wait for it.
         self.round = self.round.max(round);
         let reply = Message::HeartbeatReply { round, verified: self.verified, question: self.question(now) };
         self.send_now(from, reply, effects);

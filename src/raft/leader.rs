@@ -90,11 +90,14 @@ impl Leader {
             offer: None,
             offer_wanted: false,
         };
+
+        // Uncommitted configurations are replayed in order, so that each peer has the index at which it was added.
         for (at, configuration) in group.history.since(group.commit) {
             leader.update_peers(at, configuration, group.me, last, &group.links, now);
         }
-        // The replicas that have elected it are a quorum, and their logs usually match. Without a probe, the writes that
-        // have waited for the election commit one round sooner.
+
+        // The replicas that have elected it are a quorum, and their logs usually match. Without a probe, the writes
+        // that have waited for the election commit one round sooner.
         if let Role::Candidate(votes) = &group.role
             && group.timing.has_slow_rounds()
         {
@@ -148,10 +151,9 @@ impl Leader {
         let of = self.reached_by(me, self.durable, Progress::matched);
         let reached = quorum::reached(configuration, &of);
         debug_assert!(is_quorum(configuration, reached, &of) || crate::mutant::is_any_active());
+
         if mutant!("leader-counts-itself-always") && !configuration.votes(me) {
-            let mut all: Vec<Index> = configuration.incoming().map(&of).chain([self.durable]).collect();
-            all.sort_unstable_by(|a, b| b.cmp(a));
-            return reached.max(all[quorum::majority(all.len() - 1) - 1]);
+            return reached.max(reached_with_extra_vote(configuration, self.durable, &of));
         }
         if mutant!("commits-need-all-voters") {
             return configuration.incoming().map(&of).min().unwrap_or_default();
@@ -197,9 +199,12 @@ impl Group {
     pub fn propose(&mut self, payload: Vec<u8>, effects: &mut Effects) -> Result<Index, Refusal> {
         self.check_may_propose()?;
         let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
+
+        // Without a bound, a leader that cannot commit would fill its memory.
         if leader.uncommitted_bytes + payload.len() > GROUP_UNCOMMITTED_BYTES_MAX && !mutant!("proposals-unbounded") {
             return Err(Refusal::Overloaded);
         }
+
         let index = self.append_own(payload, effects);
         if mutant!("refused-although-appended") && index.0.is_multiple_of(16) {
             return Err(Refusal::Overloaded);
@@ -258,12 +263,17 @@ impl Group {
         }
         let Role::Leader(leader) = &mut self.role else { return Err(Refusal::NotLeader { leader: self.leader }) };
         let (at, configuration) = self.history.latest();
+
+        // A transfer and a split both need a log that does not grow.
         if leader.is_transferring() {
             return Err(Refusal::Transferring);
         }
         if leader.split.is_some() {
             return Err(Refusal::Splitting);
         }
+
+        // One change at a time, and only after an entry of this term is committed. Otherwise two quorums might not
+        // overlap.
         let settled = leader.has_committed(self.commit) || mutant!("changed-before-the-own-term-commits");
         let alone = (at <= self.commit && !configuration.is_joint()) || mutant!("changes-overlap");
         if !settled || !alone {
@@ -272,6 +282,7 @@ impl Group {
         if based_on != at {
             return Err(Refusal::StaleConfiguration);
         }
+
         if let Change::Voters(voters) = change {
             let last = self.log.last().index;
             // Commits would have to wait for a new voter that lags.
@@ -281,6 +292,8 @@ impl Group {
                 return Err(Refusal::NotCaughtUp);
             }
         }
+
+        // A configuration takes effect when it is appended, not when it is committed.
         let to = configuration.changed(change).map_err(Refusal::Impossible)?;
         let index = self.append_configuration(now, &to, effects);
         self.assert_invariants();
@@ -298,8 +311,8 @@ impl Group {
         index
     }
 
-    /// Transfers leadership to a voter, which campaigns as soon as it has the whole log, and that is committed. Until then
-    /// no proposals are accepted. If the voter does not take over in time, this replica continues to lead.
+    /// Transfers leadership to a voter, which campaigns as soon as it has the whole log, and that is committed. Until
+    /// then no proposals are accepted. If the voter does not take over in time, this replica continues to lead.
     ///
     /// # Errors
     /// Why the transfer was refused.
@@ -314,6 +327,8 @@ impl Group {
         if leader.split.is_some() {
             return Err(Refusal::Splitting);
         }
+
+        // Only a voter of the incoming configuration can stay leader.
         let votes = self.history.latest().1.member(to).is_some_and(|member| member.incoming);
         if !votes || to == self.me {
             return Err(Refusal::Impossible(ConfigurationError::NotAMember));
@@ -338,7 +353,10 @@ impl Group {
         if leader.peers.is_empty() || now < leader.heartbeat_at {
             return;
         }
-        let (me, timeout) = (self.me, self.timing.quorum_micros() + leader.activity.extension_micros(now, self.timing));
+
+        // Step down without a quorum, so that clients look for a leader that can commit (Ongaro 6.2).
+        let me = self.me;
+        let timeout = self.timing.quorum_micros() + leader.activity.extension_micros(now, self.timing);
         let configuration = self.history.latest().1;
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
@@ -346,6 +364,8 @@ impl Group {
         if !sole && (cut_off || (conditions.log_stalled && mutant!("stalled-leaders-step-down"))) {
             return self.become_follower(now, None, effects);
         }
+
+        // A transfer blocks proposals, so it must end even if the successor never campaigns.
         if leader.transfer.as_ref().is_some_and(|transfer| transfer.has_failed(now, self.timing, &leader.peers))
             && !mutant!("transfers-never-end")
         {
@@ -356,16 +376,19 @@ impl Group {
             // The request may have been lost. A second one changes nothing: its receiver is no follower any more.
             transfer.told = false;
         }
+
         leader.count_interval(now, self.timing);
         leader.update_activity(now, self.timing, self.log.last().index, conditions.may_idle);
         // All groups of a store send heartbeats at the same moments, so that the heartbeats can share frames.
         leader.heartbeat_at = now.next_tick(leader.activity.interval_micros(now, self.timing));
         leader.offer_wanted = false;
         leader.stall_probe = leader.stall_probe.filter(|_| conditions.log_stalled);
+
         if leader.needs_leadership_check(self.commit) {
             self.next_round(now);
         }
         self.send_heartbeats(effects);
+
         if conditions.log_stalled && !sole && !mutant!("leads-with-a-stalled-log") {
             self.seek_successor(now, effects);
         }
@@ -409,7 +432,9 @@ impl Group {
         let Role::Leader(leader) = &self.role else { return };
         let hears = |peer: &&Progress| !matches!(peer.flow, Flow::Lost) && peer.added_at <= self.commit;
         for peer in leader.peers.iter().filter(hears).filter(|peer| is_chosen(peer.replica)) {
-            let (round, answered, is_idle) = (leader.reads.round(), peer.questions.answered, leader.activity.is_idle());
+            let round = leader.reads.round();
+            let answered = peer.questions.answered;
+            let is_idle = leader.activity.is_idle();
             self.send_now(peer.replica, Message::Heartbeat { round, commit: self.commit, answered, is_idle }, effects);
         }
     }
@@ -421,11 +446,15 @@ impl Group {
         }
         let Role::Leader(leader) = &mut self.role else { return };
         let last = self.log.last();
+
+        // An idle group sends few heartbeats. A transfer or a lagging peer needs the normal rate.
         if leader.activity.is_idle()
             && (leader.is_transferring() || leader.has_lagging_peer(now, self.timing, last.index))
         {
             leader.note_work(now, self.timing);
         }
+
+        // The leader acknowledges its entries like a follower: the message to itself waits for the fsync.
         if leader.acknowledging < last.index {
             leader.note_work(now, self.timing);
             leader.acknowledging = last.index;
@@ -436,11 +465,14 @@ impl Group {
                 self.send_after(self.me, Message::Appended { matched: last.index }, effects);
             }
         }
+
         // After a configuration change, the answers that have arrived may be enough to complete a round.
         if !mutant!("rounds-not-looked-at-after-changes") {
             self.confirm_reads(now);
         }
         self.begin_round(now, effects);
+
+        // Each peer gets all new entries together, however many proposals there were in this turn.
         let Role::Leader(leader) = &mut self.role else { return };
         for position in 0..leader.peers.len() {
             self.replicate(position, effects);
@@ -473,6 +505,8 @@ impl Group {
             if matches!(peer.flow, Flow::Lost) || not_yet {
                 return;
             }
+
+            // A peer that needs entries from before the log in memory gets a checkpoint instead.
             let gets_checkpoint = matches!(peer.flow, Flow::Checkpoint(_));
             if gets_checkpoint || peer.next() <= self.log.before().index {
                 if !peer.is_absent() || mutant!("checkpoints-for-the-absent") {
@@ -485,6 +519,7 @@ impl Group {
                 // probed.
                 peer.probe_from(self.log.last().index.next());
             }
+
             let previous = Index(peer.next().0 - 1);
             let probes = matches!(peer.flow, Flow::Probe { .. });
             let more = peer.next() <= self.log.last().index;
@@ -497,6 +532,8 @@ impl Group {
                 None if peer.nudge || (peer.commit_sent < self.commit && !probes) => (Vec::new(), 0),
                 None => return,
             };
+
+            // The append counts as sent at once, so the next append need not wait for its reply (pipelining).
             let last = entries.last().map(|entry| entry.index);
             let number = peer.sends(last, bytes, self.commit);
             let to = peer.replica;
@@ -508,7 +545,10 @@ impl Group {
     }
 
     pub(super) fn on_appended(&mut self, now: Micros, from: ReplicaId, matched: Index, effects: &mut Effects) {
-        let (first, last) = (self.log.before().index.next(), self.log.last().index);
+        let first = self.log.before().index.next();
+        let last = self.log.last().index;
+
+        // The leader's own acknowledgement means that its log is durable up to `matched`.
         if from == self.me {
             if !matches!(self.role, Role::Leader(_)) {
                 return;
@@ -523,6 +563,7 @@ impl Group {
             peer.last_contact = now;
             peer.acknowledged(now, self.timing, matched, first);
         }
+
         self.advance_commit(now, effects);
     }
 
@@ -566,6 +607,7 @@ impl Group {
         if !committed {
             return;
         }
+
         if configuration.is_joint() {
             let left = configuration.leave_joint();
             if !mutant!("joint-never-left") {
@@ -604,14 +646,19 @@ impl Group {
         if matches!(peer.flow, Flow::Lost) {
             return;
         }
+
+        // A follower that has lost acknowledged entries must not count for a quorum again.
         if peer.has_lost(number, last) {
             peer.mark_lost();
             effects.notices.push(Notice::Lost(from));
             return;
         }
+
+        // Several appends in flight may be rejected for the same gap. An outdated rejection must not move the probe.
         if !peer.is_relevant(number, previous) {
             return;
         }
+
         // Up to the hint's index, the follower's log has no term higher than the hint's. So the logs can only match at
         // or before the last entry here for which that is true as well.
         let agree = self.log.last_with_term_up_to(hint.index.min(Index(previous.0.saturating_sub(1))), hint.term);
@@ -631,9 +678,12 @@ impl Group {
         if matches!(peer.flow, Flow::Lost) {
             return;
         }
+
         peer.last_contact = now;
         peer.round = peer.round.max(round);
         peer.questions.last = question;
+
+        // Appends have no timer of their own. The replies to heartbeats cause them to be sent again.
         let behind = peer.matched() < last || verified < peer.matched();
         match peer.flow {
             Flow::Probe { .. } => peer.repeat_probe(),
@@ -641,6 +691,8 @@ impl Group {
             Flow::Replicate if behind => peer.nudge = !mutant!("lost-appends-not-noticed"),
             Flow::Replicate | Flow::Checkpoint(_) | Flow::Lost => {}
         }
+
+        // This reply may complete the quorum of a read round.
         self.confirm_reads(now);
     }
 
@@ -652,6 +704,13 @@ impl Group {
             Flow::Probe { .. } | Flow::Replicate | Flow::Lost => None,
         }
     }
+}
+
+/// The index that a quorum has reached if a leader without a vote counts its own log. Only for the injected bug.
+fn reached_with_extra_vote(configuration: &Configuration, own: Index, of: impl Fn(ReplicaId) -> Index) -> Index {
+    let mut all: Vec<Index> = configuration.incoming().map(of).chain([own]).collect();
+    all.sort_unstable_by(|a, b| b.cmp(a));
+    all[quorum::majority(all.len() - 1) - 1]
 }
 
 /// Says by plain counting whether a quorum has reached an index: a check of [`quorum::reached`], which sorts.

@@ -2,10 +2,10 @@
 //!
 //! A leader notes its commit index and *then* begins a round of heartbeats. When a quorum has answered that round, it
 //! was still the leader when it noted the index. So a state in which that index is applied is recent enough (Ongaro
-//! 6.4). The leader numbers its rounds. One round serves all reads that had arrived before it. A read never joins a round
-//! that has begun, but several rounds may be in flight, so it waits only for a fraction of a round trip. Before an entry of
-//! its own term is committed, a leader's commit index may be lower than what its predecessor has told clients, so reads
-//! wait for that too.
+//! 6.4). The leader numbers its rounds. One round serves all reads that had arrived before it. A read never joins a
+//! round that has begun, but several rounds may be in flight, so it waits only for a fraction of a round trip. Before
+//! an entry of its own term is committed, a leader's commit index may be lower than what its predecessor has told
+//! clients, so reads wait for that too.
 //!
 //! ```text
 //!  read ──► gathered ──(own term committed: new round)──► under way ──quorum──► confirmed ──applied──► answer
@@ -141,7 +141,8 @@ pub(super) struct OwnerReads {
 
 impl OwnerReads {
     pub(super) fn new(number: u64) -> OwnerReads {
-        let (number, wants_index) = (ReadNumber(number.max(1)), false);
+        let number = ReadNumber(number.max(1));
+        let wants_index = false;
         OwnerReads { confirmed: VecDeque::new(), batches: Batches::default(), number, wants_index }
     }
 
@@ -210,6 +211,8 @@ impl Group {
         if self.pending.len() >= GROUP_READS_MAX {
             return Err(Refusal::Overloaded);
         }
+
+        // Reads only gather here. The next flush begins one round, or sends one request, for all of them.
         let awaits_checkpoint = self.awaits_checkpoint();
         match &mut self.role {
             Role::Leader(leader) if leader.is_transferring() => return Err(Refusal::Transferring),
@@ -241,6 +244,9 @@ impl Group {
     /// Begins a round for the reads that have gathered, unless one has just begun.
     pub(super) fn begin_round(&mut self, now: Micros, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
+
+        // The commit index is known to be current only after an entry of this term is committed. During a transfer, the
+        // successor may lead already.
         let is_known = leader.has_committed(self.commit) && !leader.is_transferring();
         let batches = &mut leader.reads.batches;
         if mutant!("reads-join-the-round-under-way")
@@ -252,11 +258,15 @@ impl Group {
         if batches.gathered.is_empty() || !batches.may_send(now) || !is_known {
             return;
         }
+
+        // The index is noted before the heartbeats leave, so their replies prove that this replica led at that time.
         leader.note_work(now, self.timing);
         self.next_round(now);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.reads.batches.send(now, self.timing, (leader.reads.round, self.commit));
         self.send_heartbeats(effects);
+
+        // A sole voter is its own quorum, and gets no reply.
         self.confirm_reads(now);
     }
 
@@ -266,12 +276,16 @@ impl Group {
         if leader.reads.batches.in_flight.is_empty() && leader.reads.leadership_check.is_none() {
             return;
         }
+
+        // The reply to a round confirms all earlier rounds too.
         let answered = leader.reached_by(self.me, leader.reads.round, |peer| peer.round);
         let mut confirmed = quorum::reached(self.history.latest().1, answered);
         if mutant!("one-answer-confirms-reads") {
             confirmed = leader.peers.iter().map(|peer| peer.round).max().unwrap_or(confirmed);
         }
         self.on_round_confirmed(now, confirmed);
+
+        // The owner's reads now wait until their index is applied. Followers get the index, and wait themselves.
         let Role::Leader(leader) = &mut self.role else { return };
         let in_flight = &mut leader.reads.batches.in_flight;
         while let Some(((_, index), askers)) = in_flight.pop_front_if(|((round, _), _)| *round <= confirmed) {
@@ -291,11 +305,14 @@ impl Group {
             leader.reads.batches.gathered.extend(self.pending.batches.gathered.drain(..).map(ReadRequester::Owner));
             return;
         }
+
         if (self.pending.batches.gathered.is_empty() && !self.pending.wants_index)
             || !self.pending.batches.may_send(now)
         {
             return;
         }
+
+        // Without a leader the reads are refused at once, so that the owner can try another replica.
         self.pending.wants_index = false;
         let Some(leader) = self.leader else {
             return refuse(
@@ -304,6 +321,7 @@ impl Group {
                 effects,
             );
         };
+
         let number = self.pending.draw_number();
         // The reply takes two round trips. If the leader hangs, its successor is usually known by then.
         let request = IndexRequest { number, sent_at: now, expires_at: now.plus(2 * self.timing.election_micros) };
@@ -333,9 +351,11 @@ impl Group {
         index: Option<Index>,
         effects: &mut Effects,
     ) {
+        // A reply that comes late, or twice, finds no request.
         let in_flight = &mut self.pending.batches.in_flight;
         let position = in_flight.iter().position(|(request, _)| request.number == number);
         let Some((request, tokens)) = position.and_then(|position| in_flight.remove(position)) else { return };
+
         match index {
             Some(index) => {
                 self.learn_age(now, index, request.sent_at);
@@ -348,17 +368,21 @@ impl Group {
 
     /// Answers reads whose index is applied.
     pub(super) fn answer_reads(&mut self, effects: &mut Effects) {
+        // A follower needs only the index, so it does not wait for what the leader has applied.
         if let Role::Leader(leader) = &mut self.role {
             for (replica, number, index) in std::mem::take(&mut leader.reads.answered) {
                 self.send_now(replica, Message::ReadReply { number, index: Some(index) }, effects);
             }
         }
+
         let applied = if mutant!("reads-do-not-await-apply") { Index(u64::MAX) } else { self.applied };
         // The pages of a checkpoint are of different moments. Until the log is applied up to here, the state is
         // inconsistent.
         if self.applied < self.consistent_from {
             return;
         }
+
+        // Replies to a follower's requests may arrive out of order, so the queue is not sorted by index.
         let mut waiting = VecDeque::new();
         for (token, index, until) in self.pending.confirmed.drain(..) {
             if index <= applied {
