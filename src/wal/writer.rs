@@ -13,9 +13,10 @@
 //! A full disk is only noticed while a segment is being prepared. The last prepared segment is kept as a reserve:
 //! [`Wal::accepts`] returns false before increments would use it.
 //!
-//! If a spare segment cannot be created or removed for another reason, the directory may be gone, and with it the file that is
-//! being written. The log is then *read-only*: it starts no write, so nothing more is acknowledged. The process goes on, because
-//! its memory may have the last copy. The log tries again with a new file, and continues when that succeeds.
+//! If a spare segment cannot be created or removed for another reason, the directory may be gone, and with it the file
+//! that is being written. The log is then *read-only*: it starts no write, so nothing more is acknowledged. The process
+//! goes on, because its memory may have the last copy. The log tries again with a new file, and continues when that
+//! succeeds.
 
 mod abandon;
 mod merge;
@@ -224,6 +225,8 @@ impl Wal {
             // The released index belonged to the previous replica's entries.
             self.released.remove(&shard);
         }
+
+        // The position is known before the write, so callers can wait for it. The record leaves with the next write.
         let bytes = record.stream_bytes();
         assert!(bytes <= self.record_bytes_max(), "a record fits in one write");
         self.pending_bytes += bytes;
@@ -258,6 +261,7 @@ impl Wal {
         let reserved = usize::from(!mutant!("reserve-given-away"));
         let reachable = self.prepared.len().saturating_sub(reserved) as u64 * segment;
         let current = self.current.as_ref().map_or(0, |current| self.config.segment_bytes - current.offset);
+
         // Stamps cost 1/127. The first record and the padding of a write cost less than two blocks for each half-full
         // write. The end of a segment stays empty if the next write does not fit.
         let stream = (self.pending_bytes + bytes) as u64;
@@ -371,8 +375,8 @@ impl Wal {
         (self.freed_count + count as u64) * self.config.segment_bytes
     }
 
-    /// The part of [`Wal::total_disk_bytes`] that lies before a group's first entry after `index`. It is rounded down to whole
-    /// segments.
+    /// The part of [`Wal::total_disk_bytes`] that lies before a group's first entry after `index`. It is rounded down
+    /// to whole segments.
     #[must_use]
     pub fn total_disk_bytes_before(&self, shard: ShardId, index: Index) -> u64 {
         let is_later = |last: &LastEntry| last.shard == shard && last.index > index && self.lives(last);
@@ -421,6 +425,7 @@ impl Wal {
         }
     }
 
+    // After a failed write or sync, nobody knows what the disk holds. A retry could succeed without the data.
     fn write_done(&mut self, write: &WriteUnderWay, result: Result<(), DiskError>) {
         if let Err(error) = result
             && !mutant!("failed-writes-ignored")
@@ -428,6 +433,8 @@ impl Wal {
             self.poisoned = Some(format!("a log write to segment {} failed: {error}", self.segment()));
             return;
         }
+
+        // A durable header names the oldest segment that recovery needs. Only now may older files be reused or removed.
         self.durable = write.end;
         if let Some(oldest) = write.frees_below {
             self.has_durable_segment = true;
@@ -474,15 +481,16 @@ impl Wal {
             (PrepareStep::SyncDir, Ok(())) => {
                 self.prepared.push_back(epoch);
                 self.preparation = Preparation::Idle;
-                (self.disk_full, self.directory_fault) = (false, None);
+                self.disk_full = false;
+                self.directory_fault = None;
             }
         }
     }
 
     fn preparation_failed(&mut self, epoch: SegmentEpoch, step: PrepareStep, error: &DiskError) {
         let why = format!("preparing segment {epoch} failed: {step}: {error}");
-        // A second sync of the directory could succeed without writing anything. And a store that has not started has nothing
-        // to save.
+        // A second sync of the directory could succeed without writing anything. And a store that has not started has
+        // nothing to save.
         if step == PrepareStep::SyncDir || !self.has_durable_segment {
             return self.poison(why);
         }
@@ -537,6 +545,7 @@ impl Wal {
             Preparation::Waiting { until } if until <= now => {}
             _ => return,
         }
+
         // On a full disk, first remove old segments, then prepare new ones.
         let makes_room = self.disk_full && self.freed.is_empty() && !self.to_remove.is_empty();
         if self.prepared.len() < WAL_SEGMENTS_AHEAD && !makes_room {
@@ -601,6 +610,7 @@ impl Wal {
     }
 
     fn write_header(&mut self, epoch: SegmentEpoch) {
+        // The header names the end of the segment before, so that recovery can tell a complete segment from a cut one.
         let previous = self.current.take().map_or(self.previous, |current| SegmentEnd {
             epoch: current.epoch,
             offset: current.offset,
@@ -609,6 +619,8 @@ impl Wal {
         if let Some(full) = self.segments.back_mut() {
             *full = UsedSegment::ending(full.epoch, full.end, &self.groups);
         }
+
+        // It repeats the state of each group, so that older segments can be freed.
         let oldest = self.oldest_needed().unwrap_or(epoch);
         let header = SegmentHeader {
             cluster: self.identity.cluster,
@@ -621,12 +633,14 @@ impl Wal {
             groups: self.groups.iter().map(in_header).collect(),
         };
         let payload = header.encode();
+
         // The checksum chain restarts in each segment, so that headers can be read before the segments that they
         // follow. The header names the end of the chain that it continues.
         let mut chain = Chain { store: self.identity.store, epoch, crc: 0 };
         self.stream.clear();
         seal_write_start(&mut chain, &mut self.stream, self.submitted, RECORD_HEADER_BYTES + payload.len());
         chain.seal(&mut self.stream, &own_header(RecordKind::SegmentStart, self.submitted), &payload);
+
         self.current = Some(CurrentSegment { epoch, offset: 0, chain: chain.crc });
         self.segments.push_back(UsedSegment { epoch, end: self.submitted, last: Vec::new() });
         self.submit_write(Some(oldest));
@@ -634,6 +648,8 @@ impl Wal {
 
     fn write_records(&mut self) {
         let current = self.current.as_mut().expect("records are written into a current segment");
+
+        // Group commit: take all pending records that fit into one write, and into the segment.
         let left = (self.config.segment_bytes - current.offset) as usize;
         let capacity = stream_capacity(left.min(self.config.write_bytes_max)) - WRITE_START_BYTES;
         let mut bytes = 0;
@@ -645,6 +661,8 @@ impl Wal {
             bytes += record.stream_bytes();
             count += 1;
         }
+
+        // Each checksum continues the one before, so that recovery notices a missing or stale record.
         let mut chain = Chain { store: self.identity.store, epoch: current.epoch, crc: current.chain };
         self.stream.clear();
         seal_write_start(&mut chain, &mut self.stream, self.submitted, bytes);
@@ -653,6 +671,7 @@ impl Wal {
             seal_record(&mut chain, &mut self.stream, self.submitted, &record);
             update_group(&mut self.groups, &record);
         }
+
         self.pending_bytes -= bytes;
         current.chain = chain.crc;
         let used = self.segments.back_mut().expect("the current segment is in use");
@@ -663,11 +682,15 @@ impl Wal {
     /// Distributes the stream over sectors and submits it as the one write in flight.
     fn submit_write(&mut self, frees_below: Option<SegmentEpoch>) {
         let current = self.current.as_mut().expect("a write goes to the current segment");
-        let (epoch, offset) = (current.epoch, current.offset);
+        let epoch = current.epoch;
+        let offset = current.offset;
+
+        // The buffer of the last write is reused, to save an aligned allocation for each write.
         let mut buffer = self.spare_buffer.take().unwrap_or_else(|| AlignedBuffer::zeroed(0));
         buffer.resize_to_overwrite(disk_bytes(self.stream.len()));
         spread(&self.stream, &mut buffer, self.identity.store, epoch, offset);
         current.offset += buffer.len() as u64;
+
         let op = self.push_op(DiskAction::Write { epoch, offset, buffer });
         self.write = Some(WriteUnderWay { op, end: self.submitted, frees_below });
     }
@@ -741,7 +764,8 @@ fn seal_record(chain: &mut Chain, stream: &mut Vec<u8>, lsn: Lsn, record: &Recor
             chain.seal(stream, &header, &[]);
         }
         Record::Split { shard, replica, entry, children: [lower, upper] } => {
-            let (term, index) = (entry.term, entry.index);
+            let term = entry.term;
+            let index = entry.index;
             let header = RecordHeader { shard: *shard, term, index, ..own_header(RecordKind::Split, lsn) };
             let payload = [&replica.0.to_le_bytes()[..], &lower.0.to_le_bytes(), &upper.0.to_le_bytes()].concat();
             chain.seal(stream, &header, &payload);
@@ -774,13 +798,15 @@ pub(super) fn update_group(groups: &mut BTreeMap<ShardId, GroupState>, record: &
         Record::Checkpoint { shard, kept } => groups.entry(shard).or_default().kept = kept,
         Record::Truncate { shard, last } => {
             let group = groups.entry(shard).or_default();
-            (group.last_index, group.last_term) = (last.index, last.term);
+            group.last_index = last.index;
+            group.last_term = last.term;
         }
         Record::ReceivedCheckpoint { shard, kept } => {
             let group = groups.entry(shard).or_default();
             group.kept = kept;
             if let Some(newest) = kept.newest {
-                (group.last_index, group.last_term) = (newest.from.index, newest.from.term);
+                group.last_index = newest.from.index;
+                group.last_term = newest.from.term;
                 group.first_index = newest.from.index.next();
                 group.commit = group.commit.max(newest.from.index);
             }
