@@ -353,7 +353,7 @@ impl Counters {
         }
     }
 
-    /// Does something to each key, in order, and appends an outcome for each. A due key is deleted first. Whatever is
+    /// Applies `update` to each key, in order, and appends an outcome for each. A due key is deleted first. Whatever is
     /// done depends only on the key itself and on the time of the entry.
     pub fn update(&mut self, update: Update, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
         if update == Update::Add {

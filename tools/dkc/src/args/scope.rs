@@ -11,7 +11,7 @@ use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::{Disambiguation, Offset};
 use std::time::Duration;
 
-/// The counters, unless they are those of the default namespace.
+/// Namespace and period.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ScopeArgs {
     /// Count and read in this namespace; see `dkc namespace`
