@@ -425,8 +425,8 @@ impl Wal {
         }
     }
 
-    // After a failed write or sync, nobody knows what the disk holds. A retry could succeed without the data.
     fn write_done(&mut self, write: &WriteUnderWay, result: Result<(), DiskError>) {
+        // After a failed write or sync, nobody knows what the disk holds. A retry could succeed without the data.
         if let Err(error) = result
             && !mutant!("failed-writes-ignored")
         {
@@ -434,8 +434,9 @@ impl Wal {
             return;
         }
 
-        // A durable header names the oldest segment that recovery needs. Only now may older files be reused or removed.
         self.durable = write.end;
+
+        // A durable header names the oldest segment that recovery needs. Only now may older files be reused or removed.
         if let Some(oldest) = write.frees_below {
             self.has_durable_segment = true;
             while let Some(segment) = self.segments.pop_front_if(|segment| segment.epoch < oldest) {
