@@ -114,8 +114,8 @@ impl Core {
 
         if let Some(wall_clock) = wall_clock {
             self.store.set_wall_clock(wall_clock);
-            // Requests wait for a leader for some elections. An election needs the disks, and a stall makes it start
-            // again.
+            // A request waits several election timeouts for a leader. Votes need an fsync, so a stalled disk makes an
+            // election take longer.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
             // Use the fsync time of small writes. That of large writes would make the throttle admit still larger ones.
@@ -174,7 +174,7 @@ impl Core {
         }
     }
 
-    /// Carries out what the gateway and the store want done, until neither wants anything more.
+    /// Carries out the output of gateway and store in rounds, until neither has any. `front` is the gateway's output.
     ///
     /// The order within a round: log writes first, because acknowledgements wait for them and the disk works on them
     /// while committed entries are applied; then messages; then parts for other stores, whose cores may be idle; then

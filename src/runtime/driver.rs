@@ -197,8 +197,8 @@ impl Driver {
             || self.disk.has_ended()
     }
 
-    /// Interrupt coalescing: while increments gather behind a log write, only its end wakes the store. One turn for all
-    /// of them costs much less than a turn for each, and none could be written sooner.
+    /// Interrupt coalescing: while increments gather behind a log write, the store waits for the disk and not for
+    /// sockets. One turn for all of them costs much less than a turn for each, and none could be written sooner.
     fn await_log_write(&mut self, core: &Core) {
         if !core.store.is_gathering() {
             return;
@@ -230,6 +230,8 @@ impl Driver {
         self.take_disk_results(now, core);
         self.take_mail(now, core);
         self.take_arrived(now, core);
+
+        // Links, mail and clients each have a `TurnBudget`. It bounds input; the store's budget bounds the work.
         let mut of_links = TurnBudget::of_a_turn();
         while of_links.is_left() {
             let Some(source) = self.inbox.next_link() else { break };
@@ -240,7 +242,8 @@ impl Driver {
         // Timers come after the input, which may make them needless.
         self.run_timers(now, core);
 
-        // Each mailbox and each socket is written once, with all that the engine has for it.
+        // `Core::run` only queues messages and replies (`driver/host.rs`). Then each mailbox and each socket is written
+        // once, with all that the engine has for it.
         core.run(now, self);
         self.mesh.flush();
         self.links.flush(now);
@@ -271,7 +274,7 @@ impl Driver {
 
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
     fn take_requests(&mut self, now: Micros, core: &mut Core) -> bool {
-        // Light connections go first.
+        // Light connections go first: those that send a small request now and then (`reactor/fair_scheduler.rs`).
         let mut allowance = TurnBudget::of_a_turn();
         self.clients.receive_ahead();
         while allowance.is_left() {

@@ -3,7 +3,9 @@
 //!
 //! `step` handles one event and only changes memory. `take_output` returns what the runtime has to do about everything
 //! stepped since the last call. Group commit happens between the two: all parts that wait for a shard become one entry,
-//! all entries of the store become one log write, and each follower gets everything new in one message.
+//! all entries of the store become one log write, and each follower gets everything new in one message. Size limits
+//! may cut each of these. A turn calls `take_log_ops` before `take_output`, so the write begins before the applying.
+//! If a peer's message commits entries, `step` applies them, as far as the budget allows.
 //!
 //! ```text
 //! Input::Part ──► replica.waiting          take_output: propose ──► log ──► DiskOp::Write
@@ -636,7 +638,7 @@ impl Store {
         replica::position_of(&self.replicas, shard)
     }
 
-    /// Takes a part from a gateway.
+    /// Takes a part from a gateway. A large part may first wait in the bulk window (`bulk.rs`).
     fn part(&mut self, request: PartRequest) {
         if !BulkWindow::is_large(&request, &self.budget) {
             self.route_part(request);
@@ -655,7 +657,7 @@ impl Store {
             let body = match body {
                 PartBody::Status => PartAnswer::Status(Box::new(self.status())),
                 PartBody::Call(call) => self.answer_local_call(&call),
-                // The runtime answers those about the node's format level.
+                // Parts about the node's format level never get here: `Core::take_part` answers them.
                 _ => PartAnswer::Refused { code: ErrorCode::Unsupported },
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
@@ -687,6 +689,7 @@ impl Store {
         }
     }
 
+    /// Notes the end of a log operation. What waits for the fsync goes on in `release_synced`, in `take_output`.
     fn disk(&mut self, done: DiskDone) {
         let durable = self.wal.durable();
         let bytes = done.buffer.as_ref().map_or(0, |buffer| buffer.len());

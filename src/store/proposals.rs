@@ -37,12 +37,14 @@ impl Store {
             return Err(replica.redirect(body));
         }
 
-        // The gateways of this node accept no new requests. Their parts belong to requests that must be finished.
+        // A stopping store still takes parts of its own node: those gateways only finish requests that they have
+        // accepted.
         if self.shutdown.is_some() && is_remote {
             return refused(ErrorCode::ShuttingDown);
         }
 
-        // An entry without a time admits every period.
+        // This part names a period that never begins, so that it can only repeat an answer. An entry without a time
+        // admits every period, and would count it.
         if matches!(&body, PartBody::Increment { encoded, .. } if command::is_for_retries_only(encoded))
             && self.clock.at(self.now, &self.cluster).entry_time().is_none()
         {

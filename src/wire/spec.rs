@@ -98,7 +98,7 @@ pub struct Spec<'a> {
     pub level: FormatLevel,
     /// Whether it changes nothing, so that its outcome is never in doubt.
     pub is_read: bool,
-    /// Whether stores answer it in loop iterations of their own.
+    /// Whether it is a long read. Stores queue those, and run them within the budget of a turn.
     pub is_long: bool,
     /// Largest size of the reply. A small request can have a large reply, so memory is reserved in advance.
     pub reply_bytes: usize,
