@@ -184,7 +184,6 @@ impl Core {
         let here = self.store.location();
         let mut has_read = false;
         loop {
-            // The gateway's parts for this store go straight to it, so they can join this turn's log write.
             let mut front = self.gateway.take_output();
             self.gateway_deadline = front.deadline.filter(|_| !mutant!("gateway-never-woken"));
             let is_idle = front.parts.is_empty() && front.frames.is_empty() && front.audit.is_empty();
@@ -192,7 +191,8 @@ impl Core {
                 front.messages.drain(..).for_each(|(to, message)| host.send_to_gateway(to, message));
             }
 
-            // Parts for other stores wait until the log write has started.
+            // Parts for this store go straight to it, so they can join this turn's log write. Parts for other stores
+            // wait until that write has started.
             let mut remote_parts = Vec::new();
             for (to, part) in front.parts.drain(..) {
                 if to == here {

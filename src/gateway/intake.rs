@@ -32,7 +32,7 @@ use crate::wire::spec::Spec;
 struct TurnCost {
     /// The size of the largest reply that this turn may have to produce.
     reply_bytes: usize,
-    /// Whether the request is a long read. Long reads get turns of their own, so `reply_bytes` has only their parts.
+    /// Whether the request is a long read. The store's budget paces those, so `reply_bytes` has only their parts.
     is_long: bool,
 }
 

@@ -26,7 +26,7 @@ impl Gateway {
             return;
         }
 
-        // An answer shows that its route works, so later parts take the same route.
+        // An answer shows that the store on the route is alive. An applied write also shows that this store leads.
         let routes = &mut self.router.routes;
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.

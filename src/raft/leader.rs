@@ -472,7 +472,7 @@ impl Group {
         }
         self.begin_round(now, effects);
 
-        // Each peer gets all new entries together, however many proposals there were in this turn.
+        // Appends leave only here, so the proposals of a turn share them, within the limits of size and flow control.
         let Role::Leader(leader) = &mut self.role else { return };
         for position in 0..leader.peers.len() {
             self.replicate(position, effects);

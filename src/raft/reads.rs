@@ -312,7 +312,7 @@ impl Group {
             return;
         }
 
-        // Without a leader the reads are refused at once, so that the owner can try another replica.
+        // Without a leader the reads are refused at once, so that the gateway can try another replica.
         self.pending.wants_index = false;
         let Some(leader) = self.leader else {
             return refuse(

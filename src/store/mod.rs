@@ -479,7 +479,7 @@ impl Store {
             self.applied_entries.clear();
         }
 
-        // Disk operations come last, so that one write has all records of the steps above.
+        // Disk operations come last, so that a write that begins now includes the records of the steps above.
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
@@ -674,7 +674,7 @@ impl Store {
             return self.output.replies.push(PartReply { ticket, shard, body });
         };
 
-        // The meta shard has no counters, and counting shards have nothing else.
+        // Parts about counters are only for counting shards. All other parts are only for the meta shard.
         if (target == Target::Counting) == (shard == ShardId::META) {
             let body = PartAnswer::Refused { code: ErrorCode::WrongShard };
             return self.output.replies.push(PartReply { ticket, shard, body });

@@ -164,7 +164,8 @@ impl Store {
             }
 
             let replica = &self.replicas[position];
-            // Without followers, parts can keep joining this entry until the current write ends.
+            // No follower waits for the entry, and the log is busy. So the parts wait, and share an entry with later
+            // parts.
             let gathers = self.wal.is_writing() && !replica.has_peers();
             // Whether there is memory for a part must not depend on where applying has paused.
             let awaits_backlog = backlog_may_fill_memory && replica.group.unapplied_bytes() > 0;

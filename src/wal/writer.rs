@@ -226,7 +226,7 @@ impl Wal {
             self.released.remove(&shard);
         }
 
-        // The position is known before the write, so callers can wait for it. The record leaves with the next write.
+        // The position is known before the write, so callers can wait for it. `take_ops` starts that write.
         let bytes = record.stream_bytes();
         assert!(bytes <= self.record_bytes_max(), "a record fits in one write");
         self.pending_bytes += bytes;
@@ -621,7 +621,7 @@ impl Wal {
             *full = UsedSegment::ending(full.epoch, full.end, &self.groups);
         }
 
-        // It repeats the state of each group, so that older segments can be freed.
+        // The header repeats the state of each group, so that older segments can be freed.
         let oldest = self.oldest_needed().unwrap_or(epoch);
         let header = SegmentHeader {
             cluster: self.identity.cluster,

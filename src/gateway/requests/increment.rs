@@ -251,7 +251,8 @@ impl PendingIncrement {
             *end = view.namespaces.period_end(self.namespace, *end);
         }
 
-        // The parts that a split has added are last in the list. The reply needs them in the order of their keys.
+        // Parts that a shard's split has added are last in the list. The reply needs them in the order of their
+        // positions.
         self.ends.sort(&mut self.reply.parts);
         match to.envelope.is_framed {
             true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),

@@ -37,7 +37,7 @@ use crate::types::ids::Micros;
 pub(crate) const RUNNING_ROUNDS_MAX: usize = 4;
 /// How long a round waits for that. The running ones may be stuck at a replica that is no longer used.
 pub(crate) const OPEN_MICROS_MAX: u64 = 10_000;
-/// All replies of a round are made in one turn. So a round with this many requests begins at once.
+/// All replies of a round are made in one turn. So a round with this many requests begins when one more arrives.
 pub(crate) const ROUND_REQUESTS_MAX: usize = 1_024;
 /// So does a round whose replies may have this many keys together.
 pub(crate) const ROUND_KEYS_MAX: usize = 32_768;
@@ -109,7 +109,7 @@ impl TopRounds {
             return running.others.push(member);
         }
 
-        // A full round begins at once, because all its replies are made in one turn.
+        // All replies of a round are made in one turn. So a full round begins now, and this request opens the next.
         let requests_max = (ROUND_KEYS_MAX / kind.k_max as usize).min(ROUND_REQUESTS_MAX);
         if self.by_kind.get(&kind).is_some_and(|rounds| rounds.open.len() >= requests_max) {
             self.begin(now, in_flight, router, kind);

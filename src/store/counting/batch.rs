@@ -144,7 +144,7 @@ impl CountingShard {
                                 self.flush(&mut chunk, &mut results.outcomes);
                             }
 
-                            // The last increments are still in the chunk, so the session records the outcomes in the
+                            // The last increments may still be in the chunk, so the session records the outcomes in the
                             // second pass.
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Remember(nth, stamped)));
                             let outcomes = first..chunk.taken;

@@ -453,7 +453,7 @@ impl Replica {
         effects: &mut Effects,
         replies: &mut Vec<PartReply>,
     ) {
-        // The header carries the leader's time, so that no replica needs its own clock to apply the entry.
+        // The leader writes the time into the header, so that no replica needs its own clock to apply the entry.
         let mut payload = Vec::new();
         match (&self.machine, millis) {
             (StateMachine::Counters(shard), Some(millis)) => {
