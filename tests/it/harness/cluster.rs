@@ -137,7 +137,7 @@ impl Cluster {
         let addresses_of = |number: usize| {
             let listener = &peer_listeners[number];
             let peers =
-                if proxied { network.start_proxy(Arc::clone(&ids[number]), listener) } else { listener.address };
+                if proxied { network.start_proxy(&ids[number], listener) } else { listener.address };
             (clients[number].address.to_string(), peers.to_string())
         };
         let addresses: Vec<_> = (0..nodes).map(addresses_of).collect();
@@ -397,7 +397,7 @@ impl Cluster {
         let (clients, peers) = (address(&self.clients), address(&self.peer_listeners));
         let id = Arc::new(AtomicU64::new(0));
         let peers_told = match self.is_proxied() {
-            true => self.network.start_proxy(Arc::clone(&id), &peers),
+            true => self.network.start_proxy(&id, &peers),
             false => peers.address,
         };
         self.file.nodes.push(ClusterMember {

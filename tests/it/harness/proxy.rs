@@ -87,12 +87,12 @@ impl Network {
 
     /// Starts a proxy for a node that listens at `behind`. Returns the address of the proxy. The id of the node may
     /// become known later. Each store has a port of its own.
-    pub(crate) fn start_proxy(&self, node: Arc<AtomicU64>, behind: &Arc<ReservedAddress>) -> SocketAddr {
+    pub(crate) fn start_proxy(&self, node: &Arc<AtomicU64>, behind: &Arc<ReservedAddress>) -> SocketAddr {
         let own = Arc::new(ReservedAddress::for_stores(behind.stores()));
         for store in 0..own.stores() {
             let listener = listen(own.of_store(store));
             let (network, own, node, behind) =
-                (self.clone(), Arc::clone(&own), Arc::clone(&node), Arc::downgrade(behind));
+                (self.clone(), Arc::clone(&own), Arc::clone(node), Arc::downgrade(behind));
             std::thread::spawn(move || network.accept(listener, (&own, store), &node, &behind));
         }
         own.address
@@ -254,7 +254,7 @@ fn listen(at: SocketAddr) -> TcpListener {
 fn a_slow_link_refuses_connections_while_its_node_is_down() {
     let (network, node) = (Network::default(), Arc::new(ReservedAddress::new()));
     network.slow_down(LinkSpeed::with_round_trip(30));
-    let proxy = network.start_proxy(Arc::default(), &node);
+    let proxy = network.start_proxy(&Arc::default(), &node);
     await_that("the proxy refuses", || TcpStream::connect(proxy).is_err());
     let _listener = listen(node.address);
     await_that("the proxy accepts", || TcpStream::connect(proxy).is_ok());

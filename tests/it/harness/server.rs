@@ -211,11 +211,6 @@ impl Server {
         format!("/proc/{}", self.child.id()).into()
     }
 
-    /// The directory of the process in /proc.
-    pub(crate) fn proc_directory(&self) -> PathBuf {
-        format!("/proc/{}", self.child.id()).into()
-    }
-
     /// The resident memory of the process.
     pub(crate) fn resident_bytes(&self) -> u64 {
         let sizes = std::fs::read_to_string(format!("/proc/{}/statm", self.child.id())).expect("the server is running");

@@ -66,7 +66,7 @@ impl Served {
         self.store_of(request.0)
     }
 
-    fn get_one(&mut self, key: impl ToString) -> usize {
+    fn get_one(&mut self, key: u32) -> usize {
         self.get(&[key.to_string()], ReadConsistency::Linearizable)
     }
 
@@ -78,7 +78,7 @@ impl Served {
         self.store_of(link)
     }
 
-    fn owner(&self, key: impl ToString) -> usize {
+    fn owner(&self, key: u32) -> usize {
         self.script.client.shard_of(key.to_string().as_bytes()) / 2
     }
 
@@ -90,7 +90,7 @@ impl Served {
 
 fn get(keys: &[String], reading: ReadConsistency) -> Op {
     let mut packed = PackedKeys::default();
-    keys.iter().for_each(|key| _ = packed.push(key.as_bytes()));
+    keys.iter().for_each(|key| packed.push(key.as_bytes()));
     Op::Get { keys: packed, reading }
 }
 
