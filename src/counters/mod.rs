@@ -104,9 +104,9 @@ pub use deadlines::DueSearch;
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{FRAME_BYTES, Frame, FrameSource, Pool};
 pub use range::RangeRead;
-pub use recent::RecentTop;
 #[cfg(test)]
 pub(crate) use recent::take_members_read;
+pub use recent::{RecentTop, TrendRead, TrendStep};
 pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
 pub(crate) use top::candidates_per_large_table;
@@ -453,7 +453,7 @@ impl Counters {
     fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) {
         let (entry_ref, count) = (self.table.insert(hash, key, state), state.count);
         if self.recent.concerns(0, count) {
-            self.recent.changed(&self.table, hash, key, 0, count);
+            self.recent.created(&self.table, hash, key, count);
         }
         if self.candidates.may_admit(count, key) && !(mutant!("birth-below-zero-not-tested") && count < 0) {
             self.candidates.consider(&mut self.table, entry_ref);
@@ -551,6 +551,17 @@ impl Counters {
     #[must_use]
     pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
         self.recent.top(&self.table, k, window)
+    }
+
+    /// Begins [`Counters::top_recent`] in bounded steps. The answer shows this moment, whatever changes meanwhile. `None`
+    /// if the read has to be tried again: another one is under way, or deferred work comes first.
+    pub fn begin_trend_read(&mut self, k: usize, window: &RangeInclusive<UnixSeconds>) -> Option<TrendRead> {
+        self.recent.begin_read(&self.table, k, window)
+    }
+
+    /// Does one step of a read of trending keys.
+    pub fn continue_trend_read(&mut self, read: &TrendRead) -> TrendStep {
+        self.recent.continue_read(&self.table, read)
     }
 
     /// Whether [`Counters::run_trend_step`] has work.

@@ -40,12 +40,12 @@ mod deferred;
 mod dips;
 mod divide;
 mod packed;
+mod read;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use hashbrown::HashTable;
@@ -56,11 +56,12 @@ use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use deferred::{PendingMerges, SEQUENTIAL_PER_UNIT};
-use dips::WindowStart;
 use divide::Division;
 #[cfg(test)]
 pub(crate) use packed::take_members_read;
 use packed::{KeyList, Members};
+use read::Reader;
+pub use read::{TrendRead, TrendStep};
 
 /// Seconds of a minute, an hour and a day, and how many of each are kept.
 const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
@@ -166,6 +167,8 @@ pub(super) struct Recent {
     is_paused: bool,
     /// The merges that are not finished.
     pending: Option<Box<PendingMerges>>,
+    /// The read that is under way.
+    reader: Reader,
     /// Set from a split until the child has taken its share.
     division: Option<Division>,
     /// Whether `keys` may have keys of dropped slices or of other shards.
@@ -211,6 +214,7 @@ impl Recent {
             closed_bytes: 0,
             is_paused: false,
             pending: None,
+            reader: Reader::default(),
             division: None,
             has_unused_keys: false,
             work: 0,
@@ -246,7 +250,13 @@ impl Recent {
     /// Whether a change of a count may have to be noted. This is the check on the hot path before [`Recent::changed`].
     #[inline]
     pub(super) fn concerns(&self, old: i64, new: i64) -> bool {
-        self.concerns_open_slice(old, new) || self.is_merging()
+        self.concerns_open_slice(old, new) || self.needs_old_counts()
+    }
+
+    /// Whether a merge or a read needs the counts of an earlier moment.
+    #[inline]
+    fn needs_old_counts(&self) -> bool {
+        self.is_merging() | self.reader.is_set()
     }
 
     #[inline]
@@ -281,12 +291,23 @@ impl Recent {
         self.step_bits = 0;
     }
 
+    /// Like [`Recent::changed`], for a new key.
+    #[cold]
+    pub(super) fn created(&mut self, table: &Table, hash: KeyHash, key: &[u8], count: i64) {
+        if self.reader.is_set() {
+            self.save_for_read(table, table.member_hashes(hash, key), key, None);
+        }
+        self.changed(table, hash, key, 0, count);
+    }
+
     /// Notes that the count of a key has changed. A key without an entry counts as 0.
     #[cold]
     pub(super) fn changed(&mut self, table: &Table, hash: KeyHash, key: &[u8], old: i64, new: i64) {
         self.take_share();
-        if self.is_merging() {
-            self.save_old_count(table, table.member_hashes(hash, key), old);
+        if self.needs_old_counts() {
+            let hashes = table.member_hashes(hash, key);
+            self.save_for_read(table, hashes, key, Some(old));
+            self.save_old_count(table, hashes, old);
             if !self.concerns_open_slice(old, new) {
                 return;
             }
@@ -367,88 +388,6 @@ impl Recent {
 
     fn count_closed_bytes(&mut self) {
         self.closed_bytes = self.keys.heap_bytes() + self.rings.iter().map(Ring::heap_bytes).sum::<usize>();
-    }
-
-    /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
-    /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late was
-    /// rarely near the floor of the slices before.
-    pub(super) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
-        if self.division.is_some() {
-            return self.finished(table).top(table, k, window);
-        }
-        let from = *window.start();
-        let Some(open) = &self.open else {
-            let since = if table.len() == 0 { from } else { UnixSeconds(u64::MAX) };
-            return RecentTop { since, ..RecentTop::default() };
-        };
-        let mut merge = Merge::default();
-        let (mut since, mut sum_before) = (from, table.totals().sum);
-        let mut start = WindowStart::find(&self.rings[..], minute_of(open.start), &window);
-        if start.admits(minute_of(open.start)) {
-            merge.add(open.floor(self.step_bits), open.members.iter().copied());
-            sum_before = open.sum_before;
-            let (closed, is_whole) = self.closed_since(from, &start);
-            if closed.iter().any(|slice| matches!(slice.members, Members::Merging)) {
-                return self.finished(table).top(table, k, window);
-            }
-            for slice in &closed {
-                merge.add(slice.floor, self.keys.unpack(&slice.members));
-                sum_before = slice.sum_before;
-            }
-            if !is_whole {
-                since = closed.last().map_or(open.start, |oldest| oldest.start).max(from);
-            }
-        }
-        let total = table.totals().sum - sum_before;
-        let (mut risen, floor) = merge.finish(table, self.lowest, |_| None);
-        risen.retain(|one| one.entry_ref.is_some() && one.rise_max > floor);
-        let key = |one: &Risen| one.entry_ref.map_or([][..].into(), |entry_ref| table.key(entry_ref));
-        let shown = |one: &Risen| i64::try_from(one.rise).unwrap_or(i64::MAX);
-        let order = |a: &Risen, b: &Risen| shown(b).cmp(&shown(a)).then_with(|| key(a).cmp(&key(b)));
-        // Keys that may not have risen at all are not listed.
-        let listed = risen.iter().filter(|one| one.rise > 0).count().min(k);
-        let mut unlisted_max = floor;
-        if listed < risen.len() {
-            risen.select_nth_unstable_by(listed, order);
-            unlisted_max = risen.drain(listed..).map(|one| one.rise_max).fold(floor, u64::max);
-        }
-        risen.sort_unstable_by(order);
-        let mut top = RecentTop { unlisted_max, since, total, ..RecentTop::default() };
-        for one in &risen {
-            key(one).with(|key| top.keys.push(key));
-            top.rises.push(shown(one));
-            top.errors.push(one.rise_max.saturating_sub(shown(one).unsigned_abs()));
-        }
-        top
-    }
-
-    /// A copy whose slices can all be read.
-    fn finished(&self, table: &Table) -> Recent {
-        let mut copy = self.clone();
-        copy.take_share();
-        copy.finish_merges(table);
-        copy
-    }
-
-    /// The closed slices since a time, the newest first. Also whether nothing is missing before the oldest of them.
-    fn closed_since(&self, from: UnixSeconds, start: &WindowStart) -> (Vec<&ClosedSlice>, bool) {
-        let mut newer: Vec<&ClosedSlice> = Vec::new();
-        for (length, ring) in self.rings.iter().enumerate() {
-            let (mut found, mut start) = (newer.clone(), start.clone());
-            for slice in ring.slices.iter().rev() {
-                if !start.admits(slice.start) {
-                    return (found, true);
-                }
-                found.push(slice);
-            }
-            // Longer slices go back further, if one of them begins at this time.
-            let is_last = SPANS.get(length + 1).is_none_or(|(span, _)| !from.0.is_multiple_of(*span));
-            if !ring.has_dropped || is_last {
-                return (found, !ring.has_dropped && !self.has_past);
-            }
-            newer.extend(ring.slices.range(ring.merged..).rev());
-        }
-        (newer, false)
     }
 
     /// Bytes allocated.
@@ -584,6 +523,11 @@ struct MergedKey {
 }
 
 impl Merge {
+    /// The work of the slices so far, and of [`Merge::finish`].
+    fn work(&self) -> usize {
+        1 + self.members_added / 2 + self.keys.len()
+    }
+
     /// Adds a slice that was before all others so far.
     fn add(&mut self, floor: u64, members: impl Iterator<Item = SliceMember>) {
         let (before, after) = (self.floors, self.floors + u128::from(floor));

@@ -13,6 +13,12 @@ pub const BUDGET: &[Mutant] = &[
         name: "sole-voters-read-before-applying",
         what: "a sole voter answers reads while committed entries wait",
     },
+    Mutant {
+        name: "children-apply-before-they-have-their-tables",
+        what: "the child of a split applies entries while tables of its parent are not divided yet",
+    },
+    Mutant { name: "one-sweep-entry-at-a-time", what: "a sweep waits for each entry, so a bulk load outruns it" },
+    Mutant { name: "trend-reads-see-later-counts", what: "a read of trending keys in steps saves no old counts" },
 ];
 
 /// The simulator must find them in slow worlds.

@@ -24,13 +24,13 @@ pub enum Job {
     Applying,
     /// TopK reads, scans and range reads.
     LongReads,
-    /// The search for expired keys and event ids.
+    /// The search for expired keys and event ids, and the periodic maintenance of replicas.
     Sweeps,
     /// Decoding a snapshot that arrives.
     Snapshots,
     /// Encoding a checkpoint.
     Checkpoints,
-    /// Table scans for TopK, repacking, and freeing dropped tables.
+    /// Table scans for TopK, trends, repacking, dividing, and freeing dropped tables.
     Tables,
     /// Freeing dropped replicas, and defragmenting.
     Memory,

@@ -259,7 +259,7 @@ impl Store {
                     true => self.now.next_tick(MAINTENANCE_MICROS),
                     false => self.now.plus(MAINTENANCE_MICROS),
                 };
-                self.run_maintenance(position);
+                self.maintain_or_queue(position);
             }
             if self.replicas[position].sweep_at().is_some_and(|at| at <= self.now) {
                 self.schedule.queue_sweep(&mut self.replicas[position]);

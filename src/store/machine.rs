@@ -140,9 +140,23 @@ impl StateMachine {
     /// Divides the consistent state of a shard that splits at this entry: the lower child's half, and the upper one's.
     /// `None` if the shard can have no children.
     pub(super) fn divide(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
+        self.divide_by(map, shard, |state, upper_first| state.divide(split, upper_first))
+    }
+
+    /// Like [`StateMachine::divide`], but the halves become consistent only in later steps.
+    pub(super) fn begin_division(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
+        self.divide_by(map, shard, |state, upper_first| state.begin_division(split, upper_first))
+    }
+
+    fn divide_by(
+        self,
+        map: &ClusterMap,
+        shard: ShardId,
+        divide: impl FnOnce(CountingShard, KeyHash) -> [CountingShard; 2],
+    ) -> Option<[StateMachine; 2]> {
         let StateMachine::Counters(state) = self else { return None };
         let (upper_first, _) = map.range_of(map.children_of(shard)?[1])?;
-        Some(state.divide(split, upper_first).map(|half| StateMachine::Counters(Box::new(half))))
+        Some(divide(*state, upper_first).map(|half| StateMachine::Counters(Box::new(half))))
     }
 
     /// The state, if this is a counting shard.
@@ -186,7 +200,7 @@ impl StateMachine {
     }
 
     /// Whether the state is consistent: it is that after one entry. After a checkpoint was loaded, it is not until all
-    /// entries that the checkpoint spans have been replayed.
+    /// entries that the checkpoint spans have been replayed. After a split, it is not until it has all its tables.
     pub(super) fn is_consistent(&self) -> bool {
         self.counting().is_none_or(CountingShard::is_consistent)
     }

@@ -16,10 +16,25 @@ use crate::types::limits::ENTRY_BYTES_TARGET;
 const SWEEP_VISITS_PER_UNIT: usize = 16;
 /// The work of deleting a key that a sweep has named.
 const SWEPT_KEY_WORK: usize = 2;
+/// The search for expired periods, or for a table with due keys, passes this many tables in one unit of work.
+const PASSED_TABLES_PER_UNIT: usize = 4;
 
 impl Store {
-    /// Runs the periodic maintenance of one replica.
-    pub(super) fn run_maintenance(&mut self, position: usize) {
+    /// Runs the periodic maintenance of a replica, or queues it if the budget is spent. The timers of many shards may be
+    /// due together.
+    pub(super) fn maintain_or_queue(&mut self, position: usize) {
+        let replica = &mut self.replicas[position];
+        replica.is_maintenance_due = !self.budget.allows(Job::Sweeps);
+        if replica.is_maintenance_due {
+            return self.schedule.queue_sweep(replica);
+        }
+        let led = replica.machine.counting().filter(|_| replica.group.is_leader());
+        let tables = led.map_or(0, |shard| shard.tables.table_count());
+        self.run_maintenance(position);
+        self.budget.charge(Job::Sweeps, tables / PASSED_TABLES_PER_UNIT);
+    }
+
+    fn run_maintenance(&mut self, position: usize) {
         // The cache for lagging followers shrinks when the counters have grown.
         self.set_cache(position);
         let probes = self.health.probes(self.now, &self.cluster);
@@ -137,13 +152,22 @@ impl Store {
         self.send_all(message);
     }
 
-    /// Runs the sweeps that are due, a slice each, as far as the budget allows.
+    /// Runs the queued maintenance, and a slice of each sweep that is due, as far as the budget allows.
     pub(super) fn run_sweeps(&mut self) {
         while self.budget.allows(Job::Sweeps)
             && let Some(shard) = self.schedule.next_sweep()
         {
             let Some(position) = self.position_of(shard) else { continue };
             self.replicas[position].is_sweep_queued = false;
+            if self.replicas[position].is_maintenance_due {
+                // A sweep that is due, too, gets a timer again.
+                self.maintain_or_queue(position);
+                self.handle_effects(position);
+                continue;
+            }
+
+            let counting = self.replicas[position].machine.counting();
+            let tables = counting.map_or(0, |shard| shard.tables.expiring_table_count());
             let scanned_before = self.sweeps.scanned_keys;
             let named_before = self.sweeps.keys;
             self.run_sweep(position);
@@ -152,7 +176,8 @@ impl Store {
             // Sweeps also pay for their entries. Otherwise many shards would fill the backlog with them.
             let scanned = (self.sweeps.scanned_keys - scanned_before) as usize;
             let named = (self.sweeps.keys - named_before) as usize;
-            self.budget.charge(Job::Sweeps, (scanned + named) / SWEEP_VISITS_PER_UNIT);
+            self.budget
+                .charge(Job::Sweeps, (scanned + named) / SWEEP_VISITS_PER_UNIT + tables / PASSED_TABLES_PER_UNIT);
             self.budget.bill(Job::Sweeps, named * SWEPT_KEY_WORK);
         }
     }
@@ -170,6 +195,7 @@ impl Store {
             log_can_grow: self.wal.can_grow(),
             log_accepts: &|bytes| self.wal.accepts(bytes),
             record_bytes_max: self.wal.record_bytes_max(),
+            accepted_bytes: replica.accepted_bytes(),
         };
         let Some(shard) = replica.machine.counting_mut() else { return };
         if replica.id_sweeper.run_at.is_some_and(|at| at <= self.now) {

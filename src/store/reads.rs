@@ -22,6 +22,7 @@ use crate::store::budget::Job;
 use crate::store::counting::expiry::{ConfirmedRead, ReadOutcome};
 use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
+use crate::store::counting::reads::TrendProgress;
 use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
 use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
@@ -40,6 +41,8 @@ struct LongRead {
     what: LongReadKind,
     /// The time that it has noted, in a shard with deadlines.
     time: Option<UnixMillis>,
+    /// Set between the steps of a read of trending keys.
+    trends: Option<TrendProgress>,
 }
 
 #[derive(Clone)]
@@ -224,7 +227,7 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
         };
-        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time });
+        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time, trends: None });
     }
 
     /// Returns a read, with its time, if no due key keeps the present state from serving it.
@@ -329,12 +332,12 @@ impl Store {
     }
 
     /// Answers a long read, or does one step of it and queues it again. Returns the work of the step.
-    fn step_long_read(&mut self, position: usize, read: LongRead) -> usize {
+    fn step_long_read(&mut self, position: usize, mut read: LongRead) -> usize {
         let LongRead { shard, scope, ticket, .. } = read;
         let page_work = self.config.page_keys_max;
         let replica = &mut self.replicas[position];
 
-        // A TopK counts its own work. Other reads visit a page or a few.
+        // Reads of the highest and of trending keys count their own work. Other reads visit a page or a few.
         let (body, work) = match read.what {
             LongReadKind::Top { k, reading, .. } => {
                 let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
@@ -347,7 +350,7 @@ impl Store {
             LongReadKind::TopRecent { k, from, reading } => {
                 let until = self.clock.at(self.now, &self.cluster).entry_time();
                 let age_micros = replica.age_micros(self.now, reading);
-                (Some(replica.top_recent(scope, k, from..=until.unwrap_or(from), age_micros)), page_work)
+                (replica.top_recent(scope, (k, from..=until.unwrap_or(from)), age_micros, &mut read.trends), 0)
             }
             LongReadKind::Scan(scan) => {
                 let answer = replica.scan(self.now, scope, &scan);

@@ -8,6 +8,8 @@
 //! checkpoints of both children ──► Record::ReplicaRemoved frees the parent's log and checkpoints
 //! ```
 //!
+//! The children begin with table 0, and take the tables of namespaces in steps (`counting/tables/division.rs`).
+//!
 //! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
 //! [`PartAnswer::Split`].
 //!
@@ -28,9 +30,11 @@ use std::collections::BTreeMap;
 
 use crate::cluster::ClusterMap;
 use crate::cluster::control::ControlMessage;
+use crate::counters::Counters;
 use crate::mutant::mutant;
 use crate::raft::{Envelope, PeerView};
 use crate::store::Store;
+use crate::store::budget::Job;
 use crate::store::checkpoint::CheckpointScheduler;
 use crate::store::groups::setup;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
@@ -40,6 +44,7 @@ use crate::store::replica::{Replica, position_of};
 use crate::types::ids::{EntryId, FormatLevel, Index, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
+use crate::types::namespace::PartScope;
 use crate::wal::{GroupState, Record, Wal};
 
 /// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during one.
@@ -181,8 +186,9 @@ impl Store {
             let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
             has_room && self.followers(replica).keeps_up(peer.replica)
         };
-        // Dividing would finish the merges of all tables in one step.
-        let is_merging = replica.machine.counting().is_some_and(|shard| shard.tables.is_merging_trends());
+        // The split divides table 0 at once, and would finish its merge in the same step.
+        let counters = replica.machine.counting().and_then(|shard| shard.counters_of(PartScope::DEFAULT));
+        let is_merging = counters.is_some_and(Counters::is_merging_trends);
         is_allowed
             && !is_merging
             && replica.split_attempts.next_at <= self.now
@@ -288,7 +294,7 @@ impl Store {
     fn begin_children(&mut self, parent: Replica, entry: EntryId, children: [ShardId; 2]) {
         let Replica { group, machine, checks, .. } = parent;
         let campaigns = group.is_leader() || group.configuration().1.is_sole_voter(group.replica());
-        let machines = machine.divide(&self.config.founding_map, group.shard(), entry);
+        let machines = machine.begin_division(&self.config.founding_map, group.shard(), entry);
         for (shard, machine) in children.into_iter().zip(machines.expect("a shard with children is a counting shard")) {
             let range = self.config.founding_map.range_of(shard).expect("a child has a range");
             let group = group.child(&setup(self.cluster.here, self.now, shard, group.replica()), entry, self.now);
@@ -298,6 +304,7 @@ impl Store {
             if campaigns {
                 child.group.campaign_after_split(self.now, &mut self.effects);
             }
+            self.budget.bill(Job::Applying, child.machine.take_work());
             self.memory.update(&mut child);
             self.checkpoints.adopt_child(&self.wal, shard, entry);
             let position = self.replicas.partition_point(|other| other.shard < shard);

@@ -138,17 +138,15 @@ impl Store {
     #[must_use]
     pub fn expiring_keys(&self) -> u64 {
         let led = self.replicas.iter().filter(|replica| replica.group.is_leader());
-        let tables =
-            led.filter_map(|replica| replica.machine.counting()).flat_map(|shard| shard.tables.with_deadlines());
-        tables.map(|(_, counters)| counters.deadline_count()).sum()
+        led.filter_map(|replica| replica.machine.counting()).map(|shard| shard.tables.sizes().deadlines).sum()
     }
 
     /// The number of event ids in all replicas here, and their memory in bytes.
     #[must_use]
     pub fn event_ids(&self) -> (u64, u64) {
         let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
-        let maps = shards.flat_map(|shard| shard.tables.iter()).map(|(_, table)| &table.ids);
-        maps.fold((0, 0), |(len, bytes), ids| (len + ids.len(), bytes + ids.memory_bytes()))
+        let sizes = shards.map(|shard| shard.tables.sizes());
+        sizes.fold((0, 0), |(ids, bytes), sizes| (ids + sizes.ids, bytes + sizes.id_bytes))
     }
 
     /// How many due keys leaders here have put into sweeps since the start.

@@ -10,7 +10,7 @@
 //!
 //! **No result depends on when the steps run**, so replicas need not run them at the same entries. A merge needs the
 //! counts at the end of its hour. Until it is finished, the first change of each key therefore saves the old count
-//! (copy-on-write). A read that needs the longer slice meanwhile finishes the merge on a copy.
+//! (copy-on-write). A read that needs the longer slice meanwhile does the steps of the merge first.
 
 use std::rc::Rc;
 
@@ -52,10 +52,16 @@ struct PendingMerge {
 
 /// A slice that is being merged.
 #[derive(Clone)]
-struct Source {
+pub(super) struct Source {
     floor: u64,
     members: Members,
     position: ReadPosition,
+}
+
+impl Source {
+    pub(super) fn new(floor: u64, members: Members) -> Source {
+        Source { floor, members, position: ReadPosition::default() }
+    }
 }
 
 impl Recent {
@@ -98,11 +104,8 @@ impl Recent {
     /// Begins to merge the unmerged slices of the ring before `ring` into the next slice of `ring`.
     pub(super) fn begin_merge(&mut self, ring: usize) {
         let shorter = &self.rings[ring - 1];
-        let sources = shorter.slices.range(shorter.merged..).rev().map(|slice| Source {
-            floor: slice.floor,
-            members: slice.members.clone(),
-            position: ReadPosition::default(),
-        });
+        let unmerged = shorter.slices.range(shorter.merged..).rev();
+        let sources = unmerged.map(|slice| Source::new(slice.floor, slice.members.clone()));
         let merge = PendingMerge { ring, sources: sources.collect(), highest: Vec::new() };
         self.work += merge.sources.len();
 
@@ -140,13 +143,13 @@ impl Recent {
         let Some(pending) = &mut self.pending else { return };
 
         // Each key is in one range, so its result is final. Only the highest results can become members.
-        let (range, is_last) = pending.merges[0].next_range(&self.keys, step_members);
-        self.work += range.members_added;
+        let (range, last_key) = next_range(&mut pending.merges[0].sources, &self.keys, step_members);
+        self.work += range.work();
         let (mut risen, floor) = range.finish(table, pending.lowest, |key| pending.old_count(key));
         let merge = &mut pending.merges[0];
         risen.append(&mut merge.highest);
         keep_highest(&mut risen, members_max + 1);
-        if !is_last {
+        if last_key.is_some() {
             risen.shrink_to_fit();
             merge.highest = risen;
             return;
@@ -157,7 +160,7 @@ impl Recent {
         let members = Members::Plain(members.into());
         let ring = pending.merges.remove(0).ring;
         match pending.merges.first_mut() {
-            Some(day) => day.sources[0] = Source { floor, members: members.clone(), position: ReadPosition::default() },
+            Some(day) => day.sources[0] = Source::new(floor, members.clone()),
             None => self.pending = None,
         }
         let slice = Rc::make_mut(&mut self.rings)[ring].slices.back_mut().expect("the merge has reserved its place");
@@ -198,31 +201,29 @@ impl PendingMerges {
     }
 }
 
-impl PendingMerge {
-    /// Reads the next range of keys, which has at most `step_members` members of each slice. Also returns whether it is
-    /// the last.
-    fn next_range(&mut self, keys: &KeyList, step_members: usize) -> (Merge, bool) {
-        // The highest key is the last one. But a damaged order must not keep the merge from advancing.
-        let limit = |source: &Source| {
-            let mut position = source.position;
-            let mut rest = std::iter::from_fn(|| keys.read(&source.members, &mut position));
-            let highest = rest.by_ref().take(step_members).map(|member| member.key).max();
-            rest.next().and(highest)
-        };
-        let last_key = self.sources.iter().filter_map(limit).min();
+/// Reads the next range of keys, which has at most `step_members` members of each slice. Also returns its last key;
+/// `None` if it is the last range.
+pub(super) fn next_range(sources: &mut [Source], keys: &KeyList, step_members: usize) -> (Merge, Option<MemberHashes>) {
+    // The highest key is the last one. But a damaged order must not keep the merge from advancing.
+    let limit = |source: &Source| {
+        let mut position = source.position;
+        let mut rest = std::iter::from_fn(|| keys.read(&source.members, &mut position));
+        let highest = rest.by_ref().take(step_members).map(|member| member.key).max();
+        rest.next().and(highest)
+    };
+    let last_key = sources.iter().filter_map(limit).min();
 
-        let mut range = Merge::default();
-        for Source { floor, members, position } in &mut self.sources {
-            let next_in_range = || {
-                let mut after = *position;
-                let member = keys.read(members, &mut after)?;
-                last_key.is_none_or(|last_key| member.key <= last_key).then(|| {
-                    *position = after;
-                    member
-                })
-            };
-            range.add(*floor, std::iter::from_fn(next_in_range));
-        }
-        (range, last_key.is_none())
+    let mut range = Merge::default();
+    for Source { floor, members, position } in sources {
+        let next_in_range = || {
+            let mut after = *position;
+            let member = keys.read(members, &mut after)?;
+            last_key.is_none_or(|last_key| member.key <= last_key).then(|| {
+                *position = after;
+                member
+            })
+        };
+        range.add(*floor, std::iter::from_fn(next_in_range));
     }
+    (range, last_key)
 }

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::EnvelopeContent;
 use crate::counters::checkpoint::CountersRestore;
-use crate::counters::{Counters, CountersConfig, HashSecret, Increment, RecentTop, take_members_read};
+use crate::counters::{Counters, CountersConfig, HashSecret, Increment, RecentTop, TrendStep, take_members_read};
 use crate::mutant;
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::prng::Prng;
@@ -436,4 +436,43 @@ fn a_split_rewrites_no_slice_and_its_children_free_their_siblings_keys_later() {
         finish_steps(child);
         assert!(child.recent.memory_bytes() < bytes * 6 / 10);
     }
+}
+
+#[test]
+fn a_read_in_steps_shows_the_moment_at_which_it_began() {
+    let test = || {
+        let mut unfinished_steps = 0;
+        for seed in 0..60 {
+            let mut world = World::new(seed);
+            for _ in 0..20 {
+                (0..8).for_each(|_| world.entry());
+                let (k, window) = (1 + world.prng.below(9) as usize, world.some_window()..=UnixSeconds(u64::MAX));
+                let read = (0..1_000).find_map(|_| world.counters.begin_trend_read(k, &window));
+                let (read, expected) =
+                    (read.expect("deferred work ends"), world.counters.top_recent(k, window.clone()));
+                assert!(world.counters.begin_trend_read(k, &window).is_none(), "a table has one read at a time");
+                loop {
+                    world.entry();
+                    match world.counters.continue_trend_read(&read) {
+                        TrendStep::Unfinished => unfinished_steps += 1,
+                        step => break assert_eq!(step, TrendStep::Answered(expected)),
+                    }
+                }
+            }
+        }
+        assert!(unfinished_steps > 100, "{unfinished_steps}");
+    };
+    test();
+    mutant::assert_caught("trend-reads-see-later-counts", test);
+}
+
+#[test]
+fn a_read_ends_when_it_is_dropped_or_its_trends_are_reset() {
+    let mut world = World::new(1);
+    world.entry();
+    let window = UnixSeconds(0)..=UnixSeconds(u64::MAX);
+    drop(world.counters.begin_trend_read(1, &window).expect("there is no deferred work"));
+    let read = world.counters.begin_trend_read(1, &window).expect("the first read has ended");
+    world.counters.reset_windows();
+    assert_eq!(world.counters.continue_trend_read(&read), TrendStep::Lost);
 }

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod reads;
+mod splits;
 mod sweeps;
 
 use crate::gateway::ConnectionId;

@@ -224,6 +224,9 @@ impl CheckpointBuilder {
                 continue;
             }
 
+            if takes_trends {
+                work += machine.counting().map_or(0, |shard| shard.tables.table_count());
+            }
             let keys_before = self.keys;
             let bytes = self.step(machine, at, level);
             work += STEP_WORK + ((self.keys - keys_before) as usize / KEYS_PER_UNIT).max(bytes / BYTES_PER_UNIT);

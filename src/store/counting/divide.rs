@@ -19,10 +19,19 @@ use crate::types::session::RequestSeq;
 
 impl CountingShard {
     /// The lower and the upper child of a shard whose last entry is `split`. Open scans end.
-    pub(crate) fn divide(mut self, split: EntryId, upper_first: KeyHash) -> [CountingShard; 2] {
+    pub(crate) fn divide(self, split: EntryId, upper_first: KeyHash) -> [CountingShard; 2] {
+        self.begin_division(split, upper_first).map(|mut child| {
+            while child.tables.run_division_step() {}
+            child.take_work();
+            child
+        })
+    }
+
+    /// Like [`CountingShard::divide`], but the children take the tables of namespaces later, in steps.
+    pub(crate) fn begin_division(mut self, split: EntryId, upper_first: KeyHash) -> [CountingShard; 2] {
         self.finish_replay(split.index);
         let CountingShard { tables, windows, epoch, checks, inherited_up_to, .. } = self;
-        let [lower, upper] = tables.divide(upper_first);
+        let [lower, upper] = tables.begin_division(upper_first);
         let upper = CountingShard {
             tables: upper,
             windows: if mutant!("sessions-go-to-one-child") { DedupTable::default() } else { windows.clone() },

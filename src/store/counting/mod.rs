@@ -29,7 +29,7 @@ pub(super) mod idle_sessions;
 pub(super) mod memory_use;
 pub(super) mod namespaces;
 mod operations;
-mod reads;
+pub(super) mod reads;
 mod replay;
 pub(crate) mod scans;
 pub(super) mod tables;
@@ -130,9 +130,9 @@ impl CountingShard {
         self.tables.take_work()
     }
 
-    /// Whether all pages are as of the same entry. Only then may the state be read.
+    /// Whether it has all its tables, and all pages are as of the same entry. Only then may the state be read.
     pub(crate) fn is_consistent(&self) -> bool {
-        self.replay.is_none()
+        self.replay.is_none() && !self.tables.is_dividing()
     }
 
     /// Increments that the replay over a checkpoint has skipped so far; 0 once it has ended.

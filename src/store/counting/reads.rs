@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::counters::{Counters, RecentTop, Top};
+use crate::counters::{RecentTop, Top, TrendRead, TrendStep};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::key_of;
 use crate::store::part::PartAnswer;
@@ -14,6 +14,14 @@ use crate::types::totals::{TopWindow, Totals};
 
 /// The state that a read sees: the applied index, and the replica lag in microseconds.
 type ReadAt = (Index, u64);
+
+/// A read of trending keys that has begun, and the state that it shows.
+pub(crate) struct TrendProgress {
+    read: TrendRead,
+    at: ReadAt,
+    totals: Totals,
+    expiring: u64,
+}
 
 const NO_NAMESPACE: PartAnswer = PartAnswer::Refused { code: ErrorCode::NoNamespace };
 
@@ -71,33 +79,53 @@ impl CountingShard {
         answer
     }
 
-    /// The trending keys of a window that ends now.
+    /// One bounded step of a read of the trending keys of a window that ends now. `None` if the read needs more steps;
+    /// then the next call gets the same `progress`.
     pub(crate) fn top_recent(
-        &self,
+        &mut self,
         scope: PartScope,
-        k: u32,
-        window: RangeInclusive<UnixSeconds>,
-        (index, age_micros): ReadAt,
-    ) -> PartAnswer {
+        (k, window): (u32, RangeInclusive<UnixSeconds>),
+        at: ReadAt,
+        progress: &mut Option<TrendProgress>,
+    ) -> Option<PartAnswer> {
         if self.tables.list.was_dropped(scope.namespace) {
-            return NO_NAMESPACE;
+            return Some(NO_NAMESPACE);
         }
-        let (top, totals) = match self.counters_of(scope) {
-            Some(counters) => (counters.top_recent(k as usize, window), counters.totals()),
-            None => (RecentTop { since: *window.start(), ..RecentTop::default() }, Totals::default()),
+        let Some(counters) = self.counters_of_mut(scope) else {
+            let top = RecentTop { since: *window.start(), ..RecentTop::default() };
+            return Some(trends(top, k, at, Totals::default(), 0));
         };
-        let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
-        PartAnswer::Top {
-            index,
-            age_micros,
-            exhausted: rises.len() < k as usize,
-            keys,
-            counts: rises,
-            totals: Some(Totals { sum: total, ..totals }),
-            highest_due: None,
-            window: Some(Box::new(TopWindow { since, errors, unlisted_max })),
-            expiring: self.counters_of(scope).map_or(0, Counters::deadline_count),
-        }
+
+        let begun = progress.take().or_else(|| {
+            let read = counters.begin_trend_read(k as usize, &window)?;
+            Some(TrendProgress { read, at, totals: counters.totals(), expiring: counters.deadline_count() })
+        });
+        let answer = begun.and_then(|begun| match counters.continue_trend_read(&begun.read) {
+            TrendStep::Answered(top) => Some(trends(top, k, begun.at, begun.totals, begun.expiring)),
+            TrendStep::Unfinished => {
+                *progress = Some(begun);
+                None
+            }
+            TrendStep::Lost => None,
+        });
+        self.tables.account(key_of(scope));
+        answer
+    }
+}
+
+/// The reply to a read of `k` trending keys.
+fn trends(top: RecentTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartAnswer {
+    let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
+    PartAnswer::Top {
+        index,
+        age_micros,
+        exhausted: rises.len() < k as usize,
+        keys,
+        counts: rises,
+        totals: Some(Totals { sum: total, ..totals }),
+        highest_due: None,
+        window: Some(Box::new(TopWindow { since, errors, unlisted_max })),
+        expiring,
     }
 }
 

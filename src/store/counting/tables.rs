@@ -8,13 +8,15 @@
 //! its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a moment
 //! ago. `retention` has the rules for deleting periods.
 
+mod division;
 mod dropped;
 mod retention;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod trends;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::iter;
 use std::ops::{Bound, RangeInclusive};
 
@@ -29,14 +31,14 @@ use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::prng::mix;
+use division::Division;
 pub(crate) use dropped::DroppedTables;
 use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
+use summary::Marks;
+pub(crate) use summary::Sizes;
 
 /// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
-
-/// Tables that the search for unfinished work passes in one unit of work.
-const PASSED_TABLES_PER_WORK: usize = 8;
 
 /// Namespace and period.
 pub(crate) type TableKey = (NamespaceId, u64);
@@ -56,18 +58,14 @@ pub(crate) struct Tables {
     others: BTreeMap<TableKey, Table>,
     /// Large tables that are gone, until they are freed in the background. Not part of the replicated state.
     dropped: DroppedTables,
-    /// Memory of `others`. There may be thousands, so the sum is kept up to date.
-    others_bytes: u64,
-    /// What compression saves in `others`.
-    others_saved_bytes: u64,
+    /// After a split: the tables of the parent that are not in `others` yet.
+    division: Option<Division>,
+    /// The sum over `others`.
+    others_sizes: Sizes,
+    /// The tables in `others` that need attention.
+    marks: Marks,
     /// A time at which no table is expired. It saves the search for the other entries of that second.
     none_expired_at: Option<UnixSeconds>,
-    /// The tables in `others` that have keys with deadlines.
-    expiring: BTreeSet<TableKey>,
-    /// The tables in `others` that have pages to repack. Not part of the replicated state.
-    fragmented: BTreeSet<TableKey>,
-    /// The tables in `others` whose trends have deferred work. Not part of the replicated state.
-    with_trend_work: BTreeSet<TableKey>,
     /// The time by which the present entry deletes due keys.
     entry_millis: Option<UnixMillis>,
     /// The event ids that the sweep has not been told of. Not part of the replicated state.
@@ -85,10 +83,8 @@ pub(crate) struct Table {
     pub(crate) born: Index,
     /// After a checkpoint was loaded: which entries its pages have already.
     pub(crate) applied: Option<AppliedUpTo>,
-    /// Its share of `Tables::others_bytes`.
-    bytes: u64,
-    /// Its share of `Tables::others_saved_bytes`.
-    saved_bytes: u64,
+    /// Its share of `Tables::others_sizes`.
+    sizes: Sizes,
 }
 
 impl Table {
@@ -101,8 +97,8 @@ impl Table {
     ) -> Self {
         // Loading or dividing the counters is not the work of the next entry.
         counters.take_work();
-        let (bytes, saved_bytes) = (counters.memory_bytes() + ids.memory_bytes(), counters.saved_bytes());
-        Table { counters, ids, periods, born, applied, bytes, saved_bytes }
+        let sizes = Sizes::of(&counters, &ids);
+        Table { counters, ids, periods, born, applied, sizes }
     }
 
     /// Bytes in use.
@@ -155,50 +151,31 @@ impl Tables {
     /// The tables of a checkpoint, until [`Tables::end_replay`].
     pub(crate) fn restored(setup: CountersConfig, saved: SavedList, mut tables: BTreeMap<TableKey, Table>) -> Tables {
         let empty = || Table::new(Counters::new(setup.clone()), IdMap::new(&setup), None, Index(0), None);
-        Tables {
+        let mut restored = Tables {
             default: tables.remove(&DEFAULT_TABLE).unwrap_or_else(empty),
             setup,
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
-            others_bytes: tables.values().map(|table| table.bytes).sum(),
-            others_saved_bytes: tables.values().map(|table| table.saved_bytes).sum(),
-            expiring: tables.iter().filter(|(_, one)| one.counters.deadline_count() > 0).map(|(key, _)| *key).collect(),
-            fragmented: tables.iter().filter(|(_, one)| one.counters.needs_repack()).map(|(key, _)| *key).collect(),
-            with_trend_work: tables
-                .iter()
-                .filter(|(_, one)| one.counters.has_trend_work())
-                .map(|(key, _)| *key)
-                .collect(),
+            division: None,
+            others_sizes: Sizes::default(),
+            marks: Marks::default(),
             entry_millis: None,
             new_ids: EarliestDeadline::default(),
-            others: tables,
+            others: BTreeMap::new(),
             dropped: DroppedTables::default(),
             none_expired_at: None,
             work: 0,
-        }
+        };
+        tables.into_iter().for_each(|(key, table)| restored.insert(key, table));
+        restored
     }
 
-    /// The tables of the lower and the upper child of the shard. Both get every table, also one without keys of theirs.
-    pub(super) fn divide(self, upper_first: KeyHash) -> [Tables; 2] {
-        let configs = self.setup.of_children(upper_first);
-        let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
-        let lower_list = self.saved_list();
-        let (mut lower, mut upper) = (BTreeMap::new(), BTreeMap::new());
-        for (key, Table { counters, ids, periods, born, .. }) in
-            iter::once((DEFAULT_TABLE, self.default)).chain(self.others)
-        {
-            let ids = ids.divide(if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { upper_first });
-            for ((tables, counters), ids) in
-                [&mut lower, &mut upper].into_iter().zip(counters.divide(&configs)).zip(ids)
-            {
-                tables.insert(key, Table::new(counters, ids, periods, born, None));
-            }
-        }
-        let [lower_config, upper_config] = configs;
-        [
-            Tables { dropped: self.dropped, ..Tables::restored(lower_config, lower_list, lower) },
-            Tables::restored(upper_config, upper_list, upper),
-        ]
+    /// Adds a table other than table 0.
+    fn insert(&mut self, key: TableKey, table: Table) {
+        self.others_sizes.replace(Sizes::default(), table.sizes);
+        self.marks.note(key, Some(&table.counters));
+        self.others.insert(key, table);
+        self.none_expired_at = None;
     }
 
     /// What a checkpoint has to save besides the tables.
@@ -211,10 +188,8 @@ impl Tables {
         for table in self.values_mut() {
             table.applied = None;
             table.counters.end_replay();
-            (table.bytes, table.saved_bytes) = (table.memory_bytes(), table.counters.saved_bytes());
         }
-        self.others_bytes = self.others.values().map(|table| table.bytes).sum();
-        self.others_saved_bytes = self.others.values().map(|table| table.saved_bytes).sum();
+        self.others.keys().copied().collect::<Vec<_>>().into_iter().for_each(|key| self.account(key));
     }
 
     /// Why an entry of this time can count nothing there, if it cannot.
@@ -269,10 +244,7 @@ impl Tables {
         if self.get(key).is_none() {
             let routing_seed = scope.namespace.routing_seed(self.setup.routing_seed);
             let counters = Counters::new(CountersConfig { routing_seed, ..self.setup.clone() });
-            let table = Table::new(counters, IdMap::new(&self.setup), scope.periods, index, None);
-            self.others_bytes += table.bytes;
-            self.others.insert(key, table);
-            self.none_expired_at = None;
+            self.insert(key, Table::new(counters, IdMap::new(&self.setup), scope.periods, index, None));
             if let Some(periods) = scope.periods.filter(|_| self.deletes_by_entry_time()) {
                 let present = time.map_or(scope.period, |time| periods.number(time));
                 self.limit_periods(scope.namespace, periods, present, key);
@@ -286,30 +258,16 @@ impl Tables {
         table
     }
 
-    /// Notes the memory and the work of a table after a change, and whether it has deadlines, gaps or deferred work.
+    /// Notes the size and the work of a table after a change, and whether it has deadlines, gaps or deferred work.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
         if key != DEFAULT_TABLE
             && let Some(table) = self.others.get_mut(&key)
         {
             self.work += table.counters.take_work();
-            let before = table.bytes;
-            table.bytes = table.memory_bytes();
-            self.others_bytes = self.others_bytes - before + table.bytes;
-            let before = std::mem::replace(&mut table.saved_bytes, table.counters.saved_bytes());
-            self.others_saved_bytes = self.others_saved_bytes - before + table.saved_bytes;
-            match table.counters.deadline_count() {
-                0 => self.expiring.remove(&key),
-                _ => self.expiring.insert(key),
-            };
-            match table.counters.needs_repack() {
-                false => self.fragmented.remove(&key),
-                true => self.fragmented.insert(key),
-            };
-            match table.counters.has_trend_work() {
-                true => self.with_trend_work.insert(key),
-                false => self.with_trend_work.remove(&key),
-            };
+            let sizes = Sizes::of(&table.counters, &table.ids);
+            self.others_sizes.replace(std::mem::replace(&mut table.sizes, sizes), sizes);
+            self.marks.note(key, Some(&table.counters));
         }
     }
 
@@ -336,11 +294,8 @@ impl Tables {
 
     fn remove(&mut self, key: TableKey) {
         if let Some(table) = self.others.remove(&key) {
-            self.others_bytes -= table.bytes;
-            self.others_saved_bytes -= table.saved_bytes;
-            self.expiring.remove(&key);
-            self.with_trend_work.remove(&key);
-            self.fragmented.remove(&key);
+            self.others_sizes.replace(table.sizes, Sizes::default());
+            self.marks.note(key, None);
             self.work += self.dropped.push(table.counters, table.ids);
         }
     }
@@ -348,6 +303,7 @@ impl Tables {
     /// Gives up all tables, so that they can be freed in slices.
     pub(crate) fn drop_into(self, dropped: &mut DroppedTables) {
         dropped.append(self.dropped);
+        self.division.into_iter().for_each(|division| division.leave(dropped));
         iter::once(self.default)
             .chain(self.others.into_values())
             .for_each(|table| _ = dropped.push(table.counters, table.ids));
@@ -356,12 +312,12 @@ impl Tables {
     /// Whether maintenance slices would free memory: that of dropped tables, or the gaps in pages.
     #[inline]
     pub(crate) fn has_memory_to_free(&self) -> bool {
-        !self.dropped.is_empty() || self.default.counters.needs_repack() || !self.fragmented.is_empty()
+        !self.dropped.is_empty() || self.default.counters.needs_repack() || !self.marks.fragmented.is_empty()
     }
 
     /// Repacks one fragmented page. Returns false if there is none.
     pub(crate) fn repack_page(&mut self) -> bool {
-        let key = self.fragmented.first().copied().unwrap_or(DEFAULT_TABLE);
+        let key = self.marks.fragmented.first().copied().unwrap_or(DEFAULT_TABLE);
         let Some(table) = self.get_mut(key).filter(|table| table.counters.needs_repack()) else { return false };
         table.counters.repack_page();
         self.account(key);
@@ -413,12 +369,12 @@ impl Tables {
     /// Whether any key has a deadline.
     #[inline]
     pub(crate) fn has_deadlines(&self) -> bool {
-        self.default.counters.deadline_count() > 0 || !self.expiring.is_empty()
+        self.default.counters.deadline_count() > 0 || !self.marks.expiring.is_empty()
     }
 
     /// Table 0 and the other tables that have deadlines, ascending by key.
     pub(crate) fn with_deadlines(&self) -> impl Iterator<Item = (TableKey, &Counters)> {
-        let keys = iter::once(DEFAULT_TABLE).chain(self.expiring.iter().copied());
+        let keys = iter::once(DEFAULT_TABLE).chain(self.marks.expiring.iter().copied());
         keys.filter_map(|key| Some((key, &self.get(key)?.counters)))
     }
 
@@ -453,17 +409,36 @@ impl Tables {
 
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.default.memory_bytes() + self.others_bytes + self.dropped.memory_bytes()
+        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.bytes);
+        self.default.memory_bytes() + self.others_sizes.bytes + undivided_bytes + self.dropped.memory_bytes()
     }
 
     /// How many more bytes the tables would use without compression.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        self.default.counters.saved_bytes() + self.others_saved_bytes
+        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.saved_bytes);
+        self.default.counters.saved_bytes() + self.others_sizes.saved_bytes + undivided_bytes
+    }
+
+    /// The size of all tables together. Takes constant time.
+    pub(crate) fn sizes(&self) -> Sizes {
+        let mut sizes = self.others_sizes;
+        sizes.replace(Sizes::default(), Sizes::of(&self.default.counters, &self.default.ids));
+        sizes
     }
 
     /// Number of keys of all tables.
     pub(crate) fn key_count(&self) -> u64 {
-        self.iter().map(|(_, table)| table.counters.len()).sum()
+        self.sizes().keys
+    }
+
+    /// Number of tables, with table 0.
+    pub(crate) fn table_count(&self) -> usize {
+        1 + self.others.len()
+    }
+
+    /// Number of tables besides table 0 that have deadlines.
+    pub(crate) fn expiring_table_count(&self) -> usize {
+        self.marks.expiring.len()
     }
 
     /// Number of pages of all tables, with counters or with event ids.
@@ -477,13 +452,11 @@ impl Tables {
             self.work += self.dropped.free_slice();
             return true;
         }
-        if self.repack_page() {
+        if self.run_division_step() || self.repack_page() {
             return true;
         }
-        self.charge(self.others.len() / PASSED_TABLES_PER_WORK);
-        let Some((key, _)) = self.iter().find(|(_, table)| table.counters.needs_maintenance()) else {
-            return self.run_trend_step();
-        };
+        let default = self.default.counters.needs_maintenance().then_some(DEFAULT_TABLE);
+        let Some(key) = default.or(self.marks.scanning.first().copied()) else { return self.run_trend_step() };
         if let Some(table) = self.get_mut(key) {
             table.counters.run_maintenance_slice();
             *scanned_keys += table.counters.take_scanned_keys();

@@ -187,6 +187,8 @@ pub(super) struct Replica {
     pub(super) backlog: BacklogShare,
     /// Whether its sweep is due, and waits for the budget.
     pub(super) is_sweep_queued: bool,
+    /// Whether its maintenance waits for the budget, in the queue of sweeps.
+    pub(super) is_maintenance_due: bool,
 }
 
 impl Replica {
@@ -232,6 +234,7 @@ impl Replica {
             split: None,
             backlog: BacklogShare::default(),
             is_sweep_queued: false,
+            is_maintenance_due: false,
         }
     }
 
@@ -585,7 +588,20 @@ impl Replica {
         replies: &mut Vec<PartReply>,
         watch: &mut dyn FnMut(ShardId, &Entry),
     ) -> Result<(), ApplyError> {
+        // The child of a split first takes its tables. Each step counts as an entry.
         let mut entries = 0;
+        while let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.is_dividing()) {
+            if mutant!("children-apply-before-they-have-their-tables") {
+                break;
+            }
+            if entries == entries_max || !budget.allows(Job::Applying) || self.group.unapplied_bytes() == 0 {
+                return Ok(());
+            }
+            entries += 1;
+            shard.tables.run_division_step();
+            budget.charge(Job::Applying, shard.take_work());
+        }
+
         while (self.shard == ShardId::META || (entries < entries_max && budget.allows(Job::Applying)))
             && let Some(entry) = self.group.next_committed()
         {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use crate::counters::Counters;
+use crate::store::counting::reads::TrendProgress;
 use crate::store::counting::scans::ScanContext;
 use crate::store::part::PartAnswer;
 use crate::store::replica::Replica;
@@ -44,16 +45,16 @@ impl Replica {
         shard.top(scope, k, (self.group.applied(), age_micros))
     }
 
-    /// The trending keys of a window that ends now.
+    /// The trending keys of a window that ends now. `None` if the read has to be tried again, with the same `progress`.
     pub(crate) fn top_recent(
-        &self,
+        &mut self,
         scope: PartScope,
-        k: u32,
-        window: RangeInclusive<UnixSeconds>,
+        asked: (u32, RangeInclusive<UnixSeconds>),
         age_micros: u64,
-    ) -> PartAnswer {
-        let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
-        shard.top_recent(scope, k, window, (self.group.applied(), age_micros))
+        progress: &mut Option<TrendProgress>,
+    ) -> Option<PartAnswer> {
+        let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
+        shard.top_recent(scope, asked, (self.group.applied(), age_micros), progress)
     }
 
     /// A piece of a scan.

@@ -8,12 +8,15 @@ use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::part::{PartAnswer, PartBody, PartReply};
 use crate::store::peer::PeerMessage;
+use crate::store::tests::expiry::operations;
 use crate::store::tests::store::increments;
+use crate::types::clock::WallClock;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, ShardId};
+use crate::types::ids::{FormatLevel, Index, Micros, ShardId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{ENTRY_KEYS_TARGET, TURN_WORK_MAX};
+use crate::types::limits::{ENTRY_KEYS_TARGET, PAGE_KEYS_MAX, TURN_WORK_MAX};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::wal::WalConfig;
 
 const SHARD: ShardId = ShardId(1);
@@ -201,4 +204,44 @@ fn a_checkpoint_is_written_although_applying_could_spend_every_turn() {
     let status = cluster.hosts[0].store.status();
     let shard = status.shards.iter().find(|shard| shard.shard == SHARD).expect("it is here");
     assert!(shard.checkpoint_index > Index(30), "{shard:?}");
+}
+
+#[test]
+fn checkpoints_and_sweeps_keep_up_with_a_steady_bulk_load() {
+    let test = || {
+        let tune = |config| StoreConfig {
+            wal: WalConfig { segment_bytes: 512 << 10, write_bytes_max: 64 << 10, keeps_all: false },
+            checkpoints: CheckpointConfig { log_bytes: 128 << 10, bytes_per_second: u64::MAX },
+            page_keys_max: PAGE_KEYS_MAX,
+            compression: None,
+            ..config
+        };
+        let clock = WallClock::showing(Micros(0), 1_800_000_000_000_000);
+        let mut cluster = ClusterHost::found(&["node:7400".to_owned()], 1, clock, tune);
+
+        // Parts always wait, and each key is due at once. A pass of the sweep begins every 10 turns.
+        let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::In(1));
+        let (mut sent, mut keys_max, mut log_bytes_max) = (0, 0, 0);
+        while cluster.replies.len() < 100 {
+            while sent < cluster.replies.len() + 16 {
+                let keys = sent * PART_KEYS..(sent + 1) * PART_KEYS;
+                let items: Vec<_> = keys.map(|key| (format!("{key:016}"), vec![case])).collect();
+                cluster.ask_shard(0, SHARD, operations(&items, None));
+                sent += 1;
+            }
+            cluster.now = cluster.now.plus(50_000);
+            cluster.turn(0);
+            let status = cluster.hosts[0].store.status();
+            keys_max = status.shards.iter().map(|shard| shard.keys).sum::<u64>().max(keys_max);
+            log_bytes_max = status.segment_bytes.max(log_bytes_max);
+        }
+
+        assert!(!cluster.replies.iter().any(|reply| matches!(reply.body, PartAnswer::Refused { .. })));
+        let logged_bytes = cluster.hosts[0].store.status().log_bytes;
+        println!("{keys_max} keys, {log_bytes_max} of {logged_bytes} bytes");
+        assert!(keys_max <= 35_000, "{keys_max} of 100,000 keys were due at once");
+        assert!(log_bytes_max <= logged_bytes * 3 / 4, "{log_bytes_max} of {logged_bytes} bytes were kept at once");
+    };
+    test();
+    assert_caught("one-sweep-entry-at-a-time", test);
 }

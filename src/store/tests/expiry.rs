@@ -30,7 +30,7 @@ fn open(dir: MemoryDir, now: Micros, log_bytes: u64, ahead_micros: u64) -> Subje
 }
 
 /// A part that is a whole request.
-fn operations(items: &[(String, Vec<Case>)], stamp: Option<RequestSeq>) -> PartBody {
+pub(super) fn operations(items: &[(String, Vec<Case>)], stamp: Option<RequestSeq>) -> PartBody {
     let (mut lists, mut encoded, count) = (CaseListsWriter::default(), Vec::new(), items.len() as u32);
     let offsets: Vec<i64> = items.iter().map(|(_, cases)| lists.add(cases)).collect();
     lists.lists().push_to(&mut encoded);

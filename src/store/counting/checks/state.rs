@@ -117,6 +117,7 @@ impl CountingShard {
 
     /// The work of a whole pass: one for each key, event id and table.
     pub(super) fn pass_weight(&self) -> u64 {
-        self.tables.iter().map(|(_, table)| table.counters.len() + table.ids.len() + 1).sum()
+        let sizes = self.tables.sizes();
+        sizes.keys + sizes.ids + self.tables.table_count() as u64
     }
 }

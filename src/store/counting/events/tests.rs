@@ -258,6 +258,7 @@ fn pass(all: &mut TestGroup, start: u64, held: u64) -> (bool, u64) {
     let mut clock = clock_of(&cluster, start);
     clock.tick(NOW, &cluster, true);
     let conditions = SweepConditions {
+        accepted_bytes: 0,
         time: clock.at(now, &cluster),
         is_readable: true,
         is_blocked: false,

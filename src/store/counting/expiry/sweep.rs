@@ -1,4 +1,6 @@
-//! The leader's sweep. It runs in slices on the replica's timer, and has at most one entry under way.
+//! The leader's sweep. It runs in slices on the replica's timer, and waits for each entry before it makes the next one.
+//! But an entry waits in the log behind the parts of clients, which may set deadlines. So while more bytes of such parts are
+//! under way than of the sweep, the pass goes on with further entries. Otherwise a bulk load would outrun it.
 //!
 //! A *pass* goes through the tables that may have due keys, and skips pages by their bounds. Passes begin at each
 //! maintenance tick, so keys go without any request. The table of a waiting read comes first. Nothing here is replicated:
@@ -60,6 +62,8 @@ pub(crate) struct SweepConditions<'a> {
     /// Whether the log has room for a record of this size.
     pub(crate) log_accepts: &'a dyn Fn(usize) -> bool,
     pub(crate) record_bytes_max: usize,
+    /// The size of the parts of clients that the replica has accepted, and not applied yet.
+    pub(crate) accepted_bytes: usize,
 }
 
 impl SweepConditions<'_> {
@@ -114,6 +118,8 @@ pub(crate) struct Sweeper {
     /// Its entry, until that is applied.
     entry: Option<Index>,
     proposed_at: Micros,
+    /// The size of that entry, and of the further ones since.
+    proposed_bytes: usize,
     search: Option<Search>,
     /// The last table that the present pass has begun.
     passed: Option<TableKey>,
@@ -251,29 +257,41 @@ impl Sweeper {
             // A backup must be possible without a log write.
             self.release(ReadOutcome::Ready, |(_, read)| read.is_copy() || read.is_size());
         }
-        if self.entry.is_some() {
+        let is_further = self.entry.is_some();
+        if is_further {
             // On a read-only log the entry would keep the reads waiting until they time out.
-            return self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| {
+            self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| {
                 conditions.is_read_only && !read.is_size()
             });
+            if !self.may_propose_further(conditions) {
+                return;
+            }
         }
+
         // The keys of waiting reads come first. The pass gets the rest of the entry.
         let bytes_max = entry_bytes_max(conditions.record_bytes_max);
         let mut entry = SweepEntry { time: millis, parts: Vec::new(), keys: 0, bytes_max };
-        let wanted = self.resume_reads(shard, time.cluster.map().routing_seed, &mut entry);
+        let routing_seed = time.cluster.map().routing_seed;
+        let wanted = if is_further { None } else { self.resume_reads(shard, routing_seed, &mut entry) };
         let mut continue_at = self.continue_pass(conditions, totals, &mut shard.tables, wanted, &mut entry);
         if entry.keys > 0 {
             // Full memory does not stop the entry, because it frees memory.
             let mut payload = Vec::new();
             command::begin_batch_at(&mut payload, shard.epoch, millis);
             payload.append(&mut entry.parts);
-            if (conditions.log_accepts)(payload.len() + RECORD_HEADER_BYTES) {
-                (self.entry, self.proposed_at) = (group.propose(payload, effects).ok(), now);
-            } else if !conditions.log_can_grow {
+            let bytes = payload.len();
+            let has_room = (conditions.log_accepts)(bytes + RECORD_HEADER_BYTES);
+            if !has_room && !conditions.log_can_grow {
                 self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| !read.is_size());
             }
-            if self.entry.is_some() {
+            if let Some(Ok(index)) = has_room.then(|| group.propose(payload, effects)) {
+                if !is_further {
+                    (self.entry, self.proposed_at, self.proposed_bytes) = (Some(index), now, 0);
+                }
+                self.proposed_bytes += bytes;
                 totals.keys += entry.keys as u64;
+                self.run_at = continue_at.filter(|_| self.may_propose_further(conditions)).or(self.run_at);
+                self.run_at = self.run_at.map(|at| at.min(tick));
                 return;
             }
             // The search has passed the keys of the refused entry, so it has to begin again.
@@ -281,6 +299,12 @@ impl Sweeper {
             continue_at = self.has_reads().then(|| now.plus(RETRY_MICROS));
         }
         self.run_at = continue_at.map(|at| at.min(tick)).or(self.run_at);
+    }
+
+    /// Whether the pass goes on although its entry is not applied yet.
+    fn may_propose_further(&self, conditions: &SweepConditions<'_>) -> bool {
+        self.proposed_bytes < conditions.accepted_bytes
+            && !(conditions.is_blocked || conditions.is_read_only || mutant!("one-sweep-entry-at-a-time"))
     }
 
     /// Takes the reads that no longer wait.
@@ -466,6 +490,7 @@ mod tests {
             log_can_grow: has_room,
             log_accepts: &|_| has_room,
             record_bytes_max: 4_096,
+            accepted_bytes: 0,
         };
         for _ in 0..3 {
             let Replica { sweeper, group, machine, .. } = &mut all.replicas[0];

@@ -105,7 +105,7 @@ fn what_was_dropped_stays_away() {
     assert_eq!((tables.others.len(), tables.memory_bytes()), (3, all), "3 is newer than the list");
     tables.learn(list(6, 3, &[(1, 6), (3, 0)]), None);
     assert_eq!(tables.iter().map(|(key, _)| key).collect::<Vec<_>>(), [DEFAULT_TABLE, (NamespaceId(3), 0)]);
-    assert_eq!(tables.others_bytes, empty);
+    assert_eq!(tables.others_sizes.bytes, empty);
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!(
         tables.refusal(scope(2, None), BoundsFrom::Gateway, noon(1)),

@@ -6,21 +6,16 @@ impl Tables {
     /// Whether the trends of a table have deferred work. [`Tables::run_maintenance_slice`] does it.
     #[inline]
     pub(crate) fn has_trend_work(&self) -> bool {
-        self.default.counters.has_trend_work() || !self.with_trend_work.is_empty()
+        self.default.counters.has_trend_work() || !self.marks.with_trend_work.is_empty()
     }
 
     /// Does one step of the deferred work. Returns false if there was none.
     pub(super) fn run_trend_step(&mut self) -> bool {
         let default = self.default.counters.has_trend_work().then_some(DEFAULT_TABLE);
-        let Some(key) = default.or(self.with_trend_work.first().copied()) else { return false };
+        let Some(key) = default.or(self.marks.with_trend_work.first().copied()) else { return false };
         let work = self.run_trend_step_of(key);
         self.charge(work);
         true
-    }
-
-    /// Whether a merge is not finished. A split would have to finish all of them at once.
-    pub(crate) fn is_merging_trends(&self) -> bool {
-        self.merging_table().is_some()
     }
 
     /// Does one step of an unfinished merge, and returns its work. `None` if there is no such merge. A checkpoint would
@@ -31,8 +26,8 @@ impl Tables {
     }
 
     fn merging_table(&self) -> Option<TableKey> {
-        let mut keys = std::iter::once(DEFAULT_TABLE).chain(self.with_trend_work.iter().copied());
-        keys.find(|key| self.get(*key).is_some_and(|table| table.counters.is_merging_trends()))
+        let default = self.default.counters.is_merging_trends().then_some(DEFAULT_TABLE);
+        default.or(self.marks.merging.first().copied())
     }
 
     fn run_trend_step_of(&mut self, key: TableKey) -> usize {

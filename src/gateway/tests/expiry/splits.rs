@@ -1,0 +1,46 @@
+//! The children of a split take the tables of their parent in steps, while requests and sweeps wait.
+
+use super::*;
+use crate::cluster::control::ControlMessage;
+use crate::sim::host::location;
+use crate::store::input::Input;
+use crate::store::peer::PeerMessage;
+use crate::types::limits::TURN_WORK_MAX;
+
+const NAMESPACES: usize = 12;
+
+#[test]
+fn children_count_and_expire_in_tables_that_they_take_in_steps() {
+    let test = || {
+        let mut rig = Rig::new(1, 1);
+        let mut scopes = Vec::new();
+        for number in 0..NAMESPACES {
+            let create = NamespacesRequest::Create(Namespace { name: format!("set-{number}"), ..Namespace::default() });
+            let Reply::Namespaces(all) = rig.ask(|encoder, out, id| encoder.namespaces(out, id, &create)) else {
+                panic!("it is created");
+            };
+            rig.scope = all.iter().max_by_key(|namespace| namespace.id).expect("it is listed").scope();
+            assert_eq!(rig.increment("lasting"), Ok(1));
+            rig.set("expiring", 1, 10_000);
+            scopes.push(rig.scope);
+        }
+
+        // A turn has the budget for one table, and only waiting entries drive the division.
+        rig.cluster.hosts[0].work_max = 8;
+        rig.cluster.has_background_work = false;
+        rig.cluster.input(0, Input::Peer(location(0), PeerMessage::Control(ControlMessage::Split(SHARD))));
+        assert!((0..100).any(|_| rig.cluster.turn(0) && rig.cluster.group(0, SHARD).is_none()), "the shard splits");
+        assert_eq!(rig.cluster.hosts[0].store.digests().count(), 0, "no child has all its tables yet");
+
+        for scope in scopes.into_iter().rev() {
+            rig.scope = scope;
+            assert_eq!(rig.increment("lasting"), Ok(2));
+        }
+        assert_eq!(rig.stored_keys(), 2 * NAMESPACES as u64);
+        rig.cluster.hosts[0].work_max = TURN_WORK_MAX;
+        rig.pass(12 * SECOND);
+        assert_eq!(rig.stored_keys(), NAMESPACES as u64);
+    };
+    test();
+    assert_caught("children-apply-before-they-have-their-tables", test);
+}

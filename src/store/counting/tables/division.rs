@@ -1,0 +1,138 @@
+//! Divides the tables of a shard between its children, a table at a time.
+//!
+//! A split divides only table 0. The children share the other tables of their parent, and each takes its halves in steps.
+//! Until it has all of them its state is not consistent: it applies no entry, and is not read. Its Raft group runs
+//! meanwhile. The undivided tables do not change, so the result does not depend on when the steps run.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use super::{DEFAULT_TABLE, DroppedTables, SavedList, Sizes, Table, TableKey, Tables};
+use crate::counters::CountersConfig;
+use crate::mutant::mutant;
+use crate::store::counting::events::EarliestDeadline;
+use crate::types::ids::KeyHash;
+
+/// The work of making the two halves of a table, besides its pages.
+const TABLE_WORK: usize = 48;
+/// Dividing a page key by key handles this many keys in one unit of work.
+const DIVIDED_KEYS_PER_WORK: usize = 2;
+
+/// What a child has yet to take from its parent.
+pub(super) struct Division {
+    parent: Rc<RefCell<Parent>>,
+    /// 0 for the lower child, 1 for the upper one.
+    side: usize,
+    /// An estimate of the child's share of what is left, so that the memory of the store stays accounted for.
+    pub(super) bytes: u64,
+    pub(super) saved_bytes: u64,
+}
+
+struct Parent {
+    undivided: BTreeMap<TableKey, Table>,
+    children: [CountersConfig; 2],
+    /// The halves that each child has not taken yet.
+    halves: [VecDeque<(TableKey, Table)>; 2],
+}
+
+impl Table {
+    fn divide(self, children: &[CountersConfig; 2]) -> [Table; 2] {
+        let Table { counters, ids, periods, born, .. } = self;
+        let upper_first = if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { *children[1].hashes.start() };
+        let [lower_ids, upper_ids] = ids.divide(upper_first);
+        let [lower, upper] = counters.divide(children);
+        [Table::new(lower, lower_ids, periods, born, None), Table::new(upper, upper_ids, periods, born, None)]
+    }
+
+    /// The work of [`Table::divide`]. Only one page is divided key by key.
+    fn division_work(&self, page_keys_max: usize) -> usize {
+        let keys = (self.counters.len() + self.ids.len()).min(page_keys_max as u64) as usize;
+        TABLE_WORK + keys / DIVIDED_KEYS_PER_WORK + self.counters.page_count() + self.ids.page_count()
+    }
+}
+
+impl Parent {
+    /// Divides the next table, or does a step of a merge of its trends, which needs the counts of both children. Returns
+    /// the work.
+    fn run_step(&mut self) -> usize {
+        let Some(mut next) = self.undivided.first_entry() else { return 0 };
+        if next.get().counters.is_merging_trends() {
+            return next.get_mut().counters.run_trend_step();
+        }
+        let (key, table) = next.remove_entry();
+        let work = table.division_work(self.children[0].page_keys_max);
+        for (halves, half) in self.halves.iter_mut().zip(table.divide(&self.children)) {
+            halves.push_back((key, half));
+        }
+        work
+    }
+}
+
+impl Division {
+    /// Leaves the parent. The second child that does so frees what the first one has not taken.
+    pub(super) fn leave(self, dropped: &mut DroppedTables) {
+        let Some(Parent { undivided, halves, .. }) = Rc::into_inner(self.parent).map(RefCell::into_inner) else {
+            return;
+        };
+        for (_, table) in undivided.into_iter().chain(halves.into_iter().flatten()) {
+            dropped.push(table.counters, table.ids);
+        }
+    }
+}
+
+impl Tables {
+    /// The tables of the lower and the upper child of the shard, so far with only table 0. In the end both have every
+    /// table, also one without keys of theirs.
+    pub(in crate::store::counting) fn begin_division(self, upper_first: KeyHash) -> [Tables; 2] {
+        assert!(!self.is_dividing(), "a shard splits only after it has applied an entry of its own");
+        let children = self.setup.of_children(upper_first);
+        let upper_list = if mutant!("namespaces-go-to-one-child") { SavedList::default() } else { self.saved_list() };
+        let lower_list = self.saved_list();
+        let work = self.default.division_work(self.setup.page_keys_max);
+        let [lower_default, upper_default] = self.default.divide(&children);
+
+        let has_others = !self.others.is_empty();
+        let parent = Parent { undivided: self.others, children: children.clone(), halves: Default::default() };
+        let parent = Rc::new(RefCell::new(parent));
+        let Sizes { bytes, saved_bytes, .. } = self.others_sizes;
+        let child = |side: usize, list, default| {
+            let division =
+                Division { parent: Rc::clone(&parent), side, bytes: bytes / 2, saved_bytes: saved_bytes / 2 };
+            let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(DEFAULT_TABLE, default)]));
+            Tables { division: has_others.then_some(division), ..tables }
+        };
+        let lower = Tables { dropped: self.dropped, work, ..child(0, lower_list, lower_default) };
+        [lower, child(1, upper_list, upper_default)]
+    }
+
+    /// Whether tables of the parent are still missing.
+    #[inline]
+    pub(crate) fn is_dividing(&self) -> bool {
+        self.division.is_some()
+    }
+
+    /// Does one step of the division. Returns false if there is none.
+    #[cold]
+    pub(crate) fn run_division_step(&mut self) -> bool {
+        let Some(division) = &mut self.division else { return false };
+        let mut parent = division.parent.borrow_mut();
+        if parent.halves[division.side].is_empty() {
+            self.work += parent.run_step();
+        }
+        let half = parent.halves[division.side].pop_front();
+        let is_finished = parent.undivided.is_empty() && parent.halves[division.side].is_empty();
+        drop(parent);
+
+        if let Some((key, table)) = half {
+            division.bytes = division.bytes.saturating_sub(table.sizes.bytes);
+            division.saved_bytes = division.saved_bytes.saturating_sub(table.sizes.saved_bytes);
+            self.new_ids = EarliestDeadline::default();
+            self.insert(key, table);
+        }
+        if let Some(division) = self.division.take_if(|_| is_finished) {
+            division.leave(&mut self.dropped);
+        }
+        true
+    }
+}

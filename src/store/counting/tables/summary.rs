@@ -1,0 +1,74 @@
+//! What a shard knows of its tables without visiting them. There may be thousands.
+
+use std::collections::BTreeSet;
+
+use super::TableKey;
+use crate::counters::Counters;
+use crate::store::counting::events::IdMap;
+
+/// The size of a table, or of several.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    /// Memory in use.
+    pub(crate) bytes: u64,
+    /// How much more that would be without compression.
+    pub(crate) saved_bytes: u64,
+    pub(crate) keys: u64,
+    /// Keys with a deadline.
+    pub(crate) deadlines: u64,
+    pub(crate) ids: u64,
+    /// The part of `bytes` that event ids take.
+    pub(crate) id_bytes: u64,
+}
+
+impl Sizes {
+    pub(super) fn of(counters: &Counters, ids: &IdMap) -> Sizes {
+        Sizes {
+            bytes: counters.memory_bytes() + ids.memory_bytes(),
+            saved_bytes: counters.saved_bytes(),
+            keys: counters.len(),
+            deadlines: counters.deadline_count(),
+            ids: ids.len(),
+            id_bytes: ids.memory_bytes(),
+        }
+    }
+
+    /// Replaces one term of a sum.
+    pub(super) fn replace(&mut self, old: Sizes, new: Sizes) {
+        self.bytes = self.bytes - old.bytes + new.bytes;
+        self.saved_bytes = self.saved_bytes - old.saved_bytes + new.saved_bytes;
+        self.keys = self.keys - old.keys + new.keys;
+        self.deadlines = self.deadlines - old.deadlines + new.deadlines;
+        self.ids = self.ids - old.ids + new.ids;
+        self.id_bytes = self.id_bytes - old.id_bytes + new.id_bytes;
+    }
+}
+
+/// The tables that need attention. Not part of the replicated state.
+#[derive(Default)]
+pub(super) struct Marks {
+    /// Keys have deadlines.
+    pub(super) expiring: BTreeSet<TableKey>,
+    /// Pages wait to be repacked.
+    pub(super) fragmented: BTreeSet<TableKey>,
+    /// A table scan or a compaction of the TopK candidates is under way.
+    pub(super) scanning: BTreeSet<TableKey>,
+    /// The trends have deferred work.
+    pub(super) with_trend_work: BTreeSet<TableKey>,
+    /// That work includes a merge.
+    pub(super) merging: BTreeSet<TableKey>,
+}
+
+impl Marks {
+    /// Notes the state of a table. `None` if it is gone.
+    pub(super) fn note(&mut self, key: TableKey, counters: Option<&Counters>) {
+        let mark = |set: &mut BTreeSet<TableKey>, holds: fn(&Counters) -> bool| {
+            if counters.is_some_and(holds) { set.insert(key) } else { set.remove(&key) }
+        };
+        mark(&mut self.expiring, |counters| counters.deadline_count() > 0);
+        mark(&mut self.fragmented, Counters::needs_repack);
+        mark(&mut self.scanning, Counters::needs_maintenance);
+        mark(&mut self.with_trend_work, Counters::has_trend_work);
+        mark(&mut self.merging, Counters::is_merging_trends);
+    }
+}
