@@ -236,13 +236,13 @@ impl TopKMerge {
         // Select the first `k` keys of all lists, in order.
         self.lists.sort_by_key(|(list, _)| list.shard);
         let mut ranked = self.ranked();
-        if ranked.len() > self.k {
-            if self.k > 0 {
-                ranked.select_nth_unstable_by(self.k - 1, order);
-            }
+        if ranked.len() > 2 * self.k {
+            ranked.select_nth_unstable_by(self.k, order);
             ranked.truncate(self.k);
         }
-        ranked.sort_unstable_by(order);
+        // The stable sort finds the sorted lists, and only merges them.
+        ranked.sort_by(order);
+        ranked.truncate(self.k);
 
         // The bound of a window depends on how many keys of each shard are in the answer.
         let owners: Vec<usize> = ranked.iter().map(|&(_, _, position)| position).collect();

@@ -132,7 +132,7 @@ fn a_client_that_goes_through_the_shards_in_order_links_to_stores_of_all_nodes()
     let keys: BTreeMap<usize, u32> =
         (0..5_000).map(|key| (served.script.client.shard_of(key.to_string().as_bytes()), key)).collect();
     for _ in 0..2 {
-        keys.values().for_each(|key| _ = served.get_one(key));
+        keys.values().for_each(|key| _ = served.get_one(*key));
     }
     let linked = served.linked_stores();
     assert!(linked.len() >= CLIENT_LINKS_MAX - 1, "{linked:?}");
