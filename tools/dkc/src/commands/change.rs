@@ -14,6 +14,7 @@ use dkc::client::blocking::Client;
 use dkc::client::{BoundedCount, ClientError, IncrementOptions, Incremented, Limit, TimeToLive};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
+use dkc::types::limits::DELETE_REQUEST_KEYS;
 use dkc::types::update::Bounds;
 use indicatif::HumanCount;
 use serde_json::{Value, json};
@@ -229,7 +230,7 @@ fn delete_from_shards(client: &mut Client, mut shards: Scan, prefix: &[u8], dele
     while shards.current().is_some() {
         let read = scan::read_shard(client, &mut shards, prefix, |client, found| {
             let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
-            for request in requests::split(&keys) {
+            for request in keys.chunks(DELETE_REQUEST_KEYS).flat_map(requests::split) {
                 *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
             }
             Ok(())
