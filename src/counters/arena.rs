@@ -367,6 +367,18 @@ impl Arena {
         self.plain.bytes().saturating_sub(self.blocks.len() * BLOCK_BYTES + long_key_bytes)
     }
 
+    /// Whether a key without a deadline fits into the last block, whatever its count and its codes are. That must also
+    /// hold for the plain layout.
+    #[inline]
+    pub(super) fn has_spare_room(&self, key_bytes: usize) -> bool {
+        // Codes may be a byte longer than their key.
+        let bytes = 2 + size_of::<i64>() + key_bytes + 1;
+        (1..KEY_INLINE_BYTES_MAX).contains(&key_bytes)
+            && !self.blocks.is_empty()
+            && usize::from(self.fill) + bytes <= BLOCK_BYTES
+            && usize::from(self.plain.room) >= bytes
+    }
+
     /// Whether the arena is so fragmented that it should be repacked.
     pub(super) fn is_fragmented(&self) -> bool {
         self.plain.gaps as usize * 8 > self.plain.bytes()

@@ -287,6 +287,12 @@ impl Page {
         self.offsets().map(|offset| self.colliding(shared, bits(offset)).count()).max().unwrap_or(0)
     }
 
+    /// Whether inserting a key leaves the page's bytes and deadlines as they are.
+    #[inline]
+    pub(super) fn has_spare_room(&self, key_bytes: usize, state: KeyState) -> bool {
+        state.deadline.is_none() && self.index.len() < self.index.capacity() && self.arena.has_spare_room(key_bytes)
+    }
+
     /// Adds a key that is not in the page and returns its offset. `None` if the page is full.
     #[inline(always)]
     pub(super) fn insert(

@@ -218,6 +218,21 @@ impl Directory {
     }
 }
 
+/// What a page adds to the sums of its table.
+#[derive(Clone, Copy)]
+struct PageSums {
+    bytes: usize,
+    saved_bytes: usize,
+    deadlines: PageDeadlines,
+}
+
+impl PageSums {
+    #[inline(always)]
+    fn of(page: &Page) -> PageSums {
+        PageSums { bytes: page.heap_bytes(), saved_bytes: page.saved_bytes(), deadlines: page.deadlines() }
+    }
+}
+
 /// The hash table of one shard's counters.
 pub(super) struct Table {
     shared: TableContext,
@@ -497,13 +512,20 @@ impl Table {
                 self.split_or_convert(number);
                 continue;
             }
-            let plain_bytes = page.plain_bytes();
-            if let Some(offset) = self.change_page(number, |page, shared| page.insert(shared, index_hash, key, state)) {
+
+            // Most inserts fill a block that is there, and so change none of the table's sums of pages.
+            let before = (!page.has_spare_room(key.len(), state)).then(|| (PageSums::of(page), page.plain_bytes()));
+            let inserted = self.pages[number as usize].insert(&self.shared, index_hash, key, state);
+            if let Some((sums, _)) = before {
+                self.replace_sums(sums, number);
+            }
+            if let Some(offset) = inserted {
                 self.pages[number as usize].set_changed(self.applying);
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
                 self.keys_max = self.keys_max.max(self.totals.keys);
-                if has_grown_a_step(plain_bytes, self.pages[number as usize].plain_bytes())
+                if let Some((_, plain_bytes)) = before
+                    && has_grown_a_step(plain_bytes, self.pages[number as usize].plain_bytes())
                     && self.update_symbols(number)
                 {
                     return self.find(hash, key).expect("encoding loses no key");
@@ -537,12 +559,19 @@ impl Table {
     #[inline(always)]
     fn change_page<T>(&mut self, number: u32, change: impl FnOnce(&mut Page, &TableContext) -> T) -> T {
         let page = &mut self.pages[number as usize];
-        let (bytes, saved_bytes, deadlines) = (page.heap_bytes(), page.saved_bytes(), page.deadlines());
+        let before = PageSums::of(page);
         let result = change(page, &self.shared);
-        self.page_bytes = self.page_bytes + page.heap_bytes() - bytes;
-        self.saved_bytes = self.saved_bytes + page.saved_bytes() - saved_bytes;
-        self.deadlines.replace(deadlines, page.deadlines());
+        self.replace_sums(before, number);
         result
+    }
+
+    /// Brings the table's sums up to date after a page has changed.
+    #[inline(always)]
+    fn replace_sums(&mut self, before: PageSums, number: u32) {
+        let after = PageSums::of(&self.pages[number as usize]);
+        self.page_bytes = self.page_bytes + after.bytes - before.bytes;
+        self.saved_bytes = self.saved_bytes + after.saved_bytes - before.saved_bytes;
+        self.deadlines.replace(before.deadlines, after.deadlines);
     }
 
     /// Appends a page that no directory names yet, and returns its number. Its keys are not added to the totals.

@@ -77,6 +77,8 @@ pub struct Symbols {
     count: usize,
     /// The code of each one-byte symbol.
     singles: [u8; 256],
+    /// Whether a longer symbol begins with a byte.
+    begins_longer: [bool; 256],
     /// The row of each first byte of a two-byte symbol, and the column of each second byte. Other bytes have 0.
     classes: [[u8; 256]; 2],
     /// How many rows and columns are in use.
@@ -116,6 +118,7 @@ impl Symbols {
         lengths: [0; 256],
         count: 0,
         singles: [ESCAPE; 256],
+        begins_longer: [false; 256],
         classes: [[0; 256]; 2],
         classes_used: [0; 2],
         pairs: [[ESCAPE; PAIR_CLASSES]; PAIR_CLASSES],
@@ -170,6 +173,7 @@ impl Symbols {
     fn add_to_encoder(&mut self, Symbol { word, length }: Symbol) -> bool {
         assert!(!self.is_full() && (1..=WORD_BYTES).contains(&length), "a symbol has a code, and fits into a word");
         let code = self.count as u8;
+        self.begins_longer[word as u8 as usize] |= length > 1;
         match length {
             1 => {
                 self.singles[word as u8 as usize] = code;
@@ -229,6 +233,12 @@ impl Symbols {
     /// key. Without such a symbol it is [`ESCAPE`] and 1.
     #[inline(always)]
     pub(super) fn longest(&self, word: u64, left: usize) -> (u8, usize) {
+        // Most bytes of ids and hashes end here.
+        let single = (self.singles[word as u8 as usize], 1);
+        if !self.begins_longer[word as u8 as usize] {
+            return single;
+        }
+
         // The zeros after the end of a key must not be taken for a part of it.
         let left = if mutant!("symbols-match-past-the-key") { WORD_BYTES } else { left };
         for code in self.bucket_codes(word) {
@@ -240,7 +250,7 @@ impl Symbols {
         let class = |side: usize| usize::from(self.classes[side][(word >> (8 * side)) as u8 as usize]) % PAIR_CLASSES;
         match self.pairs[class(0)][class(1)] {
             code if code != ESCAPE && left >= 2 => (code, 2),
-            _ => (self.singles[word as u8 as usize], 1),
+            _ => single,
         }
     }
 
