@@ -46,6 +46,9 @@ pub(crate) struct Flags {
     /// Instead, counts the instructions of dividing 10 million keys between the children of a shard.
     #[arg(long, conflicts_with_all = ["save", "idle"])]
     divide: bool,
+    /// Instead, counts the longest turn under each load, also with four times the keys, shards or namespaces.
+    #[arg(long, conflicts_with_all = ["save", "idle", "divide"])]
+    turns: bool,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
@@ -55,6 +58,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     }
     if flags.divide {
         return count_division();
+    }
+    if flags.turns {
+        return super::longest_turn::run();
     }
     let before = fs::read_to_string(FILE).unwrap_or_default();
     let before = parse(&before)?;

@@ -4,8 +4,10 @@
 //! - [`chart`]: compares this server with Redis and Valkey, and draws the chart of the README.
 //! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
 //! - [`instructions`]: counts the instructions of an increment.
+//! - [`longest_turn`]: counts the instructions of the longest turn under each load.
 
 pub(crate) mod capacity;
 pub(crate) mod chart;
 pub(crate) mod compare_redis;
 pub(crate) mod instructions;
+mod longest_turn;

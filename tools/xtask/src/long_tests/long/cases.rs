@@ -30,10 +30,11 @@ const SIZES: [(&str, Sizes); 7] = [
 ];
 
 /// Each instruction count: its name, its arguments of `cargo xtask`, and its benchmarks.
-const INSTRUCTIONS: [(&str, &[&str], &[&str]); 3] = [
+const INSTRUCTIONS: [(&str, &[&str], &[&str]); 4] = [
     ("instructions::increments", &["instructions"], &["turn", "tls"]),
     ("instructions::idle", &["instructions", "--idle"], &["groups"]),
     ("instructions::divide", &["instructions", "--divide"], &["divide"]),
+    ("instructions::turns", &["instructions", "--turns"], &["longest_turn"]),
 ];
 
 /// One run of a program, and one row of the table.

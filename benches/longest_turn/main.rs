@@ -1,0 +1,84 @@
+//! The longest turns of a core under heavy loads, for `cargo xtask instructions --turns`, which counts their
+//! instructions.
+//!
+//! `cargo bench --bench longest_turn -- SCENARIO KEYS SHARDS NAMESPACES [TURN...]`
+//!
+//! Counting all turns would take an hour. But every run has the same turns. So without `TURN`, the scenario runs a few
+//! times, and a line is printed for each turn that may be the longest of its load: by its CPU time, which is the least of
+//! all runs, or by the work that was charged. With `TURN`, it runs once, and callgrind counts these turns.
+//!
+//! Without a scenario it does a little of each.
+
+#[path = "../capacity/callgrind.rs"]
+mod callgrind;
+mod loads;
+mod node;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use loads::Size;
+use node::{Node, Turn};
+
+/// How often a scenario runs to find the candidates. Other programs rarely slow down the same turn each time.
+const RUNS: usize = 3;
+/// The candidates of a load: this many by CPU time, and the one with the most work.
+const SLOWEST_TURNS: usize = 3;
+
+type Scenario = fn(&mut Node, Size);
+
+const SCENARIOS: [(&str, Scenario); 2] = [("keys", loads::keys), ("sets", loads::sets)];
+
+fn run(scenario: Scenario, size: Size, counted: BTreeSet<usize>) -> Vec<Turn> {
+    let mut node = Node::start(size.shards, counted);
+    scenario(&mut node, size);
+    node.turns
+}
+
+/// The turns of a scenario, each with its least CPU time.
+fn fastest_turns(scenario: Scenario, size: Size) -> Vec<Turn> {
+    let mut turns = run(scenario, size, BTreeSet::new());
+    for _ in 1..RUNS {
+        let again = run(scenario, size, BTreeSet::new());
+        let identity = |turn: &Turn| (turn.number, turn.work);
+        assert!(turns.iter().map(identity).eq(again.iter().map(identity)), "every run has the same turns");
+        turns.iter_mut().zip(again).for_each(|(turn, again)| turn.cpu_nanos = turn.cpu_nanos.min(again.cpu_nanos));
+    }
+    turns
+}
+
+fn print(Turn { number, load, cpu_nanos, work, costliest_job }: &Turn) {
+    println!("{load} {number} {work} {costliest_job} {}", cpu_nanos / 1_000);
+}
+
+/// Prints the turns that may be the longest of their load, in the order in which they ran.
+fn print_candidates(turns: &[Turn]) {
+    for of_load in turns.chunk_by(|one, next| one.load == next.load) {
+        let mut candidates: Vec<&Turn> = of_load.iter().collect();
+        candidates.sort_by_key(|turn| Reverse(turn.cpu_nanos));
+        candidates.truncate(SLOWEST_TURNS);
+        candidates.extend(of_load.iter().max_by_key(|turn| turn.work));
+        candidates.sort_by_key(|turn| turn.number);
+        candidates.dedup_by_key(|turn| turn.number);
+        candidates.into_iter().for_each(print);
+    }
+}
+
+fn main() {
+    let mut words = std::env::args().skip(1).filter(|word| !word.starts_with('-'));
+    let Some(name) = words.next() else {
+        let size = Size { keys: 2_000, shards: 2, namespaces: 3 };
+        return SCENARIOS.iter().for_each(|(_, scenario)| print_candidates(&run(*scenario, size, BTreeSet::new())));
+    };
+    let (_, scenario) = SCENARIOS.into_iter().find(|(known, _)| *known == name).expect("there is such a scenario");
+    let numbers: Vec<usize> = words.map(|word| word.parse().expect("sizes and turns are numbers")).collect();
+    let [keys, shards, namespaces, ref counted @ ..] = numbers[..] else { panic!("a scenario has three sizes") };
+    let size = Size { keys, shards: shards as u32, namespaces };
+
+    if counted.is_empty() {
+        print_candidates(&fastest_turns(scenario, size));
+    } else {
+        let turns = run(scenario, size, counted.iter().copied().collect());
+        turns.iter().filter(|turn| counted.contains(&turn.number)).for_each(print);
+    }
+}

@@ -1,0 +1,132 @@
+//! `cargo xtask instructions --turns`: counts the instructions of the longest turn under each load, and fails if more
+//! keys, shards or namespaces lengthen it.
+//!
+//! `benches/longest_turn` first names the turns that may be the longest. Then it runs again under callgrind, which counts
+//! only these.
+
+use crate::executables::benchmark;
+use crate::process::output;
+use anyhow::{Context, Result, ensure};
+use std::fs;
+
+/// Where the profiles are written.
+const PROFILES: &str = "target/longest_turn";
+/// A size is multiplied by this, and may lengthen the longest turn by that many percent.
+const FACTOR: u64 = 4;
+const GROWTH_PERCENT_MAX: f64 = 25.0;
+const SIZE_NAMES: [&str; 3] = ["keys", "shards", "namespaces"];
+/// Each scenario, with its base sizes. A size of 0 does not apply.
+const SCENARIOS: [(&str, [u64; 3]); 2] = [("keys", [250_000, 4, 0]), ("sets", [20_000, 4, 250])];
+
+/// A turn that may be the longest of its load.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Turn {
+    load: String,
+    number: String,
+    work: u64,
+    costliest_job: String,
+    cpu_micros: u64,
+    instructions: u64,
+    /// The path of its profile, for `callgrind_annotate`.
+    profile: String,
+}
+
+pub(super) fn run() -> Result<()> {
+    fs::create_dir_all(PROFILES).with_context(|| format!("cannot create {PROFILES}"))?;
+    let program = benchmark("longest_turn")?.to_string_lossy().into_owned();
+    let mut grown = Vec::new();
+    for (scenario, base_sizes) in SCENARIOS {
+        let base = longest_turns(&program, scenario, base_sizes)?;
+        base.iter().for_each(|turn| println!("{}: {}", turn.load, describe(turn)));
+
+        for (position, size_name) in SIZE_NAMES.iter().enumerate().filter(|(position, _)| base_sizes[*position] > 0) {
+            let mut sizes = base_sizes;
+            sizes[position] *= FACTOR;
+            for (before, turn) in base.iter().zip(longest_turns(&program, scenario, sizes)?) {
+                let name = format!("{} with {FACTOR} times the {size_name}", turn.load);
+                let percent = 100.0 * (turn.instructions as f64 / before.instructions as f64 - 1.0);
+                println!("{name}: {percent:+.0} %, {}", describe(&turn));
+                if percent > GROWTH_PERCENT_MAX {
+                    grown.push(format!("{name}: compare {} with {}", before.profile, turn.profile));
+                }
+            }
+        }
+    }
+    let grown = grown.join("\n");
+    ensure!(grown.is_empty(), "turns grow by over {GROWTH_PERCENT_MAX} %; see why with callgrind_annotate:\n{grown}");
+    Ok(())
+}
+
+fn describe(Turn { instructions, cpu_micros, work, costliest_job, .. }: &Turn) -> String {
+    format!("{instructions} instructions, {cpu_micros} µs, work {work}, mostly {costliest_job}")
+}
+
+/// The longest turn under each load of a scenario.
+fn longest_turns(program: &str, scenario: &str, sizes: [u64; 3]) -> Result<Vec<Turn>> {
+    let sizes = sizes.map(|size| size.to_string());
+    let arguments = [scenario, &sizes[0], &sizes[1], &sizes[2]];
+    let mut turns = parse(&output(program, &arguments)?)?;
+
+    let profiles = format!("{PROFILES}/{}", arguments.join("-"));
+    let out_file = format!("--callgrind-out-file={profiles}");
+    let mut command = vec!["-q", "--tool=callgrind", "--instr-atstart=no", &out_file, program];
+    command.extend(arguments.into_iter().chain(turns.iter().map(|turn| turn.number.as_str())));
+    let counted = parse(&output("valgrind", &command)?)?;
+    let works = |turns: &[Turn]| turns.iter().map(|turn| turn.work).collect::<Vec<_>>();
+    ensure!(
+        works(&turns) == works(&counted),
+        "{profiles}: the turns differ under valgrind; find what is not repeatable"
+    );
+
+    // Callgrind numbers the profiles of a run from 1.
+    for (turn, number) in turns.iter_mut().zip(1..) {
+        turn.profile = format!("{profiles}.{number}");
+        let text = fs::read_to_string(&turn.profile);
+        let text = text.with_context(|| format!("cannot read {}; is this x86-64?", turn.profile))?;
+        let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse().ok());
+        turn.instructions = total.with_context(|| format!("{} has no count of instructions", turn.profile))?;
+    }
+    Ok(longest_of_each_load(&turns))
+}
+
+/// The turn with the most instructions, but with the highest CPU time of its load.
+fn longest_of_each_load(turns: &[Turn]) -> Vec<Turn> {
+    let longest = |of_load: &[Turn]| {
+        let cpu_micros = of_load.iter().map(|turn| turn.cpu_micros).max()?;
+        Some(Turn { cpu_micros, ..of_load.iter().max_by_key(|turn| turn.instructions)?.clone() })
+    };
+    turns.chunk_by(|one, next| one.load == next.load).filter_map(longest).collect()
+}
+
+fn parse(printed: &str) -> Result<Vec<Turn>> {
+    let turn = |line: &str| {
+        let [load, number, work, costliest_job, cpu_micros] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some(Turn {
+            load: load.to_owned(),
+            number: number.to_owned(),
+            work: work.parse().ok()?,
+            costliest_job: costliest_job.to_owned(),
+            cpu_micros: cpu_micros.parse().ok()?,
+            instructions: 0,
+            profile: String::new(),
+        })
+    };
+    printed.lines().map(|line| turn(line).with_context(|| format!("the benchmark printed no turn: {line:?}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_load_has_its_highest_count_and_its_highest_time() {
+        let mut turns = parse("hour 7 4100 tables 900\nhour 9 4200 applying 800\nsplit 12 5000 tables 700").unwrap();
+        turns.iter_mut().zip([30, 40, 20]).for_each(|(turn, instructions)| turn.instructions = instructions);
+        let longest = longest_of_each_load(&turns);
+        let shown: Vec<_> = longest.iter().map(|turn| (&turn.number[..], turn.instructions, turn.cpu_micros)).collect();
+        assert_eq!(shown, [("9", 40, 900), ("12", 20, 700)]);
+        assert!(parse("hour 7").is_err());
+    }
+}
