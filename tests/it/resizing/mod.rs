@@ -1,6 +1,7 @@
 //! Nodes that join, drain and leave.
 
 mod addresses;
+mod busy_namespaces;
 pub(crate) mod drain;
 pub(crate) mod grow;
 pub(crate) mod idle;
