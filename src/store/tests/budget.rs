@@ -221,7 +221,7 @@ fn checkpoints_and_sweeps_keep_up_with_a_steady_bulk_load() {
 
         // Parts always wait, and each key is due at once. A pass of the sweep begins every 10 turns.
         let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::In(1));
-        let (mut sent, mut keys_max, mut log_bytes_max) = (0, 0, 0);
+        let (mut sent, mut keys_max, mut lag_max) = (0, 0, 0);
         while cluster.replies.len() < 100 {
             while sent < cluster.replies.len() + 16 {
                 let keys = sent * PART_KEYS..(sent + 1) * PART_KEYS;
@@ -232,15 +232,15 @@ fn checkpoints_and_sweeps_keep_up_with_a_steady_bulk_load() {
             cluster.now = cluster.now.plus(50_000);
             cluster.turn(0);
             let status = cluster.hosts[0].store.status();
-            keys_max = status.shards.iter().map(|shard| shard.keys).sum::<u64>().max(keys_max);
-            log_bytes_max = status.segment_bytes.max(log_bytes_max);
+            let shard = status.shards.iter().find(|shard| shard.shard == SHARD).expect("it is here");
+            keys_max = shard.keys.max(keys_max);
+            lag_max = (shard.applied_index.0 - shard.checkpoint_index.0).max(lag_max);
         }
 
         assert!(!cluster.replies.iter().any(|reply| matches!(reply.body, PartAnswer::Refused { .. })));
-        let logged_bytes = cluster.hosts[0].store.status().log_bytes;
-        println!("{keys_max} keys, {log_bytes_max} of {logged_bytes} bytes");
         assert!(keys_max <= 35_000, "{keys_max} of 100,000 keys were due at once");
-        assert!(log_bytes_max <= logged_bytes * 3 / 4, "{log_bytes_max} of {logged_bytes} bytes were kept at once");
+        let entries = group(&cluster, 0).applied().0;
+        assert!(lag_max <= entries / 2, "{lag_max} of {entries} entries were in no checkpoint at once");
     };
     test();
     assert_caught("one-sweep-entry-at-a-time", test);

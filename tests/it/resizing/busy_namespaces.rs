@@ -2,6 +2,7 @@
 //! these moments, and none of it may cause an election or an error.
 
 use std::collections::BTreeMap;
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -32,7 +33,7 @@ fn unix_seconds() -> u64 {
 }
 
 /// Moves the clocks of all nodes forward, and waits until the cluster has that time. The deadline of a new TTL shows it.
-fn set_clock(file: &Path, redis: &mut RedisClient, seconds: u64) {
+fn set_clock(file: &Path, redis: &mut RedisClient<TcpStream>, seconds: u64) {
     // The nodes must never read a file that is half written.
     let next = file.with_extension("next");
     std::fs::write(&next, format!("+{}\n", seconds - unix_seconds())).expect("written");
@@ -61,7 +62,7 @@ fn fill(clients: &mut [Client], scopes: &[Scope], increments: u64, seed: u64) {
 }
 
 /// Increments a member of each namespace. The Redis port repeats nothing for its client, so it shows every error.
-fn increment_all(redis: &mut RedisClient, names: &[String], rounds: &mut u64) {
+fn increment_all(redis: &mut RedisClient<TcpStream>, names: &[String], rounds: &mut u64) {
     *rounds += 1;
     for names in names.chunks(PIPELINE_COMMANDS) {
         let commands: Vec<_> = names.iter().map(|name| array(["ZINCRBY", name, "1", "round"])).collect();
