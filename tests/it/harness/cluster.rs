@@ -136,8 +136,7 @@ impl Cluster {
         let ids: Vec<Arc<AtomicU64>> = (0..nodes).map(|_| Arc::default()).collect();
         let addresses_of = |number: usize| {
             let listener = &peer_listeners[number];
-            let peers =
-                if proxied { network.start_proxy(&ids[number], listener) } else { listener.address };
+            let peers = if proxied { network.start_proxy(&ids[number], listener) } else { listener.address };
             (clients[number].address.to_string(), peers.to_string())
         };
         let addresses: Vec<_> = (0..nodes).map(addresses_of).collect();
