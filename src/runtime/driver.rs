@@ -12,6 +12,7 @@ mod long_turns;
 mod pauses;
 mod shard_events;
 mod slow_log;
+mod status;
 mod warning_log;
 mod zone_check;
 
@@ -30,14 +31,13 @@ use crate::runtime::links::{LinkEvent, Links};
 use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
-use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::os::time_zones::ZoneReader;
 use crate::runtime::reactor::fair_scheduler::FairScheduler;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage, ScrubList, ScrubMessage};
 use crate::runtime::reactor::mesh::Mesh;
-use crate::runtime::reactor::metrics::{Metrics, StoreReport};
+use crate::runtime::reactor::metrics::Metrics;
 use crate::runtime::reactor::source::Source;
 use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
@@ -48,7 +48,6 @@ use crate::turn::Core;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::DRIVER_SLEEP_MICROS_MAX;
 use crate::types::location::StoreLocation;
-use crate::types::status::StoreStatus;
 use crate::types::warning::Warning;
 use crate::wal::DiskDone;
 use long_turns::LongTurnLog;
@@ -528,64 +527,6 @@ impl Driver {
 
     fn runtime_warnings(&self) -> impl Iterator<Item = Warning> {
         self.security.warning().into_iter().chain(self.state.zone_check.warning())
-    }
-
-    /// Adds what only the runtime knows.
-    fn add_runtime_status(&self, status: &mut StoreStatus) {
-        self.state.metrics.add_load(status);
-        status.log_write_latency = self.disk.append_times().coarse();
-        status.connections = self.clients.count() as u32;
-        status.ports = self.security.status();
-        status.warnings.extend(self.runtime_warnings());
-        status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
-        status.direct_io = self.disk.direct_io();
-        status.log_in_memory = self.disk.is_in_memory();
-        if let Some(space) = self.disk_watch.space() {
-            status.disk_free_bytes = space.free_bytes;
-            status.disk_total_bytes = space.total_bytes;
-        }
-    }
-
-    /// Answers all status requests.
-    fn report_status(&self, askers: &[ReplyTo<StoreReport>], core: &Core) {
-        let status = core.store.status();
-        let namespaces = core.store.namespace_sizes();
-        let mut metrics = self.state.metrics.clone();
-        metrics.expiring_keys = core.store.expiring_keys();
-        metrics.swept_keys = core.store.swept_keys();
-        metrics.sweep_scanned_keys = core.store.sweep_scanned_keys();
-        metrics.top_rounds = core.gateway.top_rounds();
-        metrics.top_scanned_keys = core.store.top_scanned_keys();
-        (metrics.event_ids, metrics.event_id_bytes) = core.store.event_ids();
-        metrics.session_bytes = core.store.session_bytes();
-        metrics.compression_saved_bytes = core.store.compression_saved_bytes();
-        metrics.timeout_elections = core.store.timeout_elections();
-        metrics.election_micros = core.store.latencies().timing().election_micros;
-        metrics.round_trip_micros = core.store.latencies().round_trips().collect();
-        let mut report = StoreReport {
-            status,
-            metrics,
-            namespaces,
-            node_numbers: core.store.node_numbers(),
-            clock_offset_micros: core.store.clock_offset_micros(),
-            scrub: core.store.scrub_status(),
-            map_epoch: core.gateway.map_epoch(),
-        };
-        self.add_runtime_status(&mut report.status);
-        report.metrics.log_writes = self.disk.append_times().clone();
-        let calls = self.inbox.epoll().calls();
-        report.metrics.waits = calls.waits.get();
-        report.metrics.receives = calls.receives.get();
-        report.metrics.sends = calls.sends.get();
-        report.metrics.submissions = self.disk.submissions();
-        report.metrics.detours = self.links.detours() as u64;
-        report.metrics.anonymous_connections = self.clients.anonymous(&core.gateway) as u64;
-        report.metrics.anonymous_connections_closed = self.security.anonymous_connections();
-        report.metrics.certificate_seconds_left = self.security.certificate_seconds_left();
-        report.metrics.chain_seconds_left = self.security.chain_seconds_left();
-        report.metrics.wakeups = self.mailbox.wakeups();
-        report.metrics.refused_commands = self.clients.refused_commands();
-        askers.iter().for_each(|reply_to| reply_to.send(report.clone()));
     }
 
     fn apply_phase(&mut self, now: Micros, phase: Phase, core: &mut Core) {
