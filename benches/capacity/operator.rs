@@ -89,7 +89,7 @@ impl Cluster {
         let Some(state) = self.state() else { return false };
         let running: Vec<StoreLocation> = self.host.stores().map(|(_, store)| store.location()).collect();
         let is_settled = |(shard, (_, group)): (&ShardId, &(StoreLocation, &Group))| {
-            let (_, configuration) = group.configuration();
+            let configuration = group.current_configuration();
             configuration.members().iter().all(|member| running.binary_search(&member.location).is_ok())
                 && state.placement(*shard).is_none_or(|placement| is_at_target(configuration, placement))
         };

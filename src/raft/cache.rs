@@ -106,7 +106,7 @@ impl Group {
     /// does a bounded amount of work, but frees at least `bytes` if it can.
     pub(super) fn trim(&mut self, bytes: usize) {
         let CacheLimits { usual_bytes, lagging_bytes, snapshot_bytes } = self.cache;
-        let is_alone = self.history.latest().1.members().len() <= 1;
+        let is_alone = self.history.current().members().len() <= 1;
         match &mut self.role {
             _ if is_alone => self.log.trim_step(self.applied, 0, bytes),
             _ if self.log.bytes() <= usual_bytes => return,

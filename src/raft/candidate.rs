@@ -24,7 +24,7 @@ impl Group {
     /// # Panics
     /// There are other voters.
     pub fn campaign_alone(&mut self, now: Micros, effects: &mut Effects) {
-        assert!(self.history.latest().1.is_sole_voter(self.me), "only the sole voter need not ask");
+        assert!(self.history.current().is_sole_voter(self.me), "only the sole voter need not ask");
         self.campaign(now, false, effects);
         self.finish(effects);
     }
@@ -40,7 +40,7 @@ impl Group {
 
     /// Starts a pre-vote.
     pub(super) fn pre_campaign(&mut self, now: Micros, effects: &mut Effects) {
-        if self.history.latest().1.is_sole_voter(self.me) {
+        if self.history.current().is_sole_voter(self.me) {
             return self.campaign(now, false, effects);
         }
 
@@ -95,7 +95,7 @@ impl Group {
     }
 
     fn send_to_voters(&self, message: &Message, mut send: impl FnMut(&Group, ReplicaId, Message)) {
-        let members = self.history.latest().1.members();
+        let members = self.history.current().members();
         for voter in members.iter().filter(|member| member.incoming || member.outgoing) {
             if voter.replica != self.me {
                 send(self, voter.replica, message.clone());
@@ -168,7 +168,7 @@ impl Group {
 
         // A reply for another term, or of a replica without a vote, does not count.
         let Role::PreCandidate(votes) = &mut self.role else { return };
-        if campaign != self.term.next() || !self.history.latest().1.votes(from) {
+        if campaign != self.term.next() || !self.history.current().votes(from) {
             return;
         }
 
@@ -194,7 +194,7 @@ impl Group {
         // One vote in a term, and only for a log with all committed entries (Raft paper 5.2, 5.4.1).
         let free = self.vote == from || (self.vote == ReplicaId::NONE && self.leader.is_none());
         let free = free || (mutant!("votes-twice") && !self.is_leader());
-        let stranger = mutant!("only-members-get-votes") && !self.history.latest().1.votes(from);
+        let stranger = mutant!("only-members-get-votes") && !self.history.current().votes(from);
         let granted = free && self.is_up_to_date(last) && !stranger;
         if granted {
             // The request may have arrived twice.
@@ -214,7 +214,7 @@ impl Group {
     pub(super) fn on_vote_reply(&mut self, now: Micros, from: ReplicaId, granted: bool, effects: &mut Effects) {
         let Role::Candidate(votes) = &mut self.role else { return };
         // Answers from replicas without a vote are ignored.
-        if from != self.me && !self.history.latest().1.votes(from) {
+        if from != self.me && !self.history.current().votes(from) {
             return;
         }
 
@@ -233,7 +233,7 @@ impl Group {
     fn tally(&self) -> VoteCount {
         let (Role::PreCandidate(votes) | Role::Candidate(votes)) = &self.role else { return VoteCount::Open };
         let said = |replica| votes.iter().find(|(voter, _)| *voter == replica).map(|(_, granted)| *granted);
-        quorum::tally(self.history.latest().1, said)
+        quorum::tally(self.history.current(), said)
     }
 
     /// Leadership transfer: the leader asks this replica to campaign. The request is ignored if leader or log have

@@ -353,7 +353,13 @@ impl ConfigurationHistory {
         ConfigurationHistory { configurations: vec![(at, configuration)] }
     }
 
-    /// The one in effect, and the index of its entry.
+    /// The configuration in effect.
+    pub(super) fn current(&self) -> &Configuration {
+        let (_, configuration) = self.latest();
+        configuration
+    }
+
+    /// The configuration in effect, and the index of its entry.
     pub(super) fn latest(&self) -> (Index, &Configuration) {
         let (index, configuration) = self.configurations.last().expect("a history is never empty");
         (*index, configuration)

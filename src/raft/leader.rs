@@ -231,7 +231,7 @@ impl Group {
     /// a replica that gets the log from its beginning knows the members at each index.
     pub(super) fn append_first(&mut self, effects: &mut Effects) {
         let begins = self.log.last().index == Index(0) && !mutant!("log-begins-without-configuration");
-        let payload = if begins { self.history.latest().1.encode() } else { NO_OP.to_vec() };
+        let payload = if begins { self.history.current().encode() } else { NO_OP.to_vec() };
         self.append_own(payload, effects);
     }
 
@@ -329,7 +329,7 @@ impl Group {
         }
 
         // Only a voter of the incoming configuration can stay leader.
-        let votes = self.history.latest().1.member(to).is_some_and(|member| member.incoming);
+        let votes = self.history.current().member(to).is_some_and(|member| member.incoming);
         if !votes || to == self.me {
             return Err(Refusal::Impossible(ConfigurationError::NotAMember));
         }
@@ -341,7 +341,7 @@ impl Group {
     /// The process of a node has died. A leadership transfer to it ends at once.
     pub fn cancel_transfer_to(&mut self, node: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let node_of = |replica| self.history.latest().1.member(replica).map(|member| member.location.node);
+        let node_of = |replica| self.history.current().member(replica).map(|member| member.location.node);
         if leader.transfer.take_if(|transfer| node_of(transfer.to) == Some(node)).is_some() {
             leader.reads.give_up_transfer();
         }
@@ -357,7 +357,7 @@ impl Group {
         // Step down without a quorum, so that clients look for a leader that can commit (Ongaro 6.2).
         let me = self.me;
         let timeout = self.timing.quorum_micros() + leader.activity.extension_micros(now, self.timing);
-        let configuration = self.history.latest().1;
+        let configuration = self.history.current();
         let sole = configuration.is_sole_voter(me);
         let heard = leader.reached_by(me, now, |peer| peer.last_contact);
         let cut_off = quorum::reached(configuration, heard).plus(timeout) < now && !mutant!("leads-without-a-quorum");
@@ -403,7 +403,7 @@ impl Group {
         }
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.stall_probe.take_if(|probe| *probe <= self.commit).is_some() {
-            let configuration = self.history.latest().1;
+            let configuration = self.history.current();
             let voters = leader.peers.iter().filter(|peer| configuration.incoming().any(|voter| voter == peer.replica));
             if let Some(to) = voters.max_by_key(|peer| peer.matched()).map(|peer| peer.replica) {
                 // If the transfer fails, another no-op finds the next successor.
@@ -411,7 +411,7 @@ impl Group {
             }
         } else if let Some(probe) = leader.stall_probe {
             // A voter waits for a snapshot, which this disk cannot read. A voter with a working disk can send one.
-            let voters = || leader.peers.iter().filter(|peer| self.history.latest().1.votes(peer.replica));
+            let voters = || leader.peers.iter().filter(|peer| self.history.current().votes(peer.replica));
             let needs_snapshot = |peer: &Progress| matches!(peer.flow, Flow::Checkpoint(_)) && !peer.is_absent();
             if voters().any(needs_snapshot) && voters().any(|peer| peer.matched() >= probe) {
                 self.become_follower(now, None, effects);
@@ -525,7 +525,7 @@ impl Group {
             let more = peer.next() <= self.log.last().index;
             // A probe is sent even without entries. Commit index and nudge are sent even if the flow-control window is
             // full.
-            let is_learner = || !self.history.latest().1.votes(peer.replica);
+            let is_learner = || !self.history.current().votes(peer.replica);
             let bytes_target = (more || probes).then(|| peer.append_bytes_target(is_learner(), self.timing)).flatten();
             let (entries, bytes) = match bytes_target {
                 Some(bytes_target) => self.log.batch(peer.next(), self.batch_entries_max, bytes_target),
@@ -577,7 +577,7 @@ impl Group {
     /// those before them are committed with them (Raft paper 5.4.2).
     fn advance_commit(&mut self, now: Micros, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let committed = leader.durable_on_quorum(self.me, self.history.latest().1);
+        let committed = leader.durable_on_quorum(self.me, self.history.current());
         if committed >= leader.first || mutant!("old-terms-committed-by-counting") {
             self.commit_to(committed);
         }

@@ -560,7 +560,7 @@ impl Group {
 
     /// A leader that is being removed falls silent when it names its successor, whose vote requests then wait for a slow disk.
     fn hands_over_slowly(&self, leader: ReplicaId) -> bool {
-        self.timing.has_slow_rounds() && !self.history.latest().1.votes(leader)
+        self.timing.has_slow_rounds() && !self.history.current().votes(leader)
     }
 
     /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be
@@ -585,7 +585,7 @@ impl Group {
     /// know to be committed. The voters that the change keeps may lack its entry. Then their logs are too old to win,
     /// and a voter that the change removes has to lead (Ongaro 4.2.2).
     fn is_promotable(&self) -> bool {
-        let of_the_latest = mutant!("dismissed-voters-do-not-lead") && !self.history.latest().1.votes(self.me);
+        let of_the_latest = mutant!("dismissed-voters-do-not-lead") && !self.history.current().votes(self.me);
         self.history.since(self.commit).any(|(_, configuration)| configuration.votes(self.me)) && !of_the_latest
     }
 

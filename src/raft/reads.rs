@@ -279,7 +279,7 @@ impl Group {
 
         // The reply to a round confirms all earlier rounds too.
         let answered = leader.reached_by(self.me, leader.reads.round, |peer| peer.round);
-        let mut confirmed = quorum::reached(self.history.latest().1, answered);
+        let mut confirmed = quorum::reached(self.history.current(), answered);
         if mutant!("one-answer-confirms-reads") {
             confirmed = leader.peers.iter().map(|peer| peer.round).max().unwrap_or(confirmed);
         }

@@ -76,7 +76,7 @@ impl Group {
     #[must_use]
     pub fn last_contact(&self, now: Micros) -> Micros {
         let Role::Leader(leader) = &self.role else { return self.last_contact };
-        quorum::reached(self.history.latest().1, leader.reached_by(self.me, now, |peer| peer.last_contact))
+        quorum::reached(self.history.current(), leader.reached_by(self.me, now, |peer| peer.last_contact))
     }
 
     /// Whether a leadership transfer is in progress. One begins, too, with the entry that takes the leader's vote. That
@@ -84,7 +84,7 @@ impl Group {
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        leader.is_transferring() || !self.history.latest().1.votes(self.me)
+        leader.is_transferring() || !self.history.current().votes(self.me)
     }
 
     /// The leader, if this replica knows it.
@@ -162,7 +162,7 @@ impl Group {
     /// Whether this replica leads, has applied an entry of its own term, and needs no other replica to commit.
     #[must_use]
     pub fn leads_alone(&self) -> bool {
-        self.history.latest().1.is_sole_voter(self.me) && self.has_applied_own_term()
+        self.history.current().is_sole_voter(self.me) && self.has_applied_own_term()
     }
 
     /// The applied index: the highest index that the owner has applied.
@@ -176,6 +176,12 @@ impl Group {
     pub fn applied_entry_id(&self) -> EntryId {
         let term = self.log.term_at(self.applied).expect("the term of the last applied entry is known");
         EntryId { index: self.applied, term }
+    }
+
+    /// The configuration in effect. It may not be committed yet.
+    #[must_use]
+    pub fn current_configuration(&self) -> &Configuration {
+        self.history.current()
     }
 
     /// The configuration in effect, and the index of its entry.

@@ -37,7 +37,7 @@ impl Membership {
     /// The store that should lead a shard: the first one of its placement. If the shard was never placed, it is the first
     /// one in the cluster map. `None` if the group follows a placement that is not known here.
     pub(super) fn preferred_leader(&self, map: &ClusterMap, replica: &Replica) -> Option<StoreLocation> {
-        let followed = replica.group.configuration().1.placement();
+        let followed = replica.group.current_configuration().placement();
         let preferred = match self.placements.get(&replica.shard) {
             Some(placement) if placement.revision >= followed => placement.locations.first(),
             None if followed == Revision(0) => map.locations_of(replica.shard).first(),
@@ -63,7 +63,7 @@ impl Membership {
         // Diverged replicas alone could neither serve the shard, nor give it to other replicas.
         let is_safe =
             |change: &Change| !matches!(change, Change::Voters(all) if all.iter().all(|one| leader.has_diverged(*one)));
-        next_membership_change(leader.group.configuration().1, placement, keeps_up).filter(is_safe)
+        next_membership_change(leader.group.current_configuration(), placement, keeps_up).filter(is_safe)
     }
 }
 
@@ -75,7 +75,8 @@ impl Replica {
     pub(super) fn believes_removal(&self, now: Micros, from: StoreLocation) -> bool {
         let group = &self.group;
         let has_asked = group.last_contact(now) < self.asked_at;
-        let is_dismissed = self.leader_location() == Some(from) && !group.configuration().1.votes(group.replica());
+        let is_dismissed =
+            self.leader_location() == Some(from) && !group.current_configuration().votes(group.replica());
         has_asked || is_dismissed || mutant!("removals-not-questioned")
     }
 

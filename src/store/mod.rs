@@ -392,7 +392,7 @@ impl Store {
             let group = &mut store.replicas[position].group;
             group.share_links(&store.outbox.links);
             // A sole voter has nobody to wait for.
-            if group.configuration().1.is_sole_voter(group.replica()) {
+            if group.current_configuration().is_sole_voter(group.replica()) {
                 group.campaign_alone(now, &mut store.effects);
             }
             store.handle_effects(position);

@@ -196,7 +196,7 @@ impl Store {
             // If a voter has disk space, leadership will move there. So the part is redirected instead of refused.
             let has_room = |peer: PeerView| {
                 let location = replica.locate(peer.replica).filter(|location| !self.disk_health.is_full_at(*location));
-                let votes = replica.group.configuration().1.votes(peer.replica);
+                let votes = replica.group.current_configuration().votes(peer.replica);
                 location.is_some() && votes && peer.last_contact.plus(ANSWERED_MICROS_MAX) >= self.now
             };
             if refusal == Some(ErrorCode::DiskFull) && replica.group.peers().any(has_room) {

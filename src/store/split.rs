@@ -293,7 +293,7 @@ impl Store {
 
     fn begin_children(&mut self, parent: Replica, entry: EntryId, children: [ShardId; 2]) {
         let Replica { group, machine, checks, .. } = parent;
-        let campaigns = group.is_leader() || group.configuration().1.is_sole_voter(group.replica());
+        let campaigns = group.is_leader() || group.current_configuration().is_sole_voter(group.replica());
         let machines = machine.begin_division(&self.config.founding_map, group.shard(), entry);
         for (shard, machine) in children.into_iter().zip(machines.expect("a shard with children is a counting shard")) {
             let range = self.config.founding_map.range_of(shard).expect("a child has a range");

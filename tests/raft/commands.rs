@@ -186,7 +186,7 @@ impl Script {
             "start" => cluster.start(id, 0),
             "wipe" => cluster.wipe(id),
             "forget" => cluster.group(id).forget(0),
-            "config" => cluster.out = configuration_text(cluster.group(id).configuration().1) + "\n",
+            "config" => cluster.out = configuration_text(cluster.group(id).current_configuration()) + "\n",
             other => return Err(format!("unknown command {other}").into()),
         }
         args.reject_next()

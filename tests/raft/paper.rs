@@ -285,10 +285,12 @@ fn the_latest_configuration_counts_committed_or_not() {
     elect(&mut cluster, 1);
     let change = dkc::raft::configuration::Change::Voters(vec![ReplicaId(1), ReplicaId(2)]);
     cluster.change(1, &change).expect("nothing else is under way");
-    assert!(cluster.group(1).configuration().1.is_joint() && cluster.group(1).commit() == Index(1));
+    assert!(cluster.group(1).current_configuration().is_joint() && cluster.group(1).commit() == Index(1));
     cluster.network.retain(|envelope| envelope.to == ReplicaId(2));
     for envelope in cluster.network.drain(..).collect::<Vec<_>>() {
         cluster.deliver(envelope);
     }
-    assert!(cluster.group(2).configuration().1.is_joint() && !cluster.group(3).configuration().1.is_joint());
+    assert!(
+        cluster.group(2).current_configuration().is_joint() && !cluster.group(3).current_configuration().is_joint()
+    );
 }

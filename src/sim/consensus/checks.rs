@@ -15,7 +15,7 @@ impl World {
     pub(super) fn check_leader_may_stay(&self, at: usize, group: usize, log_stalled: bool) -> Result<(), String> {
         let Some(replica) = &self.stores[at].replicas[group] else { return Ok(()) };
         let raft = &replica.group;
-        let (_, configuration) = raft.configuration();
+        let configuration = raft.current_configuration();
         if !raft.is_leader() || configuration.is_sole_voter(raft.replica()) {
             return Ok(());
         }
@@ -137,7 +137,7 @@ impl World {
         (seen.term, seen.vote, seen.commit, seen.applied) = (raft.term(), raft.vote(), raft.commit(), raft.applied());
         if began {
             seen.leads_in = raft.term();
-            let (_, configuration) = raft.configuration();
+            let configuration = raft.current_configuration();
             replica.heard = configuration.members().iter().map(|member| (member.replica, self.now)).collect();
             self.models[group].leads(&replica.group)?;
         }
@@ -188,7 +188,7 @@ pub(super) fn check_commit(
             point.term
         ));
     }
-    let (_, configuration) = raft.configuration();
+    let configuration = raft.current_configuration();
     let holds = |configuration: &Configuration, voter: &ReplicaId| {
         let place = configuration.member(*voter).map(|member| member.location.node.0);
         let store = place.and_then(|node| stores.get(node as usize - 1));
@@ -205,5 +205,5 @@ pub(super) fn check_commit(
 
 /// A leader that is not in the configuration it has just committed becomes a follower by the end of the step.
 fn was_deposed_by_itself(raft: &Group) -> bool {
-    !raft.configuration().1.votes(raft.replica())
+    !raft.current_configuration().votes(raft.replica())
 }

@@ -185,7 +185,7 @@ impl GroupModel {
             return Err(format!("election safety: replicas {known} and {replica} lead in term {term}"));
         }
         let voted = |voter: &ReplicaId| self.votes.get(&(term, *voter)) == Some(&replica);
-        if !is_quorum(group.configuration().1, voted) {
+        if !is_quorum(group.current_configuration(), voted) {
             return Err(format!("the leader of term {term} has no quorum's votes"));
         }
         // Late votes may still make a leader of an earlier term, which need not have what later terms have committed.
@@ -225,7 +225,7 @@ impl GroupModel {
     /// Whether a quorum has confirmed the leader since an event.
     pub(super) fn is_confirmed(&self, leader: &Group, since: u64) -> bool {
         let confirmed = |voter: &ReplicaId| self.confirmed.get(&(leader.term(), *voter)).is_some_and(|at| *at >= since);
-        is_quorum(leader.configuration().1, |voter| *voter == leader.replica() || confirmed(voter))
+        is_quorum(leader.current_configuration(), |voter| *voter == leader.replica() || confirmed(voter))
     }
 
     /// A replica has told others of a term after making it durable. It must never return to an earlier one.

@@ -84,7 +84,7 @@ impl World {
             let (_, committed) = self.models[group].configuration_at(self.models[group].committed());
             let replicas = self.stores.iter().filter_map(|store| store.replicas[group].as_ref());
             let mut known =
-                replicas.map(|replica| replica.group.configuration().1).filter(|one| !one.members().is_empty());
+                replicas.map(|replica| replica.group.current_configuration()).filter(|one| !one.members().is_empty());
             is_quorum(committed, stays) && known.all(|configuration| is_quorum(configuration, stays))
         })
     }
@@ -202,8 +202,7 @@ impl World {
                     raft.before().index,
                     raft.commit(),
                     raft.last(),
-                    raft.configuration()
-                        .1
+                    raft.current_configuration()
                         .members()
                         .iter()
                         .map(|m| (m.replica.0, m.incoming, m.outgoing))

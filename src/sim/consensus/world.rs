@@ -284,7 +284,7 @@ impl World {
     /// Sends a message: directly if it is for the same store, else through the network.
     fn route(&mut self, at: usize, envelope: Envelope) -> Result<(), String> {
         let group = envelope.shard.0 as usize;
-        let own = self.stores[at].replicas[group].as_ref().map(|replica| replica.group.configuration().1);
+        let own = self.stores[at].replicas[group].as_ref().map(|replica| replica.group.current_configuration());
         let known = own.and_then(|own| own.member(envelope.to)).map(|member| member.location.node.0);
         let Some(node) = known.or_else(|| self.models[group].node_of(envelope.to)) else { return Ok(()) };
         let to = node as usize - 1;
@@ -520,7 +520,8 @@ impl World {
     fn transfer(&mut self) -> Result<(), String> {
         let (at, group) = self.pick_replica(true);
         let Some(replica) = &self.stores[at].replicas[group] else { return Ok(()) };
-        let members: Vec<_> = replica.group.configuration().1.members().iter().map(|member| member.replica).collect();
+        let members: Vec<_> =
+            replica.group.current_configuration().members().iter().map(|member| member.replica).collect();
         let to = self.pick(members.len());
         let Some(&to) = members.get(to) else { return Ok(()) };
         let now = self.now;

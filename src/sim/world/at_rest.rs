@@ -78,7 +78,7 @@ impl World {
 
     fn check_members(&self, shard: ShardId) -> Result<(), String> {
         let (_, leader) = self.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
-        let (_, configuration) = leader.configuration();
+        let configuration = leader.current_configuration();
         for (site, store) in self.present_stores() {
             let member = configuration.member_at(self.location(site)).map(|member| member.replica);
             let replica = store.group(shard).map(Group::replica);

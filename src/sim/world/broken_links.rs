@@ -61,7 +61,7 @@ impl World {
         self.sites_of(nodes).into_iter().try_for_each(|site| self.check_serves(site))?;
         let Some(shard) = self.shards().nth(1) else { return Ok(()) };
         let has_three_voters = |group: &Group| {
-            let members = group.configuration().1.members();
+            let members = group.current_configuration().members();
             members.len() == 3 && members.iter().all(|member| member.incoming)
         };
         let Some((store, _)) = self.leader_of(shard).filter(|(_, group)| has_three_voters(group)) else {

@@ -523,7 +523,7 @@ impl World {
                 let groups: Vec<_> = stores.filter_map(|core| core.store.group(shard)).collect();
                 let leader = groups.iter().find(|group| group.has_applied_own_term());
                 leader.is_some_and(|leader| {
-                    let (_, configuration) = leader.configuration();
+                    let configuration = leader.current_configuration();
                     let runs = |member: &&Member| {
                         self.nodes.iter().any(|node| node.id == member.location.node && node.process.is_some())
                     };

@@ -136,7 +136,7 @@ impl World {
         let generation = self.report.cluster_changes;
         for core in self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).flat_map(|one| &mut one.stores) {
             let Some(group) = core.store.group(ShardId::META) else { continue };
-            let Some(member) = group.configuration().1.member(group.replica()) else { continue };
+            let Some(member) = group.current_configuration().member(group.replica()) else { continue };
             let ticket = Ticket { origin: member.location, slot: OPERATOR_SLOT, generation, part: 0 };
             let body = PartBody::ChangeCluster(change.clone());
             core.inbox.push_back(Event::Part(PartRequest { ticket, shard: ShardId::META, body }));
@@ -195,7 +195,7 @@ impl World {
         let is_there = |shard: ShardId, placement: &Placement| {
             let stores = self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|one| &one.stores);
             let leader = stores.filter_map(|core| core.store.group(shard)).find(|group| group.has_applied_own_term());
-            leader.is_some_and(|leader| is_at_target(leader.configuration().1, placement))
+            leader.is_some_and(|leader| is_at_target(leader.current_configuration(), placement))
         };
         if !self.has_controller() {
             return self.last_placements().all(|(shard, placement)| is_there(shard, placement));

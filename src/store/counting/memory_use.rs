@@ -166,7 +166,7 @@ impl MemoryUse {
     /// own limit.
     pub(crate) fn is_full_at_voter(&self, now: Micros, replica: &Replica) -> bool {
         let is_full = |at: &StoreLocation| self.full_stores.get(at).is_some_and(|until| now < *until);
-        let mut members = replica.group.configuration().1.members().iter().filter(|member| member.incoming);
+        let mut members = replica.group.current_configuration().members().iter().filter(|member| member.incoming);
         !self.full_stores.is_empty()
             && members.any(|member| is_full(&member.location))
             && !mutant!("memory-of-followers-ignored")

@@ -46,7 +46,7 @@ impl Followers<'_> {
 
     /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to lead.
     pub(crate) fn successor(&self) -> Option<ReplicaId> {
-        let (_, configuration) = self.leader.group.configuration();
+        let configuration = self.leader.group.current_configuration();
         let votes = |peer: &PeerView| configuration.member(peer.replica).is_some_and(|member| member.incoming);
         let able = self
             .leader
@@ -76,7 +76,7 @@ impl Followers<'_> {
             return false;
         }
 
-        let (_, configuration) = leader.group.configuration();
+        let configuration = leader.group.current_configuration();
         let is_quorum = |counts: &dyn Fn(ReplicaId) -> bool| {
             quorum::tally(configuration, |voter| Some(counts(voter))) == VoteCount::Won
         };
@@ -106,7 +106,7 @@ impl Followers<'_> {
         if leader.is_new_leader(now) && leader.group.peers().any(catches_up) {
             return None;
         }
-        let to = leader.group.configuration().1.member_at(preferred)?.replica;
+        let to = leader.group.current_configuration().member_at(preferred)?.replica;
         (!leader.has_diverged(to) && leader.may_transfer_leadership(now) && self.keeps_up(to)).then_some(to)
     }
 

@@ -302,7 +302,7 @@ impl Replica {
     /// replica elsewhere.
     pub(super) fn locate(&self, replica: ReplicaId) -> Option<StoreLocation> {
         let written = self.known_senders.iter().find(|(known, _)| *known == replica).map(|(_, location)| *location);
-        written.or_else(|| self.group.configuration().1.member(replica).map(|member| member.location))
+        written.or_else(|| self.group.current_configuration().member(replica).map(|member| member.location))
     }
 
     /// The location of the group's leader, if it is known.
@@ -317,7 +317,7 @@ impl Replica {
 
     /// Where the group's replicas are, as far as this replica knows.
     pub(super) fn members(&self) -> Vec<StoreLocation> {
-        let members = self.group.configuration().1.members().iter().map(|member| member.location);
+        let members = self.group.current_configuration().members().iter().map(|member| member.location);
         if members.len() > 0 {
             members.collect()
         } else {
@@ -327,7 +327,7 @@ impl Replica {
 
     /// Whether the group has other members, or may have.
     pub(super) fn has_peers(&self) -> bool {
-        self.group.configuration().1.members().len() != 1
+        self.group.current_configuration().members().len() != 1
     }
 
     /// Whether it needs periodic maintenance. The meta shard always does, because its leader tells other nodes which
@@ -663,7 +663,7 @@ impl Replica {
             }
             StateMachine::Meta(meta) => (0, meta.registry.len(), self.session_limits.open_max),
         };
-        let (_, configuration) = self.group.configuration();
+        let configuration = self.group.current_configuration();
 
         let peer = |peer: PeerView| PeerStatus {
             replica: peer.replica,

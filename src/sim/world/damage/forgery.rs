@@ -117,7 +117,7 @@ impl World {
         self.fast_forward("", World::agree).map_err(|what| what + &self.describe_lagging_replicas())?;
         let shard = self.random_counting_shard();
         let Some((store, group)) = self.leader_of(shard) else { return Ok(()) };
-        let (leader, members) = (store.location(), group.configuration().1.members().to_vec());
+        let (leader, members) = (store.location(), group.current_configuration().members().to_vec());
         if members.iter().filter(|member| member.incoming).count() < 3 {
             return Ok(());
         }

@@ -175,7 +175,7 @@ impl World {
         self.fast_forward("the old node is not removed", deletes)
             .map_err(|what| format!("{what}; {}", self.describe_controller()))?;
         let counts_on_it = |shard: &ShardId| {
-            let members = self.leader_of(*shard).map(|(_, leader)| leader.configuration().1.members());
+            let members = self.leader_of(*shard).map(|(_, leader)| leader.current_configuration().members());
             members.is_some_and(|members| members.iter().any(|member| member.location.node == rebuild.old))
         };
         match self.shards().find(counts_on_it) {

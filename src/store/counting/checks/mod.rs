@@ -149,7 +149,7 @@ impl ReplicaChecks {
 
     /// As a leader: compares the checksum of a replica that has not diverged, and proposes the verdicts that follow.
     fn compare(&mut self, sum: Checksum, group: &mut Group, effects: &mut Effects, events: &mut Vec<ReplicaEvent>) {
-        let (_, configuration) = group.configuration();
+        let configuration = group.current_configuration();
         let locate = |replica| configuration.member(replica).map(|member| member.location);
         if !self.leads(group) || locate(sum.replica) != Some(sum.from) {
             return;
@@ -181,7 +181,7 @@ impl Replica {
 
     /// Whether a member is known to have diverged, or replicas differ without a majority.
     pub(crate) fn knows_mismatch(&self) -> bool {
-        let mut members = self.group.configuration().1.members().iter();
+        let mut members = self.group.current_configuration().members().iter();
         members.any(|member| self.has_diverged(member.replica))
             || (self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0)
     }

@@ -236,7 +236,7 @@ fn a_replica_that_was_removed_before_the_split_ends() {
         cluster.run_until(|cluster| {
             cluster
                 .group(leader, PARENT)
-                .is_some_and(|group| group.configuration().1.member_at(location(removed)).is_none())
+                .is_some_and(|group| group.current_configuration().member_at(location(removed)).is_none())
         });
         cluster.count(&[PARENT]);
         cluster.split(PARENT);
