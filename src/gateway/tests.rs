@@ -160,10 +160,10 @@ fn through_the_wire(write: impl FnOnce(&mut peer_wire::Encoder, &mut Vec<u8>)) -
 }
 
 /// Answers an increment part as a shard that starts from zero would.
-fn applied(part: &PartRequest, index: u64, overflowed: Vec<u32>) -> PartReply {
+fn applied(part: &PartRequest, index: u64, refused: Vec<u32>) -> PartReply {
     let PartBody::Increment { count, .. } = part.body else { panic!("not an increment") };
     let values = (0..count).map(|place| i64::from(place) + 1_000 * i64::from(part.shard.0)).collect();
-    let body = PartAnswer::Incremented { index: Index(index), first_position: 7, overflowed, values, limit: None };
+    let body = PartAnswer::Incremented { index: Index(index), first_position: 7, refused, values, limit: None };
     PartReply { ticket: part.ticket, shard: part.shard, body }
 }
 
@@ -179,8 +179,8 @@ fn answers_come_back_in_the_order_of_the_request() {
     assert!(replies.is_empty() && parts.len() == 3);
     // The last part answers first, and one of its increments overflows.
     for part in parts.iter().rev() {
-        let overflowed = if part.ticket.part == 2 { vec![1] } else { Vec::new() };
-        subject.gateway.answer(applied(part, 10 + u64::from(part.shard.0), overflowed));
+        let refused = if part.ticket.part == 2 { vec![1] } else { Vec::new() };
+        subject.gateway.answer(applied(part, 10 + u64::from(part.shard.0), refused));
     }
     let (replies, _) = subject.output();
     let (5, Reply::Increment(reply)) = &replies[0] else { panic!("{replies:?}") };
@@ -669,14 +669,14 @@ fn an_answer_that_does_not_fit_its_part_is_unknown() {
         PartAnswer::Incremented {
             index: Index(1),
             first_position: 0,
-            overflowed: Vec::new(),
+            refused: Vec::new(),
             values: vec![1; 99],
             limit: None,
         },
         PartAnswer::Incremented {
             index: Index(1),
             first_position: 0,
-            overflowed: vec![99],
+            refused: vec![99],
             values: Vec::new(),
             limit: None,
         },

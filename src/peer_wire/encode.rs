@@ -408,11 +408,11 @@ impl Encoder {
     fn answer(&mut self, answer: &PartAnswer) -> fb::PartReplyArgs<'static> {
         let kind = |kind| fb::PartReplyArgs { kind, ..Default::default() };
         match answer {
-            PartAnswer::Incremented { index, first_position, overflowed, values, limit } => fb::PartReplyArgs {
+            PartAnswer::Incremented { index, first_position, refused, values, limit } => fb::PartReplyArgs {
                 numbers: limit.map(|limit| self.builder.create_vector(&limit.numbers().map(|number| number as u64))),
                 index: index.0,
                 first_position: *first_position,
-                overflowed: (!overflowed.is_empty()).then(|| self.builder.create_vector(overflowed)),
+                overflowed: (!refused.is_empty()).then(|| self.builder.create_vector(refused)),
                 counts: (!values.is_empty()).then(|| self.builder.create_vector(values)),
                 ..kind(fb::AnswerKind::Incremented)
             },
@@ -578,8 +578,8 @@ fn refused(code: ErrorCode) -> fb::PartReplyArgs<'static> {
 
 fn resolved(fate: &RequestOutcome, fields: fb::PartReplyArgs<'static>) -> fb::PartReplyArgs<'static> {
     match *fate {
-        RequestOutcome::Applied { index, first_position, increments, overflowed } => {
-            let (fate, index, overflows) = (fb::FateKind::Applied, index.0, overflowed);
+        RequestOutcome::Applied { index, first_position, increments, refused } => {
+            let (fate, index, overflows) = (fb::FateKind::Applied, index.0, refused);
             fb::PartReplyArgs { fate, index, first_position, increments, overflows, ..fields }
         }
         RequestOutcome::Fenced(index) => fb::PartReplyArgs { fate: fb::FateKind::Fenced, index: index.0, ..fields },

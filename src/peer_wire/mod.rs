@@ -470,10 +470,10 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
     Ok(match table.kind() {
         fb::AnswerKind::Incremented => {
             let places = elements(table.overflowed().unwrap_or_default());
-            let overflowed = places.iter().map(|&place| u32::from_le_bytes(place)).collect();
+            let refused = places.iter().map(|&place| u32::from_le_bytes(place)).collect();
             let limit = table.numbers().filter(|numbers| numbers.len() == 3);
             let limit = limit.map(|numbers| Limit::of_numbers([0, 1, 2].map(|at| numbers.get(at) as i64)));
-            PartAnswer::Incremented { index, first_position, overflowed, values: counts(), limit }
+            PartAnswer::Incremented { index, first_position, refused, values: counts(), limit }
         }
         fb::AnswerKind::Counts => {
             let (counts, found) = (counts(), table.found().unwrap_or_default().bytes());
@@ -516,8 +516,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
         }
         fb::AnswerKind::Resolved => PartAnswer::Resolved(match table.fate() {
             fb::FateKind::Applied => {
-                let (increments, overflowed) = (table.increments(), table.overflows());
-                RequestOutcome::Applied { index, first_position, increments, overflowed }
+                let (increments, refused) = (table.increments(), table.overflows());
+                RequestOutcome::Applied { index, first_position, increments, refused }
             }
             fb::FateKind::Fenced => RequestOutcome::Fenced(index),
             fb::FateKind::Forgotten => RequestOutcome::Forgotten,

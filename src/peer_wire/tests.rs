@@ -165,7 +165,7 @@ fn bodies() -> Vec<PartBody> {
 
 fn answers() -> Vec<PartAnswer> {
     let (index, keys, counts) = (Index(5), packed(&["a", "bc"]), vec![7, i64::MIN]);
-    let applied = RequestOutcome::Applied { index, first_position: 1, increments: 2, overflowed: 1 };
+    let applied = RequestOutcome::Applied { index, first_position: 1, increments: 2, refused: 1 };
     let opened = |input| Registered::Opened {
         session: SessionId(4),
         epoch: SessionEpoch(2),
@@ -191,11 +191,11 @@ fn answers() -> Vec<PartAnswer> {
         PartAnswer::Incremented {
             index,
             first_position: 3,
-            overflowed: vec![1],
+            refused: vec![1],
             values: vec![5, 0],
             limit: Some(Limit::of_numbers([-1, 5, 60])),
         },
-        PartAnswer::Incremented { index, first_position: 0, overflowed: vec![], values: vec![], limit: None },
+        PartAnswer::Incremented { index, first_position: 0, refused: vec![], values: vec![], limit: None },
         PartAnswer::Counts {
             index,
             age_micros: 4,

@@ -60,10 +60,10 @@ pub struct Applied {
 pub struct IncrementResults {
     /// Positions of the increments in the original request, ascending. `None` if they are the whole request.
     pub positions: Option<Box<[u32]>>,
-    /// Which of the increments here overflowed: their positions among them, ascending.
-    pub overflowed: Box<[u32]>,
-    /// The new count after each increment, if the client asked for counts; 0 if the increment overflowed. A conditional
-    /// operation has several numbers.
+    /// Which of the increments here were refused: their positions among them, ascending.
+    pub refused: Box<[u32]>,
+    /// The new count after each increment, if the client asked for counts; 0 if the increment was refused. A
+    /// conditional operation has several numbers.
     pub values: Box<[i64]>,
     /// From format level 4 on: what has refused increments. It may have changed by the time of a retry.
     pub limit: Option<Limit>,
@@ -94,8 +94,8 @@ pub enum RequestOutcome {
         first_position: u32,
         /// Number of its increments.
         increments: u32,
-        /// How many of them overflowed.
-        overflowed: u32,
+        /// How many of them were refused.
+        refused: u32,
     },
     /// It was not applied and never will be, because of a fence in the log entry at this index.
     Fenced(Index),
@@ -149,28 +149,28 @@ pub struct DedupTable {
 
 impl Applied {
     /// The answer to a retry whose increments here had these positions in the original request: which of them
-    /// overflowed, and the new counts. Increments that this shard did not decide are left out; another shard did,
+    /// were refused, and the new counts. Increments that this shard did not decide are left out; another shard did,
     /// before a split.
     #[must_use]
     pub fn answer_to(&self, positions: Option<&[u32]>) -> (Vec<u32>, Vec<i64>) {
         let Some(detail) = &self.detail else { return (Vec::new(), Vec::new()) };
         if detail.positions.as_deref() == positions {
-            return (detail.overflowed.to_vec(), detail.values.to_vec());
+            return (detail.refused.to_vec(), detail.values.to_vec());
         }
         let stored = |position: u32| match &detail.positions {
             Some(positions) => positions.binary_search(&position).ok(),
             None => Some(position as usize),
         };
-        let (mut overflowed, mut values) = (Vec::new(), Vec::new());
+        let (mut refused, mut values) = (Vec::new(), Vec::new());
         let asked = positions.unwrap_or_default();
         let width = detail.values.len() / (self.increments as usize).max(1);
         for (i, at) in asked.iter().enumerate().filter_map(|(i, &position)| Some((i, stored(position)?))) {
-            if detail.overflowed.binary_search(&(at as u32)).is_ok() {
-                overflowed.push(i as u32);
+            if detail.refused.binary_search(&(at as u32)).is_ok() {
+                refused.push(i as u32);
             }
             values.extend(detail.values.iter().skip(at * width).take(width));
         }
-        (overflowed, values)
+        (refused, values)
     }
 }
 
@@ -182,14 +182,14 @@ impl IncrementResults {
             values.fold(mix(hash ^ length), |hash, value| mix(hash ^ value))
         };
         let hash = column(u64::from(self.positions.is_some()), &mut self.values.iter().map(|&value| value as u64));
-        let hash = column(hash, &mut self.overflowed.iter().map(|&at| u64::from(at)));
+        let hash = column(hash, &mut self.refused.iter().map(|&at| u64::from(at)));
         let hash = self.limit.iter().flat_map(|limit| limit.numbers()).fold(hash, |hash, one| mix(hash ^ one as u64));
         column(hash, &mut self.positions.as_deref().unwrap_or_default().iter().map(|&at| u64::from(at)))
     }
 
     fn bytes(&self) -> usize {
         let positions = self.positions.as_ref().map_or(0, |positions| size_of_val(&**positions));
-        size_of::<IncrementResults>() + positions + size_of_val(&*self.overflowed) + size_of_val(&*self.values)
+        size_of::<IncrementResults>() + positions + size_of_val(&*self.refused) + size_of_val(&*self.values)
     }
 }
 
@@ -369,7 +369,7 @@ impl DedupTable {
                     index: *index,
                     first_position: *first_position,
                     increments: *increments,
-                    overflowed: detail.as_ref().map_or(0, |detail| detail.overflowed.len() as u32),
+                    refused: detail.as_ref().map_or(0, |detail| detail.refused.len() as u32),
                 }
             }
         }
@@ -647,7 +647,7 @@ mod tests {
         assert_eq!(decide(&mut windows, stamp(7, 2, 0), 0), Decision::Refuse(ErrorCode::Fenced));
         assert_eq!(decide(&mut windows, stamp(7, 3, 0), 0), Decision::Apply);
         assert_eq!(windows.resolve(&stamp(7, 3, 0), Index(51)), Ok(()));
-        let fate = RequestOutcome::Applied { index: Index(13), first_position: 3, increments: 2, overflowed: 0 };
+        let fate = RequestOutcome::Applied { index: Index(13), first_position: 3, increments: 2, refused: 0 };
         assert_eq!(windows.fate(SessionId(7), Sequence(3)), fate);
         assert_eq!(decide(&mut windows, stamp(7, 9, 8), 0), Decision::Apply);
         assert_eq!(windows.resolve(&stamp(7, 3, 0), Index(52)), Ok(()));
@@ -674,7 +674,7 @@ mod tests {
     fn outcomes_are_found_by_original_position() {
         let detail = |positions: Option<&[u32]>| IncrementResults {
             positions: positions.map(Into::into),
-            overflowed: [1].into(),
+            refused: [1].into(),
             values: [10, 0, 30].into(),
             limit: None,
         };
@@ -724,7 +724,7 @@ mod tests {
 
     #[test]
     fn replicas_that_answer_a_retry_differently_have_other_digests() {
-        /// Positions, overflowed positions, values.
+        /// Positions, refused positions, values.
         type Results = (Option<&'static [u32]>, &'static [u32], &'static [i64]);
         let mut digests = std::collections::BTreeSet::new();
         let all: [Results; 8] = [
@@ -737,12 +737,11 @@ mod tests {
             (Some(&[1]), &[], &[]),
             (Some(&[2]), &[], &[]),
         ];
-        for (positions, overflowed, values) in all {
+        for (positions, refused, values) in all {
             let mut windows = DedupTable::default();
             assert_eq!(decide(&mut windows, stamp(7, 1, 0), 0), Decision::Apply);
             let positions = positions.map(Into::into);
-            let results =
-                IncrementResults { positions, overflowed: overflowed.into(), values: values.into(), limit: None };
+            let results = IncrementResults { positions, refused: refused.into(), values: values.into(), limit: None };
             windows.record(SessionId(7), Sequence(1), results);
             digests.insert(windows.digest());
         }

@@ -52,7 +52,7 @@ pub(crate) enum StateMachine {
 /// The results of one entry. Reused for the next one, to save allocations.
 #[derive(Debug, Default)]
 pub(crate) struct EntryResults {
-    /// One for each increment that was applied or overflowed.
+    /// One for each increment that was applied or refused.
     pub(crate) outcomes: Vec<IncrementOutcome>,
     /// One for each part.
     pub(crate) part_outcomes: Vec<PartOutcome>,
@@ -69,7 +69,7 @@ pub(crate) enum PartOutcome {
     /// Its conditional operations or events were applied now. `values` has their outcomes.
     Operated { first_position: u32, refused: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },
     /// They had been applied before. These are the original results.
-    Repeated { index: Index, first_position: u32, overflowed: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },
+    Repeated { index: Index, first_position: u32, refused: Vec<u32>, values: Vec<i64>, limit: Option<Limit> },
     /// Nothing was done.
     Refused(ErrorCode),
     /// The session has a new holder. Earlier ones are refused from now on.

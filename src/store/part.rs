@@ -370,7 +370,7 @@ pub enum PartAnswer {
         first_position: u32,
         /// Positions in the part of the increments that would have overflowed, or left their bounds, and of deleted keys
         /// that did not exist.
-        overflowed: Vec<u32>,
+        refused: Vec<u32>,
         /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
         /// updates. With a `limit`, a saturating increment that would overflow has its own delta here. A conditional
         /// operation has [`Outcome::WORDS`](crate::types::operation::Outcome::WORDS) numbers, and an event

@@ -164,14 +164,14 @@ impl PendingIncrement {
     }
 
     pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
-        let PartAnswer::Incremented { index, first_position, overflowed, mut values, limit } = answer else {
+        let PartAnswer::Incremented { index, first_position, refused, mut values, limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
 
         // The answer may come from another node, so its lengths are checked before they are used as indexes.
         let PendingIncrement { reply, ends, update, has_bounds, deltas, values: kind, .. } = self;
         let keys = reply.parts[part].keys;
-        if values.len() != keys as usize * *kind as usize || overflowed.iter().any(|offset| *offset >= keys) {
+        if values.len() != keys as usize * *kind as usize || refused.iter().any(|offset| *offset >= keys) {
             return self.refuse(part, ErrorCode::Unknown);
         }
 
@@ -187,7 +187,7 @@ impl PendingIncrement {
         // The bounds may have changed since the first attempt, so the bounds that the shard has recorded decide.
         let refusal = refusal_code(*update, limit.map_or(*has_bounds, |limit| limit.bounds != Bounds::NONE));
         let order = ends.positions(&reply.parts, &reply.order, part);
-        for &offset in &overflowed {
+        for &offset in &refused {
             reply.outcomes.resize(order.total, ErrorCode::Ok as u8);
             let position = order.position(offset as usize);
             reply.outcomes[position] = refusal as u8;

@@ -212,12 +212,12 @@ impl PendingResolve {
 fn resolved(shard: ShardId, outcome: RequestOutcome) -> ResolvedPart {
     let part = ResolvedPart { shard, ..ResolvedPart::default() };
     match outcome {
-        RequestOutcome::Applied { index, first_position, increments, overflowed } => ResolvedPart {
+        RequestOutcome::Applied { index, first_position, increments, refused } => ResolvedPart {
             resolution: Resolution::Applied,
             applied_index: index,
             first_position,
             increments,
-            overflowed,
+            overflowed: refused,
             ..part
         },
         RequestOutcome::Fenced(index) => ResolvedPart { resolution: Resolution::Fenced, applied_index: index, ..part },

@@ -110,7 +110,7 @@ impl Shards {
                     assert_eq!(self.owner(key), shard);
                     values.push(*self.counts.entry(key.to_vec()).and_modify(|count| *count += delta).or_insert(delta));
                 }
-                PartAnswer::Incremented { index, first_position: 0, overflowed: Vec::new(), values, limit: None }
+                PartAnswer::Incremented { index, first_position: 0, refused: Vec::new(), values, limit: None }
             }
             PartBody::Get { keys, .. } => {
                 assert!(keys.iter().all(|key| self.owner(key) == shard));
@@ -244,7 +244,7 @@ fn conditional_operations_keep_their_cases_and_their_outcomes_keep_their_order()
         let increments = command::IncrementPart::decode(&encoded).expect("a part").increments;
         let values = increments.into_iter().flat_map(outcome).collect();
         let body =
-            PartAnswer::Incremented { index: Index(1), first_position: 0, overflowed: Vec::new(), values, limit: None };
+            PartAnswer::Incremented { index: Index(1), first_position: 0, refused: Vec::new(), values, limit: None };
         subject.gateway.answer(PartReply { ticket, shard, body });
     }
     let Reply::Increment(reply) = subject.replies_and_parts().0.remove(0) else { panic!("applied") };

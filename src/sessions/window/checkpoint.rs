@@ -131,13 +131,13 @@ impl DedupPiece {
         let StoredOutcome::Applied(Applied { detail: Some(detail), .. }) = &record.outcome else { return 0 };
         let positions = detail.positions.as_deref();
         self.position_counts.push(positions.map_or(0, |positions| 1 + positions.len() as u32));
-        self.overflowed_counts.push(detail.overflowed.len() as u32);
+        self.overflowed_counts.push(detail.refused.len() as u32);
         self.value_counts.push(detail.values.len() as u32);
         self.positions.extend_from_slice(positions.unwrap_or_default());
-        self.overflowed.extend_from_slice(&detail.overflowed);
+        self.overflowed.extend_from_slice(&detail.refused);
         self.values.extend(detail.limit.into_iter().flat_map(Limit::numbers));
         self.values.extend_from_slice(&detail.values);
-        4 * positions.map_or(0, <[u32]>::len) + 4 * detail.overflowed.len() + 8 * detail.values.len()
+        4 * positions.map_or(0, <[u32]>::len) + 4 * detail.refused.len() + 8 * detail.values.len()
     }
 
     fn add_to(&self, windows: &mut DedupTable) -> Result<(), &'static str> {
@@ -227,7 +227,7 @@ struct Details<'a> {
     counts:
         std::iter::Zip<std::slice::Iter<'a, u32>, std::iter::Zip<std::slice::Iter<'a, u32>, std::slice::Iter<'a, u32>>>,
     positions: &'a [u32],
-    overflowed: &'a [u32],
+    refused: &'a [u32],
     values: &'a [i64],
 }
 
@@ -236,16 +236,16 @@ impl<'a> Details<'a> {
         Details {
             counts: piece.position_counts.iter().zip(piece.overflowed_counts.iter().zip(&piece.value_counts)),
             positions: &piece.positions,
-            overflowed: &piece.overflowed,
+            refused: &piece.overflowed,
             values: &piece.values,
         }
     }
 
     fn next(&mut self, has_limit: bool) -> Result<IncrementResults, &'static str> {
         const TOO_FEW: &str = "some results of increments are missing";
-        let (&positions, (&overflowed, &values)) = self.counts.next().ok_or(TOO_FEW)?;
+        let (&positions, (&refused, &values)) = self.counts.next().ok_or(TOO_FEW)?;
         let named = positions.checked_sub(1).map(|count| self.positions.split_off(..count as usize).ok_or(TOO_FEW));
-        let overflowed = self.overflowed.split_off(..overflowed as usize).ok_or(TOO_FEW)?;
+        let refused = self.refused.split_off(..refused as usize).ok_or(TOO_FEW)?;
         let mut limit = None;
         if has_limit {
             let (numbers, rest) = self.values.split_first_chunk().ok_or(TOO_FEW)?;
@@ -254,14 +254,14 @@ impl<'a> Details<'a> {
         let values = self.values.split_off(..values as usize).ok_or(TOO_FEW)?;
         Ok(IncrementResults {
             positions: named.transpose()?.map(Into::into),
-            overflowed: overflowed.into(),
+            refused: refused.into(),
             values: values.into(),
             limit,
         })
     }
 
     fn is_empty(&self) -> bool {
-        self.positions.is_empty() && self.overflowed.is_empty() && self.values.is_empty()
+        self.positions.is_empty() && self.refused.is_empty() && self.values.is_empty()
     }
 }
 
@@ -310,10 +310,10 @@ mod tests {
                 let column =
                     |prng: &mut Prng| (0..prng.below(values_max)).map(|one| one as u32).collect::<Box<[u32]>>();
                 let positions = prng.chance(1, 2).then(|| column(&mut prng));
-                let overflowed = column(&mut prng);
+                let refused = column(&mut prng);
                 let values = (0..prng.below(values_max)).map(|one| -(one as i64)).collect();
                 let limit = (index % 3 == 0).then(|| Limit::of_numbers([-1, 5, index as i64]));
-                windows.record(session, Sequence(sequence), IncrementResults { positions, overflowed, values, limit });
+                windows.record(session, Sequence(sequence), IncrementResults { positions, refused, values, limit });
             }
             if prng.chance(1, 150) {
                 windows.expire(SessionId(windows.expired_up_to().0 + 1));

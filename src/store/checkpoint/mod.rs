@@ -44,7 +44,7 @@
 //!    a page, memory or a queue (rule C1). One key's count decides about overflow. Everything that refuses requests for
 //!    lack of space does so before they are logged.
 //! 2. Session state never depends on counters, except for what it remembers of single increments: which ones
-//!    overflowed, and the new counts. No decision reads that memory; it is only returned when a request is repeated.
+//!    were refused, and the new counts. No decision reads that memory; it is only returned when a request is repeated.
 //! 3. A page is copied between two entries, never while one is being applied (rule C6).
 //!
 //! *Sessions.* They start exactly as at A. By 2, replay repeats every decision about a request between A and B,

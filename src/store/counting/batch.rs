@@ -300,36 +300,32 @@ impl CountingShard {
                     return Ok(());
                 };
                 let outcomes = &results.outcomes[outcomes.clone()];
-                let mut overflowed = overflowed(outcomes);
-                *has_no_refusals = overflowed.is_empty();
+                let mut refused = refused_positions(outcomes);
+                *has_no_refusals = refused.is_empty();
 
                 if mutant!("refusals-decided-again") {
-                    overflowed.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
+                    refused.retain(|position| outcomes[*position as usize] == IncrementOutcome::Overflow);
                 }
 
                 // A retry must get the same reply. Without values and refusals, the window has all that it needs
                 // already.
-                if stamped.want_values || !overflowed.is_empty() {
-                    let limit = limit.filter(|_| !overflowed.is_empty() && !mutant!("limits-not-recorded"));
+                if stamped.want_values || !refused.is_empty() {
+                    let limit = limit.filter(|_| !refused.is_empty() && !mutant!("limits-not-recorded"));
                     let values = if stamped.want_values { values(outcomes, limit).into() } else { Box::default() };
-                    let detail = IncrementResults {
-                        positions: stamped.positions()?,
-                        overflowed: overflowed.into(),
-                        values,
-                        limit,
-                    };
+                    let detail =
+                        IncrementResults { positions: stamped.positions()?, refused: refused.into(), values, limit };
                     self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);
                 }
             }
             DeferredAnswer::Repeat(nth, ref stamped) => {
                 // A later part of the entry may have acknowledged the request. Then its results stay forgotten.
                 if let Some(applied) = self.windows.applied(stamped.stamp.session, stamped.stamp.sequence) {
-                    let (overflowed, values) = applied.answer_to(stamped.positions()?.as_deref());
+                    let (refused, values) = applied.answer_to(stamped.positions()?.as_deref());
                     let index = if mutant!("retry-answered-from-now") { index } else { applied.index };
                     let first_position = applied.first_position;
                     let limit = applied.detail.as_ref().and_then(|detail| detail.limit);
                     results.part_outcomes[nth] =
-                        PartOutcome::Repeated { index, first_position, overflowed, values, limit };
+                        PartOutcome::Repeated { index, first_position, refused, values, limit };
                 }
             }
             DeferredAnswer::Resolve(nth, stamp) => {
@@ -341,7 +337,7 @@ impl CountingShard {
 }
 
 /// Positions of the increments that were refused.
-pub(crate) fn overflowed(outcomes: &[IncrementOutcome]) -> Vec<u32> {
+pub(crate) fn refused_positions(outcomes: &[IncrementOutcome]) -> Vec<u32> {
     // Refusals are rare, so this first pass is branchless.
     if !outcomes.iter().fold(false, |any, outcome| any | outcome.is_refused()) {
         return Vec::new();

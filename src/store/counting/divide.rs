@@ -62,7 +62,7 @@ impl CountingShard {
             RequestOutcome::Applied { index, first_position, .. }
                 if index <= self.inherited_up_to && !mutant!("both-children-report-increments") =>
             {
-                RequestOutcome::Applied { index, first_position, increments: 0, overflowed: 0 }
+                RequestOutcome::Applied { index, first_position, increments: 0, refused: 0 }
             }
             outcome => outcome,
         }

@@ -82,8 +82,8 @@ impl CountingShard {
         let PartHead { scope, update, bounds_from, stamped, first_position, .. } = *head;
         let limit = if refused.is_empty() { None } else { self.limit(scope, update, bounds_from) };
         if let Some(stamped) = stamped {
-            let (positions, overflowed, values) = (stamped.positions()?, refused[..].into(), values[..].into());
-            let results = IncrementResults { positions, overflowed, values, limit };
+            let positions = stamped.positions()?;
+            let results = IncrementResults { positions, refused: refused[..].into(), values: values[..].into(), limit };
             self.windows.record(stamped.stamp.session, stamped.stamp.sequence, results);
         }
         Ok(PartOutcome::Operated { first_position, refused, values, limit })

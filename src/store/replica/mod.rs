@@ -23,7 +23,7 @@ use crate::mutant::mutant;
 use crate::raft::{Effects, Entry, Group, PeerView, Refusal};
 use crate::store::applying::BacklogShare;
 use crate::store::budget::{Job, WorkBudget, work_of_bytes};
-use crate::store::counting::batch::{overflowed, values};
+use crate::store::counting::batch::{refused_positions, values};
 use crate::store::counting::checks::ReplicaChecks;
 use crate::store::counting::events::IdSweeper;
 use crate::store::counting::expiry::Sweeper;
@@ -709,16 +709,16 @@ fn answer(
     match part_outcome {
         PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals } => {
             let outcomes = &all[outcomes];
-            let overflowed = if has_no_refusals { Vec::new() } else { overflowed(outcomes) };
-            let limit = limit.filter(|_| !overflowed.is_empty());
+            let refused = if has_no_refusals { Vec::new() } else { refused_positions(outcomes) };
+            let limit = limit.filter(|_| !refused.is_empty());
             let values = if want_values { values(outcomes, limit) } else { Vec::new() };
-            PartAnswer::Incremented { index, first_position, overflowed, values, limit }
+            PartAnswer::Incremented { index, first_position, refused, values, limit }
         }
-        PartOutcome::Repeated { index, first_position, overflowed, values, limit } => {
-            PartAnswer::Incremented { index, first_position, overflowed, values, limit }
+        PartOutcome::Repeated { index, first_position, refused, values, limit } => {
+            PartAnswer::Incremented { index, first_position, refused, values, limit }
         }
         PartOutcome::Operated { first_position, refused, values, limit } => {
-            PartAnswer::Incremented { index, first_position, overflowed: refused, values, limit }
+            PartAnswer::Incremented { index, first_position, refused, values, limit }
         }
         PartOutcome::Refused(code) => PartAnswer::Refused { code },
         PartOutcome::Attached(attachment) => PartAnswer::Attached { index, attachment },

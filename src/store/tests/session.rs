@@ -262,8 +262,8 @@ fn keys_can_be_deleted_when_memory_is_full() {
     for _ in 0..2 {
         subject.ask(updates(Update::Delete, &[("a", 0), ("c", 0)], Some(stamp)));
         match subject.settle().pop().expect("an answer").body {
-            PartAnswer::Incremented { overflowed, values, .. } => {
-                assert_eq!((overflowed, values), (vec![1], vec![5, 0]));
+            PartAnswer::Incremented { refused, values, .. } => {
+                assert_eq!((refused, values), (vec![1], vec![5, 0]));
             }
             other => panic!("{other:?}"),
         }

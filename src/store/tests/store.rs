@@ -214,8 +214,8 @@ fn parts_of_one_turn_share_an_entry_and_keep_their_places() {
     let parts: Vec<_> = replies
         .iter()
         .map(|reply| match &reply.body {
-            PartAnswer::Incremented { index, first_position, overflowed, values, .. } => {
-                (*index, *first_position, overflowed.clone(), values.clone())
+            PartAnswer::Incremented { index, first_position, refused, values, .. } => {
+                (*index, *first_position, refused.clone(), values.clone())
             }
             other => panic!("{other:?}"),
         })
@@ -372,8 +372,8 @@ fn a_retry_is_answered_with_the_original_result_also_after_a_restart() {
     let session = subject.session(b"");
     let items = [("a", 5), ("b", i64::MAX), ("b", 1)];
     let original = subject.stamped(stamp(session, 1, 0), &items);
-    assert!(matches!(&original, PartAnswer::Incremented { overflowed, values, .. }
-        if *overflowed == [2] && *values == [5, i64::MAX, 0]));
+    assert!(matches!(&original, PartAnswer::Incremented { refused, values, .. }
+        if *refused == [2] && *values == [5, i64::MAX, 0]));
     subject.stamped(stamp(session, 2, 0), &[("a", 10)]);
     assert_eq!(subject.stamped(stamp(session, 1, 0), &items), original);
     let mut subject = subject.restart();
@@ -454,10 +454,7 @@ fn resolving_a_request_is_final() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     let session = subject.session(b"");
     subject.stamped(stamp(session, 1, 0), &[("a", 1)]);
-    assert!(matches!(
-        subject.resolve(stamp(session, 1, 0)),
-        RequestOutcome::Applied { increments: 1, overflowed: 0, .. }
-    ));
+    assert!(matches!(subject.resolve(stamp(session, 1, 0)), RequestOutcome::Applied { increments: 1, refused: 0, .. }));
     assert!(matches!(subject.resolve(stamp(session, 2, 0)), RequestOutcome::Fenced(_)));
     let mut subject = subject.restart();
     assert_eq!(subject.refused(stamp(session, 2, 0), &[("a", 1)]), ErrorCode::Fenced);

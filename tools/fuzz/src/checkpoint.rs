@@ -321,14 +321,10 @@ impl HistoryState {
         let decision = self.windows.decide(&stamp, u64::from(number), Index(self.index), 0, 2);
         if decision == Decision::Apply && detail & 1 > 0 {
             let positions = (detail & 2 > 0).then(|| [0, 5].into());
-            let overflowed = if detail & 4 > 0 { [1].into() } else { Box::default() };
+            let refused = if detail & 4 > 0 { [1].into() } else { Box::default() };
             let values = if detail & 8 > 0 { [i64::from(detail), -1].into() } else { Box::default() };
             let limit = (stamp.sequence.0 % 2 == 1).then(|| dkc::client::Limit::of_numbers([0, 5, 60]));
-            self.windows.record(
-                stamp.session,
-                stamp.sequence,
-                IncrementResults { positions, overflowed, values, limit },
-            );
+            self.windows.record(stamp.session, stamp.sequence, IncrementResults { positions, refused, values, limit });
         }
     }
 
