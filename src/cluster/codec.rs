@@ -274,7 +274,7 @@ const CONFIGURE: u8 = 4;
 const CREATE_NAMESPACE: u8 = 5;
 const CLEAR_NAMESPACE: u8 = 6;
 const DROP_NAMESPACE: u8 = 7;
-// From FormatLevel::RETENTION on.
+// From FormatLevel::NAMESPACE_SETTINGS on.
 const DROP_PLAIN_NAMESPACE: u8 = 8;
 const SET_NAMESPACE: u8 = 9;
 const SETTLE_NAMESPACES: u8 = 10;

@@ -25,7 +25,7 @@ pub enum ControlMessage {
     /// A store reports to the controller.
     Report(Arc<LoadReport>),
     /// A store tells the controller which list of namespaces the shards know that it leads. Needs
-    /// [`FormatLevel::RETENTION`].
+    /// [`FormatLevel::NAMESPACE_SETTINGS`].
     NamespacesKnown(Vec<(ShardId, Revision)>),
     /// Where the replicas of a shard should be. For its leader.
     Place(ShardId, Placement),
@@ -37,11 +37,12 @@ pub enum ControlMessage {
     Clock(u64),
     /// The controller tells a store what the clocks of most nodes show.
     Time(u64),
-    /// A store asks another one what its clocks show. From [`FormatLevel::RETENTION`] on, it replaces `Clock` and `Time`.
+    /// A store asks another one what its clocks show. From [`FormatLevel::CLOCK_REQUESTS`] on, it replaces `Clock` and
+    /// `Time`.
     ClockRequest(ClockProbe),
     /// The reply to `ClockRequest`.
     ClockReply(ClockReading),
-    /// A store tells the controller that it has no disk space for replicas. Needs [`FormatLevel::RETENTION`].
+    /// A store tells the controller that it has no disk space for replicas. Needs [`FormatLevel::DISK_FULL_REPORTS`].
     DiskFull,
     /// The controller orders a shard's leader to split it. Needs [`FormatLevel::SPLITS`], like the next one.
     Split(ShardId),
@@ -111,10 +112,9 @@ impl ControlMessage {
     pub fn level(&self) -> FormatLevel {
         match self {
             ControlMessage::Clock(_) | ControlMessage::Time(_) => FormatLevel::TIMES,
-            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) | ControlMessage::DiskFull => {
-                FormatLevel::RETENTION
-            }
-            ControlMessage::NamespacesKnown(_) => FormatLevel::RETENTION,
+            ControlMessage::ClockRequest(_) | ControlMessage::ClockReply(_) => FormatLevel::CLOCK_REQUESTS,
+            ControlMessage::DiskFull => FormatLevel::DISK_FULL_REPORTS,
+            ControlMessage::NamespacesKnown(_) => FormatLevel::NAMESPACE_SETTINGS,
             ControlMessage::Split(_) | ControlMessage::Splits(_) => FormatLevel::SPLITS,
             ControlMessage::Announce(_) | ControlMessage::Leaders(_) => FormatLevel::SPLITS,
             ControlMessage::IdleSessions(_) => FormatLevel::IDLE_SESSIONS,

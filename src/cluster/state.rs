@@ -219,7 +219,7 @@ impl ClusterState {
     pub(crate) fn note_level(&mut self, level: FormatLevel) -> bool {
         let is_higher = level >= FormatLevel::UPDATES && level > self.level;
         self.level = if is_higher { level } else { self.level };
-        if self.level >= FormatLevel::RETENTION {
+        if self.level >= FormatLevel::NAMESPACE_SETTINGS {
             self.namespaces.allow_changes();
         }
         is_higher

@@ -189,7 +189,7 @@ fn refusal(set: &Namespace, context: &Context<'_>) -> Option<Failure> {
             "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, `dkc namespace \
              clear` or `dkc namespace drop`"
         )))
-    } else if context.node.level() < FormatLevel::RETENTION {
+    } else if context.node.level() < FormatLevel::NAMESPACE_SETTINGS {
         Some(Failure::Refused(format!(
             "this is a sorted set, which DEL deletes only once the upgrade is finished: '{name}'; run `dkc cluster \
              finalize`"

@@ -290,7 +290,9 @@ impl PartBody {
         match self {
             PartBody::Increment { encoded, .. } => write(Counting, level_of_part(encoded)),
             PartBody::Attach { .. } | PartBody::Resolve(_) => write(Counting, first),
-            PartBody::LearnNamespaces(list) if list.settings.is_some() => write(Counting, FormatLevel::RETENTION),
+            PartBody::LearnNamespaces(list) if list.settings.is_some() => {
+                write(Counting, FormatLevel::NAMESPACE_SETTINGS)
+            }
             PartBody::LearnNamespaces(_) => write(Counting, times),
             PartBody::TopK { floor: Some(_), .. } => read(Counting, FormatLevel::TOP_FLOORS),
             PartBody::Get { .. } | PartBody::TopK { .. } | PartBody::Scan(_) => read(Counting, first),

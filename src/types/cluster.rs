@@ -173,7 +173,7 @@ impl ClusterChange {
             | ClusterChange::DropNamespace(_) => FormatLevel::TIMES,
             ClusterChange::DropPlainNamespace(_)
             | ClusterChange::SetNamespace { .. }
-            | ClusterChange::SettleNamespaces(_) => FormatLevel::RETENTION,
+            | ClusterChange::SettleNamespaces(_) => FormatLevel::NAMESPACE_SETTINGS,
         }
     }
 

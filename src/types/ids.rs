@@ -164,9 +164,20 @@ impl FormatLevel {
     /// From this level on, log entries of counting shards have a time, so that clients can ask what is rising, and there are
     /// namespaces.
     pub const TIMES: FormatLevel = FormatLevel(3);
-    /// From this level on, the limits and the retention of a namespace can change, log entries delete expired periods, and
-    /// nodes relay messages around a broken link. Commit 2b067a5 knows the levels below.
+    /// From this level on, log entries delete expired periods. Commit 2b067a5 knows the levels below.
     pub const RETENTION: FormatLevel = FormatLevel(4);
+    /// The limits and the retention of a namespace can change, and plain namespaces can be dropped.
+    pub const NAMESPACE_SETTINGS: FormatLevel = FormatLevel(4);
+    /// A part says whose bounds apply, and its shard records them for retries.
+    pub const RECORDED_BOUNDS: FormatLevel = FormatLevel(4);
+    /// Stores ask each other what their clocks show.
+    pub const CLOCK_REQUESTS: FormatLevel = FormatLevel(4);
+    /// A store tells the controller that it has no disk space for replicas.
+    pub const DISK_FULL_REPORTS: FormatLevel = FormatLevel(4);
+    /// A new leader announces itself to other nodes.
+    pub const LEADER_ANNOUNCEMENTS: FormatLevel = FormatLevel(4);
+    /// Nodes relay messages around a broken link.
+    pub const RELAYS: FormatLevel = FormatLevel(4);
     /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and invitations
     /// without the cluster's secret.
     pub const CALLS: FormatLevel = FormatLevel(5);

@@ -252,7 +252,9 @@ impl NamespacesRequest {
                 Spec::write(Access::NamespaceNamed(Manage, &namespace.name), Route::Meta, FormatLevel::TIMES)
             }
             NamespacesRequest::Clear { id, .. } | NamespacesRequest::Drop(id) => manage(id, FormatLevel::TIMES),
-            NamespacesRequest::DropPlain(id) | NamespacesRequest::Set { id, .. } => manage(id, FormatLevel::RETENTION),
+            NamespacesRequest::DropPlain(id) | NamespacesRequest::Set { id, .. } => {
+                manage(id, FormatLevel::NAMESPACE_SETTINGS)
+            }
         }
     }
 }

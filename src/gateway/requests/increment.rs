@@ -281,8 +281,8 @@ fn update_of(view: &ClusterView, request: &IncrementRequest<'_>, bounds: Bounds)
 
     // The default namespace has no bounds of its own.
     if request.scope.namespace == NamespaceId::DEFAULT {
-        let is_level_4 = || view.level() >= FormatLevel::RETENTION;
-        let reports_overflows = matches!(update, Update::Saturate(_)) && is_level_4();
+        let records_bounds = || view.level() >= FormatLevel::RECORDED_BOUNDS;
+        let reports_overflows = matches!(update, Update::Saturate(_)) && records_bounds();
         return (update, if reports_overflows { BoundsFrom::Request } else { BoundsFrom::Gateway });
     }
 

@@ -1,7 +1,7 @@
 //! Clocks. Each machine has a wall clock of its own, and each process a monotonic one. The world has the true time.
 //!
 //! Some machines have *faulty* clocks, which show another time after each start and each step: seconds to years from the true
-//! time, ahead or behind. The others are within a tenth of a second. The laws, from [`FormatLevel::RETENTION`] on:
+//! time, ahead or behind. The others are within a tenth of a second. The laws, from [`FormatLevel::CLOCK_REQUESTS`] on:
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
 //! - A single server deletes nothing by a time that has not held yet.
@@ -79,7 +79,7 @@ impl Clocks {
         };
         let first = prng.below(nodes as u64) as usize;
         // Stores that synchronize would take a faster time of day for a step in each loop iteration.
-        let leaps = nodes > 1 && last >= FormatLevel::RETENTION;
+        let leaps = nodes > 1 && last >= FormatLevel::CLOCK_REQUESTS;
         Clocks {
             pace: if leaps { 1 } else { pace },
             leap_micros_max: if leaps { (pace - 1) * 1_000_000 } else { 0 },
@@ -239,7 +239,7 @@ impl World {
             };
         }
         let level = self.config.level.max(store.known_cluster().level());
-        if !is_cluster || level < FormatLevel::RETENTION || self.clocks.may_be_wrong {
+        if !is_cluster || level < FormatLevel::CLOCK_REQUESTS || self.clocks.may_be_wrong {
             return Ok(());
         }
         let error = self.time_error_micros(site);
@@ -323,7 +323,7 @@ impl World {
 
     /// In a healed world with right clocks, every running store of the cluster gets the true time.
     pub(super) fn await_true_time(&mut self) -> Result<(), String> {
-        if !self.is_cluster() || self.levels.last < FormatLevel::RETENTION {
+        if !self.is_cluster() || self.levels.last < FormatLevel::CLOCK_REQUESTS {
             return Ok(());
         }
         let is_right = |world: &World, site: usize| {

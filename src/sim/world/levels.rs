@@ -180,7 +180,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                     CommandPart::Namespaces(list)
                         if NamespaceList::decode(list).is_ok_and(|list| list.settings.is_some()) =>
                     {
-                        FormatLevel::RETENTION
+                        FormatLevel::NAMESPACE_SETTINGS
                     }
                     CommandPart::Increments { events: Some(_), .. } => FormatLevel::EVENT_IDS,
                     CommandPart::Increments { cases: Some(_), .. } => FormatLevel::DEADLINES,
@@ -188,7 +188,7 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::INHERITED_BOUNDS
                     }
                     CommandPart::Increments { bounds_from, .. } if bounds_from != command::BoundsFrom::Gateway => {
-                        FormatLevel::RETENTION
+                        FormatLevel::RECORDED_BOUNDS
                     }
                     CommandPart::Call(call) => {
                         calls::Payload::decode(call).map_or(FormatLevel::CALLS, |call: AnyControl| call.spec().level)

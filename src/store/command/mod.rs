@@ -381,7 +381,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&PART_UPDATE) => FormatLevel::UPDATES,
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
         Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
-        Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RETENTION,
+        Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RECORDED_BOUNDS,
         Some(&PART_OPERATIONS) => FormatLevel::DEADLINES,
         Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
         _ => FormatLevel::FIRST,

@@ -23,7 +23,7 @@ use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 
 /// The format level from which on all nodes can relay.
-pub const RELAY_LEVEL: FormatLevel = FormatLevel::RETENTION;
+pub const RELAY_LEVEL: FormatLevel = FormatLevel::RELAYS;
 /// How long a node is not used as a relay after a direct connection to it has failed.
 const RELAY_AVOID_MICROS: u64 = 3_000_000;
 

@@ -57,7 +57,7 @@ impl Announcements {
     ) -> Option<Outgoing> {
         let (shard, term) = (replica.shard, replica.group.term());
         let is_new = self.until.get(&shard).is_some_and(|until| now < *until);
-        if !is_new || cluster.level() < FormatLevel::RETENTION || mutant!("leaders-not-announced") {
+        if !is_new || cluster.level() < FormatLevel::LEADER_ANNOUNCEMENTS || mutant!("leaders-not-announced") {
             return None;
         }
         let nodes: Vec<NodeId> =

@@ -114,7 +114,7 @@ impl PeerMessage {
             | PeerMessage::MembershipQuery { .. }
             | PeerMessage::Removed { .. } => FormatLevel::FIRST,
             PeerMessage::SessionsEnded(_) => FormatLevel::CLUSTERS,
-            PeerMessage::Leads { .. } => FormatLevel::RETENTION,
+            PeerMessage::Leads { .. } => FormatLevel::LEADER_ANNOUNCEMENTS,
             PeerMessage::Checksum { .. } => FormatLevel::CALLS,
             PeerMessage::Control(message) => message.level(),
         }

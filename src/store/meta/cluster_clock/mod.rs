@@ -20,8 +20,8 @@
 //! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single server cannot tell
 //!   a wrong clock from a long stop, and neither can a cluster whose clocks are all wrong.
 //!
-//! Below [`FormatLevel::RETENTION`] other nodes may know only one-way messages, `Clock` and `Time`. Then the controller announces
-//! the median of the reported clocks, and a store uses its own clock until it is told.
+//! Below [`FormatLevel::CLOCK_REQUESTS`] other nodes may know only one-way messages, `Clock` and `Time`. Then the
+//! controller announces the median of the reported clocks, and a store uses its own clock until it is told.
 
 #[cfg(test)]
 mod tests;
@@ -67,9 +67,9 @@ pub(crate) struct ClusterClock {
     samples: BTreeMap<NodeId, (Micros, ClockBounds)>,
     /// [`CLOCK_HOLD_MICROS`], except in simulations.
     pub(crate) hold_micros: u64,
-    /// Below [`FormatLevel::RETENTION`]: what the controller has announced last.
+    /// Below [`FormatLevel::CLOCK_REQUESTS`]: what the controller has announced last.
     announced: Option<WallClock>,
-    /// Below [`FormatLevel::RETENTION`], as the controller: what the nodes have reported.
+    /// Below [`FormatLevel::CLOCK_REQUESTS`], as the controller: what the nodes have reported.
     reported: BTreeMap<NodeId, WallClock>,
 }
 
@@ -161,7 +161,7 @@ impl ClusterClock {
         }
         if cluster.is_single_server() {
             self.correct(ClockBounds::exactly(own), 0);
-        } else if cluster.level() < FormatLevel::RETENTION && self.synchronized().is_some() {
+        } else if cluster.level() < FormatLevel::CLOCK_REQUESTS && self.synchronized().is_some() {
             // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed on.
             self.state = Synchronization::Searching(Search::default());
         }
@@ -181,7 +181,7 @@ impl ClusterClock {
     }
 
     fn probes_clocks(&self, cluster: &ClusterView) -> bool {
-        self.own.is_some() && cluster.level() >= FormatLevel::RETENTION && !cluster.is_single_server()
+        self.own.is_some() && cluster.level() >= FormatLevel::CLOCK_REQUESTS && !cluster.is_single_server()
     }
 
     /// When [`ClusterClock::tick`] has something to do.

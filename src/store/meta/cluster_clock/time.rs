@@ -27,11 +27,11 @@ impl ClusterTime<'_> {
         if mutant!("every-node-has-its-own-time") {
             return self.clock.own;
         }
-        if self.cluster.level() >= FormatLevel::RETENTION || self.cluster.is_single_server() {
+        if self.cluster.level() >= FormatLevel::CLOCK_REQUESTS || self.cluster.is_single_server() {
             return self.clock.synchronized().or(self.clock.own.filter(|_| mutant!("own-clock-used-after-a-start")));
         }
         // A node that has adopted the level may not have saved yet that the cluster has reached it.
-        self.clock.announced.or(self.clock.own.filter(|_| self.cluster.adopted_level < FormatLevel::RETENTION))
+        self.clock.announced.or(self.clock.own.filter(|_| self.cluster.adopted_level < FormatLevel::CLOCK_REQUESTS))
     }
 
     /// The clock of this node, which may be wrong.
@@ -53,7 +53,7 @@ impl ClusterTime<'_> {
     /// The time by which periods of this kind may be deleted. `None` until the clock has run without a step for
     /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any clock.
     pub(crate) fn retention_time(self, periods: Periods) -> Option<UnixSeconds> {
-        if self.cluster.level() < FormatLevel::RETENTION && !self.cluster.is_single_server() {
+        if self.cluster.level() < FormatLevel::CLOCK_REQUESTS && !self.cluster.is_single_server() {
             // Any entry deletes periods at this level, so nothing is gained by waiting.
             return self.clock.announced.map(|clock| clock.seconds(self.now));
         }
