@@ -7,7 +7,7 @@ use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::cluster::planner::{Observed, forecast, plan};
 use dkc::cluster::state::{ClusterCommand, ClusterState};
 use dkc::types::cluster::{ClusterChange, MemberLoad, NodeDescription, ShardLoad};
@@ -32,7 +32,7 @@ fn description(node: u64) -> NodeDescription {
 }
 
 /// A cluster in which all replicas are where they were created. The nodes in `silent` are dead.
-fn observed(map: &ClusterMap, silent: &[u64]) -> Observed {
+fn observed(map: &FoundingMap, silent: &[u64]) -> Observed {
     let micros = |node: NodeId| if silent.contains(&node.0) { u64::MAX / 2 } else { 0 };
     let report = |shard: ShardId, bytes: u64, locations: &[StoreLocation]| {
         let member = |at: &StoreLocation| MemberLoad {
@@ -56,8 +56,8 @@ fn observed(map: &ClusterMap, silent: &[u64]) -> Observed {
 }
 
 /// A cluster whose nodes are even, and in which half of the stores lead everything. All stores have as many replicas.
-fn uneven_stores(nodes: &[(NodeId, u16)]) -> ClusterMap {
-    let mut map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, nodes, 2 * NODES as u32 * u32::from(STORES), 3);
+fn uneven_stores(nodes: &[(NodeId, u16)]) -> FoundingMap {
+    let mut map = FoundingMap::formatted_at(FormatLevel::NEWEST, 1, nodes, 2 * NODES as u32 * u32::from(STORES), 3);
     let mut followers: BTreeMap<NodeId, u16> = BTreeMap::new();
     for home in &mut map.shards {
         home.locations[0].store.0 /= 2;
@@ -72,8 +72,8 @@ fn uneven_stores(nodes: &[(NodeId, u16)]) -> ClusterMap {
 }
 
 /// Three nodes with 48 shards, which all other nodes have just joined.
-fn before_growth() -> (ClusterState, ClusterMap, Observed) {
-    let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, &[1, 2, 3].map(|node| (NodeId(node), STORES)), 48, 3);
+fn before_growth() -> (ClusterState, FoundingMap, Observed) {
+    let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 1, &[1, 2, 3].map(|node| (NodeId(node), STORES)), 48, 3);
     let mut state = ClusterState::default();
     state.raise_level(FormatLevel::NEWEST);
     state.apply(&ClusterCommand::Found((1..=3).map(description).collect(), 3)).expect("a valid cluster");
@@ -87,7 +87,7 @@ fn before_growth() -> (ClusterState, ClusterMap, Observed) {
 
 fn planner(c: &mut Criterion) {
     let nodes: Vec<(NodeId, u16)> = (1..=NODES).map(|node| (NodeId(node), STORES)).collect();
-    let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 1, &nodes, SHARDS, 3);
+    let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 1, &nodes, SHARDS, 3);
     let mut balanced = ClusterState::default();
     balanced.apply(&ClusterCommand::Found((1..=NODES).map(description).collect(), 3)).expect("a valid cluster");
     let changed = |change: &dyn Fn(u64) -> ClusterChange, count: u64| {

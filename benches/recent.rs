@@ -23,7 +23,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::counters::{Counters, CountersConfig, Increment};
 use dkc::types::ids::{Index, KeyHash, NodeId, UnixSeconds};
 use dkc::types::limits::APPLY_CHUNK_KEYS;
@@ -147,13 +147,13 @@ fn lay_out(numbers: impl IntoIterator<Item = u32>) -> Vec<[u8; 16]> {
 
 /// The counters of all shards of a server.
 struct Server {
-    map: ClusterMap,
+    map: FoundingMap,
     shards: Vec<Counters>,
 }
 
 impl Server {
     fn empty(shards: u32) -> Server {
-        let map = ClusterMap::even(0, NodeId(1), 1, shards);
+        let map = FoundingMap::even(0, NodeId(1), 1, shards);
         let shard = |position| {
             let (first, last) = map.range(position);
             Counters::new(CountersConfig::of_shard(first..=last, 0, map.shards.len()))

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::counters::Pool;
 use dkc::peer_wire::Encoder;
 use dkc::sim::host::{MemoryDir, store_config};
@@ -46,7 +46,7 @@ fn place(node: usize) -> StoreLocation {
 }
 
 /// A key of each shard, in the order of the map.
-fn keys_of(map: &ClusterMap) -> Vec<String> {
+fn keys_of(map: &FoundingMap) -> Vec<String> {
     let mut keys = vec![String::new(); map.shards.len()];
     let mut left = keys.len();
     for number in 0u64.. {
@@ -67,7 +67,7 @@ impl StoreCluster {
     /// A cluster with leaders. `groups` is the number of shards without the meta shard.
     pub(crate) fn new(groups: u32, level: FormatLevel) -> StoreCluster {
         let nodes: Vec<_> = (0..3).map(|node| (place(node).node, 1)).collect();
-        let map = Arc::new(ClusterMap::formatted(0, &nodes, groups, 3));
+        let map = Arc::new(FoundingMap::formatted(0, &nodes, groups, 3));
         let open = |node: usize| {
             let config = StoreConfig {
                 wal: WalConfig::with_segments_of(WAL_SEGMENT_BYTES_DEFAULT),

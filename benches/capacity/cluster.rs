@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::cluster::state::ClusterState;
 use dkc::gateway::Sharing;
 use dkc::sim::host::ClusterHost;
@@ -41,7 +41,7 @@ impl Cluster {
     pub(crate) fn found(nodes: usize, stores_per_node: u16, shards: u32) -> Cluster {
         let founders: Arc<[NodeDescription]> = (0..nodes).map(|node| describe(node, stores_per_node)).collect();
         let stores: Vec<_> = founders.iter().map(|founder| (founder.node, founder.stores)).collect();
-        let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 9, &stores, shards, 3);
+        let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 9, &stores, shards, 3);
         let mut host = ClusterHost::empty(map, stores_per_node);
         (host.now, host.step_micros) = (Micros(1), STEP_MICROS);
         host.scheduler = ClusterHost::run_due;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::cluster::control::ControlMessage;
 use dkc::counters::{Compression, Pool};
 use dkc::gateway::{ConnectionId, Gateway};
@@ -80,7 +80,7 @@ impl Node {
             memory_bytes_max: MEMORY_BYTES_MAX,
             ..NodeDescription::default()
         };
-        let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 9, &[(here.node, 1)], shards, 1);
+        let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 9, &[(here.node, 1)], shards, 1);
         let config = StoreConfig {
             founders: Arc::new([description.clone()]),
             description,

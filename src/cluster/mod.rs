@@ -7,7 +7,7 @@
 //! The map does not change when replicas move. Where they are *now* is in the configuration in each shard's own log,
 //! and leaders change at any time. So for routing requests the map is only a first guess.
 //!
-//! Nor does it change when shards split. It is the *founding* map; [`PresentMap`] has the shards that exist now.
+//! Nor does it change when shards split. It is the *founding* map; [`ShardMap`] has the shards that exist now.
 
 pub mod codec;
 pub mod control;
@@ -23,7 +23,7 @@ pub mod users;
 
 pub use membership::{is_at_target, next_membership_change};
 pub use placement::{place_in_ring, place_replicas};
-pub use splits::{PresentMap, PresentShard};
+pub use splits::{PresentShard, ShardMap};
 
 use std::collections::BTreeSet;
 
@@ -52,8 +52,8 @@ pub struct ShardPlacement {
 ///
 /// It has no addresses. They may change at each start, so clients learn them when they connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterMap {
-    /// The version of the map. It is always 1; [`PresentMap::epoch`] also counts splits.
+pub struct FoundingMap {
+    /// The version of the map. It is always 1; [`ShardMap::epoch`] also counts splits.
     pub epoch: u64,
     /// Seed of the hash that assigns keys to shards. It is chosen when the cluster is created.
     pub routing_seed: u64,
@@ -63,11 +63,11 @@ pub struct ClusterMap {
     pub shards: Vec<ShardPlacement>,
 }
 
-impl ClusterMap {
+impl FoundingMap {
     /// A map for one node: `shards` equal ranges, numbered from 1, distributed over the node's stores in turn.
     #[must_use]
-    pub fn even(routing_seed: u64, node: NodeId, stores: u16, shards: u32) -> ClusterMap {
-        ClusterMap::formatted(routing_seed, &[(node, stores)], shards, 1)
+    pub fn even(routing_seed: u64, node: NodeId, stores: u16, shards: u32) -> FoundingMap {
+        FoundingMap::formatted(routing_seed, &[(node, stores)], shards, 1)
     }
 
     /// A map of `shards` equal ranges, numbered from 1. Each shard has `copies` replicas on different nodes. `nodes`
@@ -76,15 +76,15 @@ impl ClusterMap {
     /// # Panics
     /// There are fewer nodes than copies, or more shards than the limit allows.
     #[must_use]
-    pub fn formatted(routing_seed: u64, nodes: &[(NodeId, u16)], shards: u32, copies: usize) -> ClusterMap {
-        ClusterMap::formatted_at(FormatLevel::FIRST, routing_seed, nodes, shards, copies)
+    pub fn formatted(routing_seed: u64, nodes: &[(NodeId, u16)], shards: u32, copies: usize) -> FoundingMap {
+        FoundingMap::formatted_at(FormatLevel::FIRST, routing_seed, nodes, shards, copies)
     }
 
     /// The map of a cluster that was created at this format level. All nodes have to compute the same one, so what
     /// exists must not change. From level 1 on, replicas in large clusters are placed in a ring.
     ///
     /// # Panics
-    /// As [`ClusterMap::formatted`].
+    /// As [`FoundingMap::formatted`].
     #[must_use]
     pub fn formatted_at(
         level: FormatLevel,
@@ -92,7 +92,7 @@ impl ClusterMap {
         nodes: &[(NodeId, u16)],
         shards: u32,
         copies: usize,
-    ) -> ClusterMap {
+    ) -> FoundingMap {
         assert!((1..=nodes.len().min(GROUP_VOTERS_MAX)).contains(&copies), "each replica has a node of its own");
         assert!(shards > 0 && shards as usize <= SHARDS_MAX, "a cluster has shards");
         let is_ring = level > FormatLevel::FIRST && nodes.len() >= RING_NODES_MIN;
@@ -104,7 +104,7 @@ impl ClusterMap {
         let home = |(number, locations)| ShardPlacement { start: start(number), shard: ShardId(number + 1), locations };
         let meta =
             nodes.iter().take(meta_replicas).map(|&(node, _)| StoreLocation { node, store: META_STORE }).collect();
-        ClusterMap { epoch: 1, routing_seed, meta, shards: (0..).zip(locations).map(home).collect() }
+        FoundingMap { epoch: 1, routing_seed, meta, shards: (0..).zip(locations).map(home).collect() }
     }
 
     /// The position in `shards` of the shard that owns a hash.
@@ -183,11 +183,11 @@ impl ClusterMap {
         xxhash_rust::xxh3::xxh3_64(&self.encode())
     }
 
-    /// Decodes what [`ClusterMap::encode`] has written.
+    /// Decodes what [`FoundingMap::encode`] has written.
     ///
     /// # Errors
     /// Why the bytes are not a valid map.
-    pub fn decode(bytes: &[u8]) -> Result<ClusterMap, &'static str> {
+    pub fn decode(bytes: &[u8]) -> Result<FoundingMap, &'static str> {
         let mut rest = MapReader(bytes);
         let (epoch, routing_seed) = (rest.u64()?, rest.u64()?);
         let meta = rest.locations()?;
@@ -212,7 +212,7 @@ impl ClusterMap {
         if !(1..).zip(&shards).all(|(number, home)| home.shard == ShardId(number)) {
             return Err("the shards of the cluster map are not numbered in the order of their ranges");
         }
-        Ok(ClusterMap { epoch, routing_seed, meta, shards })
+        Ok(FoundingMap { epoch, routing_seed, meta, shards })
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
         for (stores, shards) in [(1, 1), (2, 2), (3, 7), (2, 64), (5, 1_000)] {
             let nodes: Vec<_> = (1..=u64::from(stores)).map(|node| (NodeId(node), stores)).collect();
             for copies in 1..=nodes.len() {
-                let map = ClusterMap::formatted(5, &nodes, shards, copies);
+                let map = FoundingMap::formatted(5, &nodes, shards, copies);
                 let mut next = 0u64;
                 for position in 0..map.shards.len() {
                     let (start, last) = map.range(position);
@@ -286,7 +286,7 @@ mod tests {
                     next = last.0.wrapping_add(1);
                 }
                 assert_eq!(next, 0, "the last range ends at the last hash");
-                assert_eq!(ClusterMap::decode(&map.encode()), Ok(map));
+                assert_eq!(FoundingMap::decode(&map.encode()), Ok(map));
             }
         }
     }
@@ -296,7 +296,7 @@ mod tests {
     fn maps_of_existing_clusters_stay_as_they_are() {
         let digest = |level, nodes: u64, shards, copies| {
             let nodes: Vec<_> = (1..=nodes).map(|node| (NodeId(node), 4)).collect();
-            ClusterMap::formatted_at(FormatLevel(level), 5, &nodes, shards, copies).digest()
+            FoundingMap::formatted_at(FormatLevel(level), 5, &nodes, shards, copies).digest()
         };
         assert_eq!(digest(0, 3, 48, 3), 9_034_261_218_466_516_481);
         assert_eq!(digest(0, 12, 192, 3), 9_691_627_012_664_225_866);
@@ -308,15 +308,15 @@ mod tests {
 
     #[test]
     fn damaged_maps_are_refused() {
-        let map = ClusterMap::formatted(5, &[(NodeId(1), 2), (NodeId(2), 2)], 3, 2);
+        let map = FoundingMap::formatted(5, &[(NodeId(1), 2), (NodeId(2), 2)], 3, 2);
         let bytes = map.encode();
         for len in 0..bytes.len() {
-            assert!(ClusterMap::decode(&bytes[..len]).is_err());
+            assert!(FoundingMap::decode(&bytes[..len]).is_err());
         }
-        let refused = |change: fn(&mut ClusterMap)| {
+        let refused = |change: fn(&mut FoundingMap)| {
             let mut changed = map.clone();
             change(&mut changed);
-            assert!(ClusterMap::decode(&changed.encode()).is_err());
+            assert!(FoundingMap::decode(&changed.encode()).is_err());
         };
         refused(|map| map.shards[0].start = KeyHash(1));
         refused(|map| map.shards.swap(1, 2));
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn a_place_knows_what_was_made_there() {
-        let map = ClusterMap::even(5, NodeId(1), 2, 4);
+        let map = FoundingMap::even(5, NodeId(1), 2, 4);
         let at = |store| {
             map.shards_created_at(StoreLocation { node: NodeId(1), store: StoreId(store) })
                 .map(|id| id.0)
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_larger_meta_shard_does_not_raise_the_replication_factor() {
         let nodes: Vec<_> = (1..=RING_NODES_MIN as u64).map(|node| (NodeId(node), 1)).collect();
-        let map = ClusterMap::formatted_at(FormatLevel::NEWEST, 0, &nodes, 18, 3);
+        let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 0, &nodes, 18, 3);
         assert_eq!((map.meta.len(), map.replication_factor()), (5, 3));
     }
 }

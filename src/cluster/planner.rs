@@ -32,7 +32,7 @@ pub use splits::{shards_max, splits_pending};
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ClusterMap;
+use super::FoundingMap;
 use super::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::cluster::{NodeState, ShardLoad};
@@ -120,7 +120,7 @@ pub struct Forecast {
 
 /// Decides what should be done now. Nothing at format level 0, where no nodes are recorded. `map` is the founding map.
 #[must_use]
-pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan {
+pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Plan {
     if state.is_empty() {
         return Plan::default();
     }
@@ -148,7 +148,7 @@ pub fn plan(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Plan
 /// What [`plan`] would do until nothing is left to do, if all nodes stay as they are. Replicas that are moving already
 /// are not counted. All splits are taken to come before the first move.
 #[must_use]
-pub fn forecast(state: &ClusterState, map: &ClusterMap, observed: &Observed) -> Forecast {
+pub fn forecast(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Forecast {
     let (mut after_splits, mut observed, balances) = (state.clone(), observed.clone(), state.settings().balance);
     if balances {
         splits::finish_splits(&mut after_splits, map, &mut observed);

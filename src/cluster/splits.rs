@@ -15,12 +15,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::ClusterMap;
+use super::FoundingMap;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, ShardId};
 use crate::types::limits::SHARDS_MAX;
 
-impl ClusterMap {
+impl FoundingMap {
     /// The lower and the upper child of a shard. `None` if the shard cannot be split: it is the meta shard, there is no
     /// such shard, or its children would own less than one [`SHARDS_MAX`]th of all hashes.
     #[must_use]
@@ -96,26 +96,26 @@ pub struct PresentShard {
 
 /// The counting shards that exist now, as far as a node knows: the founding map, and the set of shards that were split.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PresentMap {
-    founding: Arc<ClusterMap>,
+pub struct ShardMap {
+    founding: Arc<FoundingMap>,
     /// Contains the ancestors of each of its shards.
     splits: BTreeSet<ShardId>,
     /// Sorted by `start`.
     shards: Vec<PresentShard>,
 }
 
-impl PresentMap {
+impl ShardMap {
     /// The map before any split.
     #[must_use]
-    pub fn new(founding: Arc<ClusterMap>) -> PresentMap {
+    pub fn new(founding: Arc<FoundingMap>) -> ShardMap {
         let shards = founding.shards.iter().map(|home| PresentShard { start: home.start, shard: home.shard }).collect();
-        PresentMap { founding, splits: BTreeSet::new(), shards }
+        ShardMap { founding, splits: BTreeSet::new(), shards }
     }
 
     /// The map after these shards were split.
     #[must_use]
-    pub fn with_splits(founding: Arc<ClusterMap>, splits: impl IntoIterator<Item = ShardId>) -> PresentMap {
-        let mut map = PresentMap::new(founding);
+    pub fn with_splits(founding: Arc<FoundingMap>, splits: impl IntoIterator<Item = ShardId>) -> ShardMap {
+        let mut map = ShardMap::new(founding);
         map.add_splits(splits);
         map
     }
@@ -145,7 +145,7 @@ impl PresentMap {
 
     /// The founding map, which computes children, parents and ranges.
     #[must_use]
-    pub fn founding(&self) -> &Arc<ClusterMap> {
+    pub fn founding(&self) -> &Arc<FoundingMap> {
         &self.founding
     }
 
@@ -180,12 +180,12 @@ impl PresentMap {
         &self.shards
     }
 
-    /// The numbers of [`PresentMap::shards`].
+    /// The numbers of [`ShardMap::shards`].
     pub fn ids(&self) -> impl ExactSizeIterator<Item = ShardId> {
         self.shards.iter().map(|present| present.shard)
     }
 
-    /// The position in [`PresentMap::shards`] of the shard that owns a hash.
+    /// The position in [`ShardMap::shards`] of the shard that owns a hash.
     #[inline]
     #[must_use]
     pub fn position_of(&self, hash: KeyHash) -> usize {
@@ -217,8 +217,8 @@ mod tests {
     use crate::types::ids::NodeId;
     use crate::types::prng::Prng;
 
-    fn founding(shards: u32) -> Arc<ClusterMap> {
-        Arc::new(ClusterMap::even(5, NodeId(1), 3, shards))
+    fn founding(shards: u32) -> Arc<FoundingMap> {
+        Arc::new(FoundingMap::even(5, NodeId(1), 3, shards))
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn splits_end_at_the_shard_limit() {
         for (founders, shards) in [(1, 4_096), (12, 3_072), (2_048, 4_096), (2_049, 2_049)] {
-            let map = PresentMap::with_splits(founding(founders), (0..20_000).chain([u32::MAX]).map(ShardId));
+            let map = ShardMap::with_splits(founding(founders), (0..20_000).chain([u32::MAX]).map(ShardId));
             assert_eq!(map.shards().len(), shards);
             assert!(map.ids().all(|shard| map.founding().children_of(shard).is_none()));
             assert_eq!(map.founding().range_of(ShardId(u32::MAX)), None);
@@ -270,8 +270,8 @@ mod tests {
         for _ in 0..100 {
             let founding = founding(1 + prng.below(6) as u32);
             let splits: Vec<_> = (0..prng.below(12)).map(|_| ShardId(prng.below(60) as u32)).collect();
-            let map = PresentMap::with_splits(Arc::clone(&founding), splits.iter().copied());
-            let mut other = PresentMap::new(Arc::clone(&founding));
+            let map = ShardMap::with_splits(Arc::clone(&founding), splits.iter().copied());
+            let mut other = ShardMap::new(Arc::clone(&founding));
             for &shard in splits.iter().rev() {
                 other.add_splits([shard]);
             }

@@ -49,7 +49,7 @@ mod wait;
 use std::mem;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::sessions::token::SessionSecret;
@@ -93,7 +93,7 @@ pub struct GatewayConfig {
     /// The store this gateway belongs to.
     pub store: StoreId,
     /// The founding map. The gateway learns of splits by itself.
-    pub founding_map: Arc<ClusterMap>,
+    pub founding_map: Arc<FoundingMap>,
     /// Addresses at which clients reach the stores of the cluster.
     pub addresses: Vec<StoreAddress>,
     /// Key with which session tokens are computed.

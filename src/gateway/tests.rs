@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{ConnectionId, Gateway, GatewayConfig, ReplyFrame, Sharing, Unencoded};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant;
@@ -65,14 +65,14 @@ struct Subject {
 
 impl Subject {
     fn new(shards: u32) -> Subject {
-        Subject::of(ClusterMap::even(9, NodeId(1), 2, shards), 4)
+        Subject::of(FoundingMap::even(9, NodeId(1), 2, shards), 4)
     }
 
-    fn of(map: ClusterMap, top_margin: usize) -> Subject {
+    fn of(map: FoundingMap, top_margin: usize) -> Subject {
         Subject::at(NodeId(1), map, top_margin)
     }
 
-    fn at(node: NodeId, map: ClusterMap, top_margin: usize) -> Subject {
+    fn at(node: NodeId, map: FoundingMap, top_margin: usize) -> Subject {
         let map = Arc::new(map);
         let address = |store| StoreAddress { node, store: StoreId(store), address: format!("a:{store}") };
         let config = GatewayConfig {
@@ -325,7 +325,7 @@ fn writes_that_time_out_are_unknown_and_reads_unavailable() {
 #[test]
 fn a_silent_leader_is_given_up() {
     let nodes: Vec<_> = (1..=4).map(|node| (NodeId(node), 1)).collect();
-    let map = ClusterMap::formatted(9, &nodes, 1, 3);
+    let map = FoundingMap::formatted(9, &nodes, 1, 3);
     let without = nodes.iter().find(|(node, _)| map.locations_of(ShardId(1)).iter().all(|place| place.node != *node));
     let mut subject = Subject::at(without.expect("four nodes, three copies").0, map, 4).greet();
     let asked = |subject: &mut Subject, at| {
@@ -347,7 +347,7 @@ fn a_silent_leader_is_given_up() {
 #[test]
 fn a_replica_on_this_node_is_asked_about_a_silent_leader() {
     let nodes: Vec<_> = (1..=3).map(|node| (NodeId(node), 1)).collect();
-    let map = ClusterMap::formatted(9, &nodes, 1, 3);
+    let map = FoundingMap::formatted(9, &nodes, 1, 3);
     let hung = map.locations_of(ShardId(1))[0];
     let here = nodes.iter().find(|(node, _)| *node != hung.node).expect("three nodes").0;
     let mut subject = Subject::at(here, map, 3).greet();
@@ -550,7 +550,7 @@ fn a_connection_may_have_opened_a_limited_number_of_sessions() {
 #[test]
 fn parts_are_sent_to_new_leaders_at_once_however_many_there_are() {
     let nodes = [1, 2].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(ClusterMap::formatted(9, &nodes, 20, 2), 4).greet();
+    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 20, 2), 4).greet();
     subject.increment(1, &keys(200));
     let (_, parts) = subject.output();
     assert_eq!(parts.len(), 20);
@@ -565,7 +565,7 @@ fn parts_are_sent_to_new_leaders_at_once_however_many_there_are() {
 #[test]
 fn the_format_level_does_not_rise_without_a_node_that_has_no_address() {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(ClusterMap::formatted(9, &nodes, 3, 3), 4).greet();
+    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 3, 3), 4).greet();
     subject.send(|encoder, out| encoder.finalize(out, 1));
     let asked: Vec<NodeId> = subject.gateway.take_output().parts.iter().map(|(to, _)| to.node).collect();
     assert_eq!(asked, [1, 2, 3].map(NodeId));
@@ -575,7 +575,7 @@ fn the_format_level_does_not_rise_without_a_node_that_has_no_address() {
 #[test]
 fn the_second_round_of_a_top_k_has_a_ticket_for_each_shard() {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(ClusterMap::formatted(9, &nodes, 3, 1), 0).greet();
+    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 3, 1), 0).greet();
     subject.send(|encoder, out| encoder.top_k(out, 1, 6, ReadConsistency::Linearizable));
     let (mut replies, mut parts) = subject.output();
     let mut most = 0;
@@ -616,7 +616,7 @@ fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
 /// The first round was sent twice, as after a change of the leader, and both are answered.
 #[test]
 fn a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second() {
-    let mut subject = Subject::of(ClusterMap::even(9, NodeId(1), 1, 2), 0).greet();
+    let mut subject = Subject::of(FoundingMap::even(9, NodeId(1), 1, 2), 0).greet();
     subject.send(|encoder, out| encoder.top_k(out, 1, 4, ReadConsistency::Linearizable));
     let first = subject.output().1;
     subject.gateway.answer(top_answer(&first[0], 1_000));
@@ -863,7 +863,7 @@ fn the_scans_of_a_connection_are_cancelled_when_it_ends() {
 #[test]
 fn a_scan_is_cancelled_where_it_is_even_if_another_replica_leads_now() {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(ClusterMap::formatted(9, &nodes, 1, 3), 4).greet();
+    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 1, 3), 4).greet();
     let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
     let shard = ShardId(1);
     subject.send(|encoder, out| encoder.scan(out, 1, &ScanRequest { shard, scan: 1, piece: 0, cursor: 0 }, &[]));

@@ -24,7 +24,7 @@ mod read;
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::sessions::secrets::Secrets;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
 use crate::types::limits::WAL_SEGMENTS_MIN;
@@ -93,14 +93,14 @@ pub struct Node {
 impl Node {
     /// The cluster map that the cluster was formatted with.
     #[must_use]
-    pub fn cluster_map(&self) -> Arc<ClusterMap> {
+    pub fn cluster_map(&self) -> Arc<FoundingMap> {
         let Shape { stores, shards, .. } = self.shape;
         let nodes: Vec<(NodeId, u16)> = self.nodes.iter().map(|member| (member.node, member.stores)).collect();
         Arc::new(match nodes.is_empty() {
-            true => ClusterMap::even(self.routing_seed, self.node, stores, shards),
+            true => FoundingMap::even(self.routing_seed, self.node, stores, shards),
             false => {
                 let copies = usize::from(self.copies);
-                ClusterMap::formatted_at(self.founding_level, self.routing_seed, &nodes, shards, copies)
+                FoundingMap::formatted_at(self.founding_level, self.routing_seed, &nodes, shards, copies)
             }
         })
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::gateway::GatewayMessage;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
@@ -63,7 +63,7 @@ pub struct Driver {
     /// The node and store where the replicas here are located.
     pub here: StoreLocation,
     /// The map with which the cluster was created. It gives the ancestors of each shard.
-    pub founding_map: Arc<ClusterMap>,
+    pub founding_map: Arc<FoundingMap>,
     /// The clock that all stores share.
     pub clock: Clock,
     /// The phase of the whole server.

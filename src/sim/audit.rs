@@ -13,7 +13,7 @@ pub use super::workload::{ClientRequest, Workload};
 use super::workload::{CountersAsked, reply_of};
 use crate::client::ClientError;
 use crate::client::core::Answer;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::raft::configuration::SPLIT;
 use crate::store::command::{self, Command};
 use crate::types::ids::{EntryId, Index, Micros, ShardId, Term};
@@ -100,12 +100,12 @@ fn committed_entries(stores: &[Vec<Record>]) -> Result<Vec<Record>, String> {
 }
 
 /// The map in the meta shard's log.
-fn founding_map(committed: &[Record]) -> Result<ClusterMap, String> {
+fn founding_map(committed: &[Record]) -> Result<FoundingMap, String> {
     let map = committed.iter().find_map(|record| match record {
         Record::Entry { payload, .. } if let Ok(Command::Map(encoded)) = command::decode(payload) => Some(encoded),
         _ => None,
     });
-    Ok(ClusterMap::decode(map.ok_or("the logs lack the cluster map")?)?)
+    Ok(FoundingMap::decode(map.ok_or("the logs lack the cluster map")?)?)
 }
 
 /// The logs of a store: one for each replica that it has had. A replica that is added starts with an empty log, and its

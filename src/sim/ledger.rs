@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::lineage::is_split_entry;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::raft::configuration::Configuration;
 use crate::types::ids::{EntryId, Index, ShardId};
 use crate::wal::{GroupState, Record};
@@ -18,14 +18,14 @@ use crate::wal::{GroupState, Record};
 /// By shard: the entries from index 1 on.
 #[derive(Debug)]
 pub(super) struct Ledger {
-    map: Arc<ClusterMap>,
+    map: Arc<FoundingMap>,
     logs: BTreeMap<ShardId, Vec<Record>>,
     /// The last entry of each shard that was split.
     splits: BTreeMap<ShardId, EntryId>,
 }
 
 impl Ledger {
-    pub(super) fn new(map: Arc<ClusterMap>) -> Ledger {
+    pub(super) fn new(map: Arc<FoundingMap>) -> Ledger {
         Ledger { map, logs: BTreeMap::new(), splits: BTreeMap::new() }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::store::command::{self, Command};
 use crate::types::ids::{KeyHash, NamespaceId, ShardId};
 use crate::wal::Record;
@@ -16,14 +16,14 @@ pub(super) fn is_split_entry(record: &Record) -> bool {
 }
 
 /// Whether a key is in the range of a shard.
-pub(super) fn owns(map: &ClusterMap, shard: ShardId, namespace: NamespaceId, key: &[u8]) -> bool {
+pub(super) fn owns(map: &FoundingMap, shard: ShardId, namespace: NamespaceId, key: &[u8]) -> bool {
     let hash = KeyHash::of(namespace.routing_seed(map.routing_seed), key);
     map.range_of(shard).is_some_and(|(first, last)| (first..=last).contains(&hash))
 }
 
 /// The values of a shard, of its ancestors, and of its descendants.
 pub(super) fn of_relatives<'a, T>(
-    map: &'a ClusterMap,
+    map: &'a FoundingMap,
     shard: ShardId,
     values: &'a BTreeMap<ShardId, T>,
 ) -> impl Iterator<Item = &'a T> {
@@ -33,7 +33,7 @@ pub(super) fn of_relatives<'a, T>(
 }
 
 /// Checks that each hash belongs to exactly one of these shards.
-pub(super) fn check_cover(map: &ClusterMap, shards: impl Iterator<Item = ShardId>) -> Result<(), String> {
+pub(super) fn check_cover(map: &FoundingMap, shards: impl Iterator<Item = ShardId>) -> Result<(), String> {
     let shards: Vec<ShardId> = shards.collect();
     let mut ranges: Vec<_> = shards.iter().filter_map(|shard| map.range_of(*shard)).collect();
     ranges.sort_unstable();
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn a_shard_is_covered_by_itself_or_by_both_children() {
-        let map = ClusterMap::even(0, NodeId(1), 1, 2);
+        let map = FoundingMap::even(0, NodeId(1), 1, 2);
         let covers = |shards: &[u32]| check_cover(&map, shards.iter().copied().map(ShardId)).is_ok();
         assert!(covers(&[1, 2]) && covers(&[2, 4, 3]) && covers(&[3, 9, 10, 2]));
         assert!(!covers(&[3, 2]) && !covers(&[1, 3, 4, 2]) && !covers(&[1]) && !covers(&[1, 2, 2]));

@@ -39,7 +39,7 @@ use super::recent::ShardWindow;
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
 use super::workload::{ClientRequest, CountersAsked};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, Sequence, SessionId, ShardId};
 use crate::types::keys::PackedKeys;
@@ -219,7 +219,7 @@ impl Model {
     }
 
     /// A local read must have everything that any client had seen before the age that the read reports.
-    fn check_age(&self, map: &ClusterMap, op: &ModelRequest) -> Result<(), String> {
+    fn check_age(&self, map: &FoundingMap, op: &ModelRequest) -> Result<(), String> {
         let Some(reply) = &op.reply else { return Ok(()) };
         let (parts, age_micros) = match (&op.ask, reply) {
             (ClientRequest::Get { local: true, .. }, Reply::Get(reply)) => (&reply.parts, reply.age_micros),
@@ -365,7 +365,7 @@ impl Model {
     }
 
     /// Checks every answer so far against the records that recovery found in all stores.
-    pub(super) fn check(&mut self, map: &ClusterMap, records: &[Record]) -> Result<(), String> {
+    pub(super) fn check(&mut self, map: &FoundingMap, records: &[Record]) -> Result<(), String> {
         let found = replay_logs(map, records)?;
         for (shard, before) in &self.found {
             let now = found.get(shard).map_or(&[][..], |replay| &replay.entries[..]);
@@ -472,7 +472,7 @@ impl Model {
 
     fn check_shard(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         (shard, replay): (ShardId, &Replay),
         found: &BTreeMap<ShardId, Replay>,
         totals: &mut TopTotals,
@@ -551,7 +551,7 @@ impl Model {
     /// Checks a read against a table of one shard. `windows` are the shard's answers about that table in this state.
     fn check_read(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         op: &ModelRequest,
         (shard, table): (ShardId, &ModelTable<'_>),
         windows: &[&ShardWindow],
@@ -605,7 +605,7 @@ fn check_totals(op: &ModelRequest, totals: &TopTotals) -> Result<(), String> {
 }
 
 /// A shard applies only increments of keys in its range.
-fn check_owner(map: &ClusterMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
+fn check_owner(map: &FoundingMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
     let mut applied = replay.own_changes().filter_map(LoggedChange::applied);
     match applied.find(|item| !owns(map, shard, item.table.0, &item.key)) {
         Some(item) => Err(format!("shard {shard} has applied an increment of another shard: {item:?}")),
@@ -668,7 +668,7 @@ fn is_local(ask: &ClientRequest) -> bool {
 }
 
 /// A linearizable read must see what was acknowledged before it.
-fn check_freshness(map: &ClusterMap, op: &ModelRequest, shard: ShardId, index: Index) -> Result<(), String> {
+fn check_freshness(map: &FoundingMap, op: &ModelRequest, shard: ShardId, index: Index) -> Result<(), String> {
     if !is_local(&op.ask) && of_relatives(map, shard, &op.acked_up_to).any(|acked_up_to| index < acked_up_to.0) {
         return Err(format!("shard {shard}: a read at {index} does not see what was acknowledged before it"));
     }
@@ -701,7 +701,7 @@ fn check_top(k: usize, reply: &TopKReply, shard: ShardId, state: &BTreeMap<&[u8]
 
 /// `origin` is the split entry of the shard's parent.
 fn check_increments(
-    map: &ClusterMap,
+    map: &FoundingMap,
     op: &ModelRequest,
     (shard, origin): (ShardId, Index),
     outcomes: &BTreeMap<LogPosition, (&AppliedIncrement, KeyOutcome)>,

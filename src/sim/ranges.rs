@@ -9,7 +9,7 @@ use super::model::ModelTable;
 use super::replay::{LoggedChange, Replay};
 use super::tables::TableKey;
 use crate::backup::Row;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::event_ids::IdKey;
 use crate::types::ids::{Index, KeyHash, Revision, ShardId};
 use crate::wire::calls::backups::{RangeReply, ReadRange};
@@ -31,7 +31,7 @@ impl RangeAnswer {
     /// Each key must have the ids that it had after the reply's entry. Only a later entry of the `logs` may have removed some.
     pub(super) fn check_ids(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         ids: &ModelIds<'_>,
         logs: &BTreeMap<ShardId, Replay>,
     ) -> Result<(), String> {
@@ -65,7 +65,7 @@ impl RangeAnswer {
     /// table that has keys.
     pub(super) fn check(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         ModelTable { counts, deadlines, .. }: &ModelTable<'_>,
         cleared: Revision,
         next_table: Option<TableKey>,

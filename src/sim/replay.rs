@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::deadlines::fingerprint;
 use super::events::LoggedEvent;
 use super::tables::{ReplayTables, TableKey};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
 use crate::sessions::ended::SessionRange;
@@ -150,7 +150,7 @@ impl Replay {
     }
 
     /// The beginning of a child. The split entry has this index.
-    fn child(&self, map: &ClusterMap, shard: ShardId, index: Index) -> Replay {
+    fn child(&self, map: &FoundingMap, shard: ShardId, index: Index) -> Replay {
         let mut child = Replay { origin: index, repeats: 0, expired: 0, ..self.clone() };
         child.entries.push((index, vec![LoggedChange::Divided(shard)]));
         if map.is_upper_child(shard) {
@@ -285,19 +285,19 @@ impl Replay {
 ///
 /// # Errors
 /// An entry cannot be read, or the meta shard's log breaks a rule.
-pub(super) fn replay_logs(map: &ClusterMap, records: &[Record]) -> Result<BTreeMap<ShardId, Replay>, String> {
+pub(super) fn replay_logs(map: &FoundingMap, records: &[Record]) -> Result<BTreeMap<ShardId, Replay>, String> {
     let (found, meta) = replay_entries(map, records)?;
     meta.check()?;
     Ok(found)
 }
 
 /// Replays entries of one counting shard and of its ancestors. They may end before the shard begins.
-pub(super) fn replay_shard(map: &ClusterMap, shard: ShardId, entries: &[Record]) -> Result<Replay, String> {
+pub(super) fn replay_shard(map: &FoundingMap, shard: ShardId, entries: &[Record]) -> Result<Replay, String> {
     let (mut found, _) = replay_entries(map, entries)?;
     Ok(std::iter::once(shard).chain(map.ancestors_of(shard)).find_map(|one| found.remove(&one)).unwrap_or_default())
 }
 
-fn replay_entries(map: &ClusterMap, records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, ReplayMeta), String> {
+fn replay_entries(map: &FoundingMap, records: &[Record]) -> Result<(BTreeMap<ShardId, Replay>, ReplayMeta), String> {
     let mut found: BTreeMap<ShardId, Replay> = BTreeMap::new();
     let mut meta = ReplayMeta::default();
     for record in records {

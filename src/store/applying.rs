@@ -135,7 +135,7 @@ impl Store {
             return;
         }
         if lacked_map && replica.machine.contradicts(&self.config.founding_map) {
-            return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
+            return self.wal.poison(OpenError::FoundingMapMismatch.to_string());
         }
 
         // Sessions, sweeps and replica checks wait for certain entries.

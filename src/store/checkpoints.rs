@@ -283,7 +283,7 @@ impl Store {
         let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
         self.memory.free_later(std::mem::replace(&mut replica.machine, machine));
         if replica.machine.contradicts(&self.config.founding_map) {
-            return self.wal.poison(OpenError::ClusterMapMismatch.to_string());
+            return self.wal.poison(OpenError::FoundingMapMismatch.to_string());
         }
         replica.checks.is_quarantined |= replica.has_diverged(replica.group.replica());
         // They read the state that is gone.

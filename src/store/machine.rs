@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::DecodeError;
 use crate::cluster::state::{ChangeError, ClusterState};
 use crate::counters::{CountersConfig, HashSecret, IncrementOutcome, Pool};
@@ -111,7 +111,7 @@ impl StateMachine {
     /// The settings of a shard's counters. `map` is the founding map.
     pub(super) fn setup(
         (first, last): (KeyHash, KeyHash),
-        map: &ClusterMap,
+        map: &FoundingMap,
         secret: HashSecret,
         page_keys_max: usize,
         pool: &Pool,
@@ -139,18 +139,18 @@ impl StateMachine {
 
     /// Divides the consistent state of a shard that splits at this entry: the lower child's half, and the upper one's.
     /// `None` if the shard can have no children.
-    pub(super) fn divide(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
+    pub(super) fn divide(self, map: &FoundingMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
         self.divide_by(map, shard, |state, upper_first| state.divide(split, upper_first))
     }
 
     /// Like [`StateMachine::divide`], but the halves become consistent only in later steps.
-    pub(super) fn begin_division(self, map: &ClusterMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
+    pub(super) fn begin_division(self, map: &FoundingMap, shard: ShardId, split: EntryId) -> Option<[StateMachine; 2]> {
         self.divide_by(map, shard, |state, upper_first| state.begin_division(split, upper_first))
     }
 
     fn divide_by(
         self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         shard: ShardId,
         divide: impl FnOnce(CountingShard, KeyHash) -> [CountingShard; 2],
     ) -> Option<[StateMachine; 2]> {
@@ -222,7 +222,7 @@ impl StateMachine {
     }
 
     /// Whether the meta shard's log has another founding map than this one.
-    pub(super) fn contradicts(&self, founding_map: &ClusterMap) -> bool {
+    pub(super) fn contradicts(&self, founding_map: &FoundingMap) -> bool {
         self.meta().and_then(|meta| meta.map.as_ref()).is_some_and(|logged| logged != founding_map)
     }
 }

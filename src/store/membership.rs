@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{ClusterMap, next_membership_change};
+use crate::cluster::{FoundingMap, next_membership_change};
 use crate::mutant::mutant;
 use crate::raft::configuration::Change;
 use crate::store::health::followers::Followers;
@@ -36,7 +36,7 @@ impl Membership {
 
     /// The store that should lead a shard: the first one of its placement. If the shard was never placed, it is the first
     /// one in the cluster map. `None` if the group follows a placement that is not known here.
-    pub(super) fn preferred_leader(&self, map: &ClusterMap, replica: &Replica) -> Option<StoreLocation> {
+    pub(super) fn preferred_leader(&self, map: &FoundingMap, replica: &Replica) -> Option<StoreLocation> {
         let followed = replica.group.current_configuration().placement();
         let preferred = match self.placements.get(&replica.shard) {
             Some(placement) if placement.revision >= followed => placement.locations.first(),

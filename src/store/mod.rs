@@ -91,7 +91,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
 use crate::mutant::mutant;
@@ -152,8 +152,8 @@ pub struct StoreConfig {
     /// This store.
     pub store: StoreId,
     /// The map with which the cluster was created: the shards, their hash ranges, and the stores of their first
-    /// replicas. The meta shard is in store 0. A running store reads the present map from its `ClusterView`.
-    pub founding_map: Arc<ClusterMap>,
+    /// replicas. The meta shard is in store 0. A running store reads the shard map from its `ClusterView`.
+    pub founding_map: Arc<FoundingMap>,
     /// All stores of the cluster, ascending, as far as that is known without `cluster_state`.
     pub stores: Arc<[StoreLocation]>,
     /// The nodes that the cluster was created with.
@@ -238,7 +238,7 @@ pub enum OpenError {
     Checkpoints(DiskError),
     /// The cluster map in the log is not the configured one.
     #[error("the cluster map in the log differs from the one in node.toml; restore the right node.toml")]
-    ClusterMapMismatch,
+    FoundingMapMismatch,
 }
 
 impl OpenError {
@@ -250,7 +250,7 @@ impl OpenError {
             OpenError::Log(error) => error.is_damage(),
             OpenError::NoCheckpoint(.., rejected) => !rejected.is_empty() && rejected.iter().all(|one| one.is_damage),
             OpenError::UnexpectedShard(_) | OpenError::LogTooShort(..) | OpenError::LogMissing => false,
-            OpenError::Checkpoints(_) | OpenError::ClusterMapMismatch => false,
+            OpenError::Checkpoints(_) | OpenError::FoundingMapMismatch => false,
         }
     }
 }

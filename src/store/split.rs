@@ -28,7 +28,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::counters::Counters;
 use crate::mutant::mutant;
@@ -145,7 +145,7 @@ impl Splits {
     /// A parent that no start would read: each of its children has a checkpoint, or has left this store.
     fn unneeded_parent(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         replicas: &[Replica],
         scheduler: &CheckpointScheduler,
     ) -> Option<(ShardId, ReplicaId)> {

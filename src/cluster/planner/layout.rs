@@ -10,7 +10,7 @@ use super::{
     RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX, meta_nodes,
     meta_replicas, slow_move_micros,
 };
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::cluster::{MemberLoad, NodeState, ShardLoad};
@@ -173,7 +173,7 @@ struct Candidate {
 
 impl Layout {
     /// Builds the tables. In a forecast, replicas that are being moved have arrived.
-    pub(super) fn new(state: &ClusterState, map: &ClusterMap, observed: &Observed, is_forecast: bool) -> Layout {
+    pub(super) fn new(state: &ClusterState, map: &FoundingMap, observed: &Observed, is_forecast: bool) -> Layout {
         let settings = state.settings();
         let mut layout = Layout {
             nodes: Vec::new(),

@@ -7,7 +7,7 @@
 use super::Observed;
 use super::layout::{Health, Layout, ReplicaEntry};
 use super::problems::Problem;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::mutant::mutant;
 use crate::types::cluster::{NodeState, ShardLoad};
@@ -21,19 +21,19 @@ pub(super) const SLOW_SPLIT_MICROS: u64 = 30_000_000;
 
 /// The highest number of shards that splits can give a cluster.
 #[must_use]
-pub fn shards_max(map: &ClusterMap) -> usize {
+pub fn shards_max(map: &FoundingMap) -> usize {
     map.shards.len() << (SHARDS_MAX / map.shards.len()).ilog2()
 }
 
 /// The number of splits that are still wanted.
 #[must_use]
-pub fn splits_pending(state: &ClusterState, map: &ClusterMap) -> u32 {
+pub fn splits_pending(state: &ClusterState, map: &FoundingMap) -> u32 {
     let wanted = map.shards.len() << target_depth(state, map);
     wanted.saturating_sub(map.shards.len() + state.splits().len()) as u32
 }
 
 /// How often each founding shard should be halved.
-fn target_depth(state: &ClusterState, map: &ClusterMap) -> u32 {
+fn target_depth(state: &ClusterState, map: &FoundingMap) -> u32 {
     if state.level() < FormatLevel::SPLITS {
         return 0;
     }
@@ -55,7 +55,7 @@ fn target_depth(state: &ClusterState, map: &ClusterMap) -> u32 {
 impl Layout {
     /// Chooses the shards to split now: the widest first, and one at a time in each store. Returns whether balancing has
     /// to wait for them.
-    pub(super) fn split_shards(&mut self, state: &ClusterState, map: &ClusterMap, observed: &Observed) -> bool {
+    pub(super) fn split_shards(&mut self, state: &ClusterState, map: &FoundingMap, observed: &Observed) -> bool {
         let depth = target_depth(state, map);
         let is_due = |shard: &usize| map.depth_of(self.shards[*shard].id) < depth && self.may_split(*shard);
         let mut due: Vec<usize> = (1..self.shards.len()).filter(is_due).collect();
@@ -89,7 +89,7 @@ impl Layout {
 }
 
 /// For a forecast: carries out all pending splits. Each child gets half of the bytes.
-pub(super) fn finish_splits(state: &mut ClusterState, map: &ClusterMap, observed: &mut Observed) {
+pub(super) fn finish_splits(state: &mut ClusterState, map: &FoundingMap, observed: &mut Observed) {
     let depth = target_depth(state, map);
     // Parents have lower numbers than their children.
     for parent in (1..).map(ShardId).take_while(|shard| map.depth_of(*shard) < depth) {

@@ -43,7 +43,7 @@ impl Group {
 
 struct World {
     state: ClusterState,
-    map: ClusterMap,
+    map: FoundingMap,
     /// How long each node has been down; 0: it runs.
     silent_micros: BTreeMap<NodeId, u64>,
     groups: BTreeMap<ShardId, Group>,
@@ -83,7 +83,7 @@ fn description(node: u64, shape: Shape) -> NodeDescription {
 impl World {
     fn new(seed: u64, nodes: u64, shape: Shape, shards: u32, copies: u8, bytes: u64) -> World {
         let ids: Vec<_> = (1..=nodes).map(|node| (NodeId(node), shape.stores)).collect();
-        let map = ClusterMap::formatted_at(FormatLevel(1), 1, &ids, shards, usize::from(copies));
+        let map = FoundingMap::formatted_at(FormatLevel(1), 1, &ids, shards, usize::from(copies));
         let mut state = ClusterState::default();
         let founders = (1..=nodes).map(|node| description(node, shape)).collect();
         state.apply(&ClusterCommand::Found(founders, copies)).expect("founded");

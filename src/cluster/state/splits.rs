@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{ChangeError, ClusterState};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant::mutant;
 use crate::types::ids::{EntryId, FormatLevel, ShardId};
 use crate::types::limits::SHARDS_MAX;
@@ -20,21 +20,21 @@ impl ClusterState {
     }
 
     /// The counting shards that exist in this state, ascending by number. So the widest are first.
-    pub fn shards<'a>(&'a self, founding: &'a ClusterMap) -> impl Iterator<Item = ShardId> + 'a {
+    pub fn shards<'a>(&'a self, founding: &'a FoundingMap) -> impl Iterator<Item = ShardId> + 'a {
         let children = self.splits.keys().filter_map(|parent| founding.children_of(*parent)).flatten();
         founding.shards.iter().map(|home| home.shard).chain(children).filter(|shard| !self.splits.contains_key(shard))
     }
 
     /// Whether a shard is the meta shard or one of [`ClusterState::shards`].
     #[must_use]
-    pub fn has_shard(&self, founding: &ClusterMap, shard: ShardId) -> bool {
+    pub fn has_shard(&self, founding: &FoundingMap, shard: ShardId) -> bool {
         !self.splits.contains_key(&shard)
             && founding.parent_of(shard).is_none_or(|parent| self.splits.contains_key(&parent))
     }
 
     /// Where the replicas of a shard should be: at its placement, or else where its founding ancestor was created.
     #[must_use]
-    pub fn locations_of<'a>(&'a self, founding: &'a ClusterMap, shard: ShardId) -> &'a [StoreLocation] {
+    pub fn locations_of<'a>(&'a self, founding: &'a FoundingMap, shard: ShardId) -> &'a [StoreLocation] {
         self.placement(shard).map_or_else(|| founding.locations_of(shard), |placement| &placement.locations)
     }
 

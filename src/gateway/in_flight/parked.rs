@@ -2,7 +2,7 @@
 //! Nothing of them has been sent, so a refusal is definite.
 
 use super::{InFlight, OVERLOADED};
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::gateway::connections::Envelope;
 use crate::gateway::timing::Timing;
 use crate::gateway::wait::Wait;
@@ -155,7 +155,7 @@ impl InFlight {
     }
 
     /// Removes the writes that have waited too long, and looks for shards that hold up the queue.
-    pub(crate) fn expire_writes(&mut self, now: Micros, timing: Timing, map: &PresentMap) -> Vec<Unparked> {
+    pub(crate) fn expire_writes(&mut self, now: Micros, timing: Timing, map: &ShardMap) -> Vec<Unparked> {
         let Some(expired) = self.throttle.check(now) else { return Vec::new() };
         self.find_stalled_shards(now, timing, map);
         expired.into_iter().map(|write| self.unpark(write, Some((ErrorCode::Overloaded, OVERLOADED)))).collect()

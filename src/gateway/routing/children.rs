@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use super::SECOND_ROUND_PART;
 use super::key_order::KeyParts;
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::mutant::mutant;
 use crate::store::command::IncrementPart;
 use crate::store::part::{PartBody, PartRequest, Ticket};
@@ -36,7 +36,7 @@ type Shares = Vec<(ShardId, Vec<u32>)>;
 /// The parts that replace a part. It comes from another node, so it may not be the one that was sent: that says
 /// nothing about its outcome, and is `Unknown`.
 pub(crate) fn parts_for_children(
-    map: &PresentMap,
+    map: &ShardMap,
     part: PartRequest,
     reply: Option<KeyParts<'_>>,
 ) -> Result<Vec<PartRequest>, ErrorCode> {
@@ -72,7 +72,7 @@ pub(crate) fn parts_for_children(
 }
 
 fn divide_increments(
-    map: &PresentMap,
+    map: &ShardMap,
     reply: Option<KeyParts<'_>>,
     ticket: Ticket,
     body: &PartBody,
@@ -89,7 +89,7 @@ fn divide_increments(
 }
 
 fn divide_gets(
-    map: &PresentMap,
+    map: &ShardMap,
     reply: Option<KeyParts<'_>>,
     ticket: Ticket,
     body: PartBody,
@@ -103,7 +103,7 @@ fn divide_gets(
     })
 }
 
-fn shares<'a>(map: &PresentMap, namespace: NamespaceId, keys: impl Iterator<Item = &'a [u8]>) -> Shares {
+fn shares<'a>(map: &ShardMap, namespace: NamespaceId, keys: impl Iterator<Item = &'a [u8]>) -> Shares {
     let namespace = if mutant!("keys-divided-by-the-default-seed") { NamespaceId::DEFAULT } else { namespace };
     let seed = namespace.routing_seed(map.founding().routing_seed);
     let mut shares = BTreeMap::<ShardId, Vec<u32>>::new();

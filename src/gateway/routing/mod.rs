@@ -12,7 +12,7 @@ pub(crate) mod split;
 use std::mem;
 
 use super::neighbours::Neighbours;
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::ids::{Index, Micros, NamespaceId, ShardId};
 use crate::types::location::StoreLocation;
@@ -88,7 +88,7 @@ impl PartSender<'_> {
         self.router.parts.len() - self.first
     }
 
-    pub(crate) fn map(&self) -> &PresentMap {
+    pub(crate) fn map(&self) -> &ShardMap {
         self.router.routes.map()
     }
 

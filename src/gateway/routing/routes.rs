@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{ClusterMap, PresentMap, PresentShard};
+use crate::cluster::{FoundingMap, PresentShard, ShardMap};
 use crate::types::ids::{Micros, NodeId, ShardId};
 use crate::types::limits::{GROUP_MEMBERS_MAX, LEADER_SILENCE_MICROS_MAX, LEADER_WAIT_MICROS_MAX};
 use crate::types::location::{ShardRange, StoreLocation};
@@ -20,7 +20,7 @@ const SEARCH_AFTER_MICROS: u64 = LEADER_WAIT_MICROS_MAX / 2;
 pub(crate) struct Routes {
     /// The gateway's own store.
     pub(crate) here: StoreLocation,
-    map: PresentMap,
+    map: ShardMap,
     /// Every store of the cluster.
     pub(crate) all_stores: Vec<StoreLocation>,
     /// Whether the controller answers lookups.
@@ -71,7 +71,7 @@ struct ShardRoute {
 
 impl Routes {
     /// Routes from the founding map.
-    pub(crate) fn new(map: &Arc<ClusterMap>, all_stores: Vec<StoreLocation>, here: StoreLocation) -> Routes {
+    pub(crate) fn new(map: &Arc<FoundingMap>, all_stores: Vec<StoreLocation>, here: StoreLocation) -> Routes {
         let mut shards = ShardRoutes::default();
         for shard in map.shards.iter().map(|home| home.shard).chain([ShardId::META]) {
             let members = map.locations_of(shard);
@@ -79,7 +79,7 @@ impl Routes {
         }
         Routes {
             here,
-            map: PresentMap::new(Arc::clone(map)),
+            map: ShardMap::new(Arc::clone(map)),
             all_stores,
             has_lookups: false,
             transit_micros: 0,
@@ -88,8 +88,8 @@ impl Routes {
         }
     }
 
-    /// The present map: which shards exist, and which hashes they own.
-    pub(crate) fn map(&self) -> &PresentMap {
+    /// The shard map: which shards exist, and which hashes they own.
+    pub(crate) fn map(&self) -> &ShardMap {
         &self.map
     }
 

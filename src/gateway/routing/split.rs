@@ -1,7 +1,7 @@
 //! Splits the keys of a request by shard.
 
 use super::key_order::PartEnds;
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::limits::SHARDS_MAX;
@@ -32,7 +32,7 @@ const _: () = assert!(SHARDS_MAX < NO_PART as usize);
 
 impl Split {
     /// Assigns each key of a namespace to a part.
-    pub(crate) fn keys(&mut self, map: &PresentMap, namespace: NamespaceId, keys: &Keys<'_>) {
+    pub(crate) fn keys(&mut self, map: &ShardMap, namespace: NamespaceId, keys: &Keys<'_>) {
         self.part_of_shard.resize(map.shards().len(), NO_PART);
         for SplitPart { position, .. } in self.parts.drain(..) {
             self.part_of_shard[position] = NO_PART;

@@ -32,7 +32,7 @@ impl Cluster {
         state.raise_level(FormatLevel::NEWEST);
         state.apply(&ClusterCommand::Found((1..=NODES).map(node).collect(), 3)).expect("founded");
         let founders = [1, 2, 3].map(|node| (NodeId(node), 8));
-        let mut subject = Subject::of(ClusterMap::formatted(9, &founders, SHARDS, 3), 4).greet();
+        let mut subject = Subject::of(FoundingMap::formatted(9, &founders, SHARDS, 3), 4).greet();
         subject.gateway.cluster_changed(&Arc::new(state));
         Cluster { subject, has_controller, contacted: BTreeSet::new(), lookups: Vec::new() }
     }

@@ -11,7 +11,7 @@ const UNREACHABLE: PartAnswer = PartAnswer::Refused { code: ErrorCode::Unavailab
 /// Finalizes without node 3, whose answers depend on the time. Returns the reply, and when it came.
 fn finalize(third: impl Fn(Micros) -> Option<PartAnswer>) -> (FinalizeReply, Micros) {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(ClusterMap::formatted(9, &nodes, 3, 3), 4).greet();
+    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 3, 3), 4).greet();
     subject.send(|encoder, out| encoder.finalize_without(out, 1, &[NodeId(3)]));
     let mut unanswered = Vec::new();
     while subject.gateway.in_flight() > 0 {

@@ -25,7 +25,7 @@ impl Node {
         let addresses = [HERE, THERE].into_iter().flat_map(|node| (0..stores).map(move |store| address(node, store)));
         let addresses: Vec<StoreAddress> = addresses.collect();
         let gateway = |store| {
-            let mut subject = Subject::of(ClusterMap::even(9, THERE, stores, stores.into()), 4);
+            let mut subject = Subject::of(FoundingMap::even(9, THERE, stores, stores.into()), 4);
             let config = subject.gateway.view.config.clone();
             let config = GatewayConfig { store: StoreId(store), addresses: addresses.clone(), ..config };
             subject.gateway = Gateway::new(config, Micros(0));

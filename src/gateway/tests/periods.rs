@@ -23,8 +23,8 @@ struct Node {
     cluster: ClusterHost,
 }
 
-fn map() -> ClusterMap {
-    ClusterMap::even(9, NodeId(1), 1, 4)
+fn map() -> FoundingMap {
+    FoundingMap::even(9, NodeId(1), 1, 4)
 }
 
 impl Node {

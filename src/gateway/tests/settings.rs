@@ -25,8 +25,8 @@ struct Server {
     at: Option<u64>,
 }
 
-fn map() -> ClusterMap {
-    ClusterMap::even(9, NodeId(1), 1, 4)
+fn map() -> FoundingMap {
+    FoundingMap::even(9, NodeId(1), 1, 4)
 }
 
 fn gateways() -> [Subject; 2] {

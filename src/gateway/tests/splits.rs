@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::gateway::tests::*;
 use crate::types::ids::EntryId;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Operations, Outcome, Verdict};
@@ -20,7 +20,7 @@ fn packed(keys: &[String]) -> PackedKeys {
 }
 
 /// A cluster state with one namespace, in which these shards were split.
-fn state(map: &ClusterMap, splits: &[u32]) -> Arc<ClusterState> {
+fn state(map: &FoundingMap, splits: &[u32]) -> Arc<ClusterState> {
     let mut state = ClusterState::default();
     state.raise_level(FormatLevel::NEWEST);
     let namespace = Namespace { name: "one".into(), ..Namespace::default() };
@@ -34,7 +34,7 @@ fn state(map: &ClusterMap, splits: &[u32]) -> Arc<ClusterState> {
 
 /// A gateway that knows of these splits from the cluster state.
 fn informed(shards: u32, splits: &[u32]) -> Subject {
-    let mut subject = Subject::of(ClusterMap::even(9, NodeId(1), 2, shards), 0);
+    let mut subject = Subject::of(FoundingMap::even(9, NodeId(1), 2, shards), 0);
     subject.gateway.cluster_changed(&state(&subject.gateway.view.config.founding_map, splits));
     subject.greet()
 }
@@ -78,7 +78,7 @@ impl Subject {
 
 /// The counters of one namespace in shards that split at random, also while a request is under way.
 struct Shards {
-    map: PresentMap,
+    map: ShardMap,
     counts: BTreeMap<Vec<u8>, i64>,
     prng: Prng,
 }
@@ -169,7 +169,7 @@ impl Shards {
 fn counts_reads_and_top_lists_are_exact_while_shards_split() {
     for seed in 0..60 {
         let mut subject = informed(1 + seed % 3, &[]);
-        let map = PresentMap::new(Arc::clone(&subject.gateway.view.config.founding_map));
+        let map = ShardMap::new(Arc::clone(&subject.gateway.view.config.founding_map));
         let mut shards = Shards { map, counts: BTreeMap::new(), prng: Prng::new(seed.into()) };
         let mut expected = BTreeMap::<Vec<u8>, i64>::new();
         for _ in 0..4 {

@@ -23,7 +23,7 @@
 
 use std::cmp::Ordering;
 
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::mutant::mutant;
 use crate::types::ids::{Index, ShardId};
 use crate::types::keys::PackedKeys;
@@ -163,7 +163,7 @@ impl TopKMerge {
     }
 
     /// After every shard has answered: the next shard to ask for all `k`, if there is one. It is not split.
-    pub(super) fn next_shard(&mut self, map: &PresentMap) -> Option<ShardId> {
+    pub(super) fn next_shard(&mut self, map: &ShardMap) -> Option<ShardId> {
         loop {
             let shard = self.shard_with_more()?;
             if !map.is_split(shard) {

@@ -16,7 +16,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::HashSecret;
 use crate::runtime::config::{Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
@@ -70,7 +70,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
 }
 
 /// Checks a store. Returns whether nothing is damaged. The error is the one that a start would fail with.
-fn check(config: &Config, node: &Node, map: &Arc<ClusterMap>, id: StoreId, text: &mut String) -> Result<bool, String> {
+fn check(config: &Config, node: &Node, map: &Arc<FoundingMap>, id: StoreId, text: &mut String) -> Result<bool, String> {
     let mut directory = ReadOnlyStore::default();
     directory.open(&config.data_dir, id).map_err(|error| error.to_string())?;
     if !directory.has_log() {
@@ -153,7 +153,7 @@ fn run_until_ready(store: &mut Store, now: Micros) -> Result<(), String> {
     Err(format!("it would not become ready within {VERIFY_TURNS_MAX} loop iterations"))
 }
 
-fn describe(map: &ClusterMap, found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
+fn describe(map: &FoundingMap, found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
     let (store, log) = (status.store, &found.log);
     let end = match log.case {
         RecoveryCase::NeverOpened => "never written".to_string(),

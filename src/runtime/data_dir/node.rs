@@ -25,7 +25,7 @@ use std::{fs, io};
 
 use thiserror::Error;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::{Compression, HashSecret};
 use crate::node_file::members::ClusterMember;
 use crate::node_file::{self, COPY_FILE, Copies, ReadError, Shape};
@@ -170,7 +170,7 @@ impl Node {
     pub(crate) fn store_config(
         &self,
         config: &Config,
-        map: &Arc<ClusterMap>,
+        map: &Arc<FoundingMap>,
         store: StoreId,
         secret: HashSecret,
     ) -> StoreConfig {

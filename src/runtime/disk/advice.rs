@@ -12,7 +12,7 @@ pub(crate) fn refusal(error: &OpenError, data_dir: &Path, config: &StoreConfig) 
     let remedy = remedy(data_dir, has_peers(config));
     match error {
         // These messages say what to do.
-        OpenError::UnexpectedShard(_) | OpenError::ClusterMapMismatch => message,
+        OpenError::UnexpectedShard(_) | OpenError::FoundingMapMismatch => message,
         OpenError::Log(RecoveryError { case: RecoveryCase::Io, .. }) | OpenError::Checkpoints(_) => {
             format!("{message}. Check the disk and the permissions. If the files stay unreadable: {remedy}")
         }

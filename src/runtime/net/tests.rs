@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Clients, Listener, RedisShared, Security, TurnBudget, bind};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::os::clock::Clock;
@@ -91,7 +91,7 @@ fn gateway_config() -> GatewayConfig {
         cluster: ClusterId(1),
         node: NodeId(1),
         store: StoreId(0),
-        founding_map: Arc::new(ClusterMap::even(0, NodeId(1), 1, 1)),
+        founding_map: Arc::new(FoundingMap::even(0, NodeId(1), 1, 1)),
         addresses: Vec::new(),
         operator_secrets: vec![SessionSecret([0; 16])],
         requires_login: false,

@@ -21,7 +21,7 @@ use super::ledger::Ledger;
 use super::lineage::of_relatives;
 use super::report::Report;
 use crate::backup::{Block, Header, Item, Reader, Selection, SourceId, Summary, Table};
-use crate::cluster::PresentMap;
+use crate::cluster::ShardMap;
 use crate::counters::Pool;
 use crate::store::StoreConfig;
 use crate::store::salvage::{Salvage, SalvageConfig};
@@ -124,7 +124,7 @@ impl Drill<'_> {
             let (shard, last) = (range.shard, range.freshness.last);
             // A parent may be the source of hashes that its descendants have now.
             let map = &self.config.founding_map;
-            let present = PresentMap::with_splits(Arc::clone(map), self.ledger.splits());
+            let present = ShardMap::with_splits(Arc::clone(map), self.ledger.splits());
             let owner = shard.max(present.shard_of(span.first));
             let committed = self.ledger.entries(owner);
             let logs = || nodes.iter().flat_map(|node| of_relatives(map, owner, &node.logs)).flatten();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::{Counts, SavedKey};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::raft::configuration::SPLIT;
 use crate::sim::events::ModelIds;
 use crate::sim::host::MemoryDir;
@@ -117,7 +117,7 @@ impl TrueStore {
     /// whether the counts could be compared.
     pub(super) fn check(
         &self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         replica: &SalvagedReplica,
         counts: Option<&Counts>,
         committed: Option<&[Record]>,
@@ -177,7 +177,7 @@ impl TrueStore {
 
 /// Checks that the counts are those of the entries that were not lost. Returns false if they cannot be predicted.
 fn compare_counts(
-    (map, shard): (&ClusterMap, ShardId),
+    (map, shard): (&FoundingMap, ShardId),
     entries: &[Record],
     lost: &BTreeSet<Index>,
     pieces: &[Piece],
@@ -207,7 +207,7 @@ fn compare_counts(
     if found == expected { Ok(true) } else { Err(format!("the counts are {found:?}, and not {expected:?}")) }
 }
 
-fn counts_of<'a>(map: &ClusterMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), SavedKey> {
+fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), SavedKey> {
     let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
     let mut ids = BTreeMap::<TableKey, ModelIds<'_>>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {

@@ -14,7 +14,7 @@ use super::deadlines::KeyOutcome;
 use super::model::ModelRequest;
 use super::replay::AppliedIncrement;
 use super::workload::ClientRequest;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::IncrementOutcome;
 use crate::counters::event_ids::IdKey;
 use crate::store::command::IdSweep;
@@ -80,7 +80,7 @@ impl<'a> ModelIds<'a> {
         ids.map(|(&(_, digest), first)| (digest, record(digest, first))).collect()
     }
 
-    pub(super) fn sweep(&mut self, map: &ClusterMap, sweep: &IdSweep) {
+    pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
         let seed = sweep.table.0.routing_seed(map.routing_seed);
         self.0.retain(|&(key, digest), first| {
             sweep.time.0.min(u32::MAX.into()) <= first.kept_until_seconds

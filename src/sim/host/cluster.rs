@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::{CoreHost, MemoryDir, Outbox, store_config};
 use crate::cluster::control::ControlMessage;
-use crate::cluster::{ClusterMap, PresentMap};
+use crate::cluster::{FoundingMap, ShardMap};
 use crate::gateway::{ConnectionId, ReplyFrame, Unencoded};
 use crate::peer_wire::Encoder;
 use crate::raft::Group;
@@ -60,7 +60,7 @@ pub struct ClusterHost {
     /// Sites that neither run nor get messages.
     pub down: BTreeSet<usize>,
     /// The shards after the splits of [`ClusterHost::split_all`].
-    pub map: PresentMap,
+    pub map: ShardMap,
     /// The monotonic clock of all nodes.
     pub now: Micros,
     /// The wall clock that each core reads in each turn.
@@ -99,11 +99,11 @@ pub struct ClusterHost {
 impl ClusterHost {
     /// A cluster in which no store has started yet.
     #[must_use]
-    pub fn empty(map: ClusterMap, stores_per_node: u16) -> ClusterHost {
+    pub fn empty(map: FoundingMap, stores_per_node: u16) -> ClusterHost {
         ClusterHost {
             hosts: Vec::new(),
             down: BTreeSet::new(),
-            map: PresentMap::new(Arc::new(map)),
+            map: ShardMap::new(Arc::new(map)),
             now: Micros(0),
             wall_clock: None,
             step_micros: STEP_MICROS_MAX,
@@ -128,7 +128,7 @@ impl ClusterHost {
     /// Starts nodes with one store each, and runs no turn. Unless `tune` names founders, there is no cluster state, and so
     /// no controller moves replicas.
     pub fn of_stores(
-        map: ClusterMap,
+        map: FoundingMap,
         nodes: usize,
         level: FormatLevel,
         tune: impl Fn(StoreConfig) -> StoreConfig,
@@ -156,7 +156,7 @@ impl ClusterHost {
         };
         let founders: Arc<[NodeDescription]> = (1..).zip(addresses).map(describe).collect();
         let stores: Vec<_> = founders.iter().map(|founder| (founder.node, founder.stores)).collect();
-        let map = ClusterMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 });
+        let map = FoundingMap::formatted(9, &stores, shards, if stores.len() < 3 { 1 } else { 3 });
         let mut cluster = ClusterHost { wall_clock: Some(wall_clock), ..ClusterHost::empty(map, 1) };
         for description in founders.iter() {
             cluster.add_store(FormatLevel::NEWEST, |config| {

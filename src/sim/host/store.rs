@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::MemoryDir;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::{Compression, HashSecret, Pool};
 use crate::store::CONTROLLER_POLL_MICROS;
 use crate::store::checkpoint::{CheckpointConfig, FileDone, FileOp};
@@ -20,7 +20,7 @@ use crate::wal::{DiskDone, DiskOp, WalConfig};
 
 /// A configuration with small log segments, no checkpoints and no limits.
 #[must_use]
-pub fn store_config(map: Arc<ClusterMap>, location: StoreLocation) -> StoreConfig {
+pub fn store_config(map: Arc<FoundingMap>, location: StoreLocation) -> StoreConfig {
     StoreConfig {
         cluster: ClusterId(1),
         node: location.node,

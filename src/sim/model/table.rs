@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome};
 use crate::sim::events::ModelIds;
 use crate::sim::lineage::owns;
@@ -58,7 +58,7 @@ impl<'a> ModelTable<'a> {
     }
 
     /// Keeps what a child gets of it.
-    pub(super) fn divide(&mut self, map: &ClusterMap, child: ShardId, namespace: NamespaceId) {
+    pub(super) fn divide(&mut self, map: &FoundingMap, child: ShardId, namespace: NamespaceId) {
         self.counts.retain(|key, _| owns(map, child, namespace, key));
         self.deadlines.retain(|key, _| self.counts.contains_key(key));
         if map.is_upper_child(child) {

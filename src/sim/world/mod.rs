@@ -76,7 +76,7 @@ use super::recent::WindowAsked;
 use super::report::{Report, Violation};
 use super::sabotage::Sabotage;
 use super::workload::{ClientRequest, CountersAsked, Workload};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::{self, Mutant, Search};
 use crate::raft::configuration::Member;
@@ -229,7 +229,7 @@ impl World {
         let mut prng = Prng::new(mix(seed ^ 0x00c0_ffee));
         let Shape { copies, spare, stores, shards, faults, levels } = Shape::new(seed, &mut prng);
         let ids: Vec<_> = (1..=copies as u64).map(|node| (NodeId(node), stores as u16)).collect();
-        let map = Arc::new(ClusterMap::formatted(prng.bits(), &ids, shards, copies));
+        let map = Arc::new(FoundingMap::formatted(prng.bits(), &ids, shards, copies));
         let nodes = (1..)
             .zip(memory_limits(&mut prng, copies + spare))
             .zip(hardware(seed, copies + spare))

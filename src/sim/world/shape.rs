@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::levels::Levels;
 use super::slow::{is_sick, is_slow};
 use super::{AMPLE_MEMORY_BYTES, CLUSTER};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::HashSecret;
 use crate::sim::disk::Faults;
 use crate::sim::physics::{Hardware, LinkSpeed};
@@ -89,7 +89,7 @@ pub(super) fn has_one_node(seed: u64) -> bool {
 /// What the stores of this many nodes, with this many stores each, have in common.
 pub(super) fn store_config(
     prng: &mut Prng,
-    map: Arc<ClusterMap>,
+    map: Arc<FoundingMap>,
     (nodes, stores): (usize, usize),
     level: FormatLevel,
 ) -> StoreConfig {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::envelope::Preamble;
 use super::files::{CheckpointDir, OpenProgress};
 use super::loader::{LoadError, LoadOptions, LoadedCheckpoint, load};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::{HashSecret, Pool};
 use crate::store::machine::StateMachine;
 use crate::types::ids::{Index, ShardId};
@@ -74,7 +74,7 @@ pub struct CheckpointChecker<'a> {
     /// The store that the checkpoints belong to.
     pub store: WalIdentity,
     /// The cluster map, which has the range of each shard.
-    pub map: &'a ClusterMap,
+    pub map: &'a FoundingMap,
     /// Supplies the memory for all counters of one checkpoint at a time.
     pub pool: &'a Pool,
 }

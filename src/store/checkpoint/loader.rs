@@ -14,7 +14,7 @@ use crate::archive::{
     EnvelopeContent, EventIdsPiece, InputsPiece, NamespacesPiece, RegistryPiece, SlicePiece, SplitPiece, TablePiece,
     VerdictsPiece,
 };
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterState;
 use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
@@ -66,7 +66,7 @@ pub struct LoadedMeta {
     /// Its sessions.
     pub registry: SessionRegistry,
     /// The cluster map.
-    pub map: ClusterMap,
+    pub map: FoundingMap,
     /// The cluster state.
     pub cluster: ClusterState,
 }
@@ -378,7 +378,7 @@ impl Assembly {
                     [] => ClusterState::default(),
                     bytes => ClusterState::decode(bytes).map_err(|error| error.to_string())?,
                 };
-                LoadedState::Meta(Box::new(LoadedMeta { registry, map: ClusterMap::decode(&head.map)?, cluster }))
+                LoadedState::Meta(Box::new(LoadedMeta { registry, map: FoundingMap::decode(&head.map)?, cluster }))
             }
             Some(setup) => {
                 let mut tables = BTreeMap::new();

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::namespaces::Namespaces;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
@@ -232,7 +232,7 @@ impl NamespaceProposals {
         &mut self,
         group: &Group,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         reported: &[(ShardId, Revision)],
     ) -> Option<ClusterCommand> {
         for &(shard, revision) in reported.iter().filter(|(shard, _)| !map.locations_of(*shard).is_empty()) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::store::StoreConfig;
@@ -55,7 +55,7 @@ pub(crate) struct ClusterView {
     pub(crate) state: Arc<ClusterState>,
     /// The revision of the users that its node has saved.
     pub(crate) saved_users: Revision,
-    map: Arc<ClusterMap>,
+    map: Arc<FoundingMap>,
     /// All stores, ascending.
     stores: Arc<[StoreLocation]>,
     /// The latest controller, and the term in which it leads the meta shard.
@@ -91,7 +91,7 @@ impl ClusterView {
     }
 
     /// The founding map, which has the range and the first locations of every shard.
-    pub(crate) fn map(&self) -> &ClusterMap {
+    pub(crate) fn map(&self) -> &FoundingMap {
         &self.map
     }
 

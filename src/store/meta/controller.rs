@@ -33,7 +33,7 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_UNREACHABLE_MICROS_MAX, Observed, plan};
 use crate::cluster::state::{ClusterCommand, ClusterState};
@@ -157,7 +157,7 @@ impl Controller {
 
     /// The cluster, as the latest reports describe it. Only the shards of the state count, so a parent stands for its
     /// children until its split is logged.
-    fn observed(&self, now: Micros, state: &ClusterState, map: &ClusterMap) -> Observed {
+    fn observed(&self, now: Micros, state: &ClusterState, map: &FoundingMap) -> Observed {
         let mut observed = Observed::default();
         observed.stores.extend(self.reports.iter().map(|(&at, (_, report))| (at, report.memory_bytes)));
         for (_, node) in state.nodes() {
@@ -190,7 +190,13 @@ impl Controller {
 
     /// The nodes with the voters of a shard, as they were reported last. If that leader is unreachable, the shard may have
     /// reached its placement since, which is then a second possibility.
-    fn possible_voters(&self, now: Micros, state: &ClusterState, map: &ClusterMap, shard: ShardId) -> Vec<Vec<NodeId>> {
+    fn possible_voters(
+        &self,
+        now: Micros,
+        state: &ClusterState,
+        map: &FoundingMap,
+        shard: ShardId,
+    ) -> Vec<Vec<NodeId>> {
         let report = self.shards.get(&shard);
         let mut possible = Vec::new();
         if let Some((_, _, load)) = report {
@@ -274,7 +280,7 @@ impl Controller {
 
     /// Decides where replicas should be, which shards split, and which node can be removed. Returns nothing if it is too
     /// early for a plan.
-    pub(super) fn plan(&mut self, now: Micros, state: &ClusterState, map: &ClusterMap) -> Decisions {
+    pub(super) fn plan(&mut self, now: Micros, state: &ClusterState, map: &FoundingMap) -> Decisions {
         let due_at = self.planned_at.plus(PLAN_MICROS_PER_SHARD * (map.shards.len() + state.splits().len()) as u64);
         self.replan_at = (now < due_at && !self.ordered_splits.is_empty()).then_some(due_at);
         if now < due_at || !self.may_plan(now, state) || state.is_empty() {
@@ -301,7 +307,7 @@ impl Controller {
         &mut self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
     ) -> Vec<(StoreLocation, ControlMessage)> {
         let observed = self.observed(now, state, map);
         self.sent = state.revision();

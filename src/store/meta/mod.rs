@@ -25,7 +25,7 @@ mod messages;
 pub(super) mod sessions;
 pub(super) mod users;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::sessions::registry::SessionRegistry;
@@ -39,7 +39,7 @@ use crate::types::ids::FormatLevel;
 #[derive(Debug, Default)]
 pub(crate) struct MetaShard {
     /// The founding map, once it is in the log.
-    pub(crate) map: Option<ClusterMap>,
+    pub(crate) map: Option<FoundingMap>,
     pub(crate) registry: SessionRegistry,
     /// Empty at format level 0.
     pub(crate) cluster: ClusterState,
@@ -58,7 +58,7 @@ impl MetaShard {
     pub(crate) fn apply(&mut self, command: &Command<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
         match command {
             Command::NoOp | Command::Configuration => {}
-            Command::Map(encoded) => self.map = Some(ClusterMap::decode(encoded).map_err(ApplyError::Map)?),
+            Command::Map(encoded) => self.map = Some(FoundingMap::decode(encoded).map_err(ApplyError::Map)?),
             Command::Meta(batch) => self.apply_batch(*batch, results)?,
             Command::Batch(_)
             | Command::Expire(_)

@@ -95,7 +95,7 @@ pub(super) fn recover(
     let mut replicas = Vec::new();
     for (shard, replica) in recovering {
         if replica.machine.contradicts(&config.founding_map) {
-            return Err(OpenError::ClusterMapMismatch);
+            return Err(OpenError::FoundingMapMismatch);
         }
         let (replica, restored) = replica.finish(config, shard, state(&shard), now)?;
         replicas.push(replica);

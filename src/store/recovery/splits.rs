@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::{Own, RecoveredShard, Recovering};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
 use crate::store::machine::{EntryResults, StateMachine};
@@ -28,7 +28,7 @@ impl Origin {
     /// `None` for a replica that the store was formatted with, or that a leader has added. `replicas` includes the
     /// retained parents, and `end` is the state of the groups at the end of the log.
     pub(super) fn of(
-        map: &ClusterMap,
+        map: &FoundingMap,
         replicas: &BTreeMap<ShardId, Own>,
         end: &BTreeMap<ShardId, GroupState>,
         shard: ShardId,
@@ -43,7 +43,7 @@ impl Origin {
 
 /// Replays the record of a split. Returns how the parent was recovered, if a child needed it.
 pub(super) fn replay_split(
-    map: &ClusterMap,
+    map: &FoundingMap,
     recovering: &mut BTreeMap<ShardId, Recovering>,
     (shard, replica): (ShardId, ReplicaId),
     entry: EntryId,

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use crate::backup::{Freshness, HASH_KEYS_MAX, Header, IdsLeftOut, Range, Table, Totals, Writer};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::counters::{HashSecret, Pool};
 use crate::store::checkpoint::envelope::Preamble;
@@ -58,7 +58,7 @@ pub struct SalvageConfig<'a> {
     /// Whether it must have a log.
     pub opened_before: bool,
     /// The map that the cluster was created with.
-    pub founding_map: &'a ClusterMap,
+    pub founding_map: &'a FoundingMap,
     /// Protects the counters against hash flooding.
     pub secret: HashSecret,
     /// Supplies the memory for the counters of the store.
@@ -252,7 +252,7 @@ impl FoundReplica {
 }
 
 /// The replicas of a store that were not removed.
-fn find_replicas(map: &ClusterMap, log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
+fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
     let mut replicas = BTreeMap::<ShardId, FoundReplica>::new();
     let damage = log.read(dir.log(), &mut |lsn, found| match found {
         Found::Record(record) => {
@@ -317,7 +317,7 @@ fn file_bytes(dir: &mut dyn CheckpointDir, file: CheckpointFile) -> u64 {
 }
 
 /// Whether a replica can be replayed without a checkpoint of its own: from entry 1, or from a checkpoint of an ancestor.
-fn has_other_beginning(map: &ClusterMap, replicas: &BTreeMap<ShardId, FoundReplica>, shard: ShardId) -> bool {
+fn has_other_beginning(map: &FoundingMap, replicas: &BTreeMap<ShardId, FoundReplica>, shard: ShardId) -> bool {
     let replica = &replicas[&shard];
     let parent = map.parent_of(shard).and_then(|parent| replicas.get_key_value(&parent));
     match parent.filter(|(_, parent)| parent.is_split && !replica.was_added) {

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 use super::catalog::MetaBeforeLoss;
 use crate::backup::Freshness;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant::mutant;
 use crate::raft::Entry;
 use crate::raft::configuration::SPLIT;
@@ -150,7 +150,7 @@ impl Replay {
     /// Ends the replay of a parent, and begins those of its children. `split` is `None` if its record is lost.
     pub(super) fn divide(
         mut self,
-        map: &ClusterMap,
+        map: &FoundingMap,
         shard: ShardId,
         split: Option<EntryId>,
     ) -> Option<[(ShardId, Replay); 2]> {

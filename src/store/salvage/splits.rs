@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use super::FoundReplica;
 use super::replay::Replay;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::types::ids::{EntryId, Lsn, ReplicaId, ShardId};
 use crate::wal::tolerant::Found;
 
 /// Marks the parents of the children that were not added by a leader, and adds their other children.
-pub(super) fn link_children(map: &ClusterMap, replicas: &mut BTreeMap<ShardId, FoundReplica>) {
+pub(super) fn link_children(map: &FoundingMap, replicas: &mut BTreeMap<ShardId, FoundReplica>) {
     let children: Vec<_> = replicas.iter().filter(|(_, one)| !one.was_added).map(|(shard, _)| *shard).collect();
     for (child, parent) in children.into_iter().filter_map(|child| Some((child, map.parent_of(child)?))) {
         let child_id = replicas[&child].logged_id;
@@ -29,7 +29,7 @@ pub(super) fn link_children(map: &ClusterMap, replicas: &mut BTreeMap<ShardId, F
 
 /// The replays of a store's replicas.
 pub(super) struct Replays<'a> {
-    map: &'a ClusterMap,
+    map: &'a FoundingMap,
     running: BTreeMap<ShardId, Replay>,
     /// Children that wait for their half, each with its parent and the parent's split entry, if that is known.
     waiting: BTreeMap<ShardId, (ShardId, Option<EntryId>)>,
@@ -38,7 +38,7 @@ pub(super) struct Replays<'a> {
 impl<'a> Replays<'a> {
     /// Begins the replays of all replicas, and of the parents that they need.
     pub(super) fn begin(
-        map: &'a ClusterMap,
+        map: &'a FoundingMap,
         replicas: &BTreeMap<ShardId, FoundReplica>,
         mut begin: impl FnMut(ShardId, &FoundReplica) -> Option<Replay>,
     ) -> Replays<'a> {

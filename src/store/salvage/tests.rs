@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use super::{Salvage, SalvageConfig, SalvagedStore};
 use crate::backup::{Catalog, Freshness, Header, Item, Reader};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::counters::{HashSecret, Pool};
@@ -80,7 +80,7 @@ impl Log {
 
     fn salvage(&mut self) -> Salvaged {
         let nodes: Vec<_> = (1..=self.nodes).map(|node| (NodeId(node), 1)).collect();
-        let founding_map = &ClusterMap::formatted(0, &nodes, 1, nodes.len());
+        let founding_map = &FoundingMap::formatted(0, &nodes, 1, nodes.len());
         let (secret, pool) = (HashSecret::default(), &Pool::borrowed());
         let config = SalvageConfig { store: STORE, wal: WAL, opened_before: true, founding_map, secret, pool };
         let (mut file, before) = (Vec::new(), self.dir.files.clone());

@@ -1,6 +1,6 @@
 //! Tests of the work budget of a turn: pauses in applying, and bulk loads beside light clients.
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{ClusterHost, location};
@@ -25,7 +25,7 @@ const PART_KEYS: usize = 1_000;
 /// A shard with this many replicas, and its leader.
 fn start(replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
     let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
-    let map = ClusterMap::formatted(9, &founders, 1, replicas);
+    let map = FoundingMap::formatted(9, &founders, 1, replicas);
     let wal = WalConfig::with_segments_of(16 << 20);
     let mut cluster =
         ClusterHost::of_stores(map, replicas, FormatLevel::SPLITS, |config| tune(StoreConfig { wal, ..config }));

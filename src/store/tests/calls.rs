@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::follower::{Follower, LEADER};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::counters::Pool;
@@ -33,7 +33,7 @@ fn founder() -> NodeDescription {
 
 fn config() -> StoreConfig {
     let (level, adopted_level) = (FormatLevel::NEWEST, FormatLevel::NEWEST);
-    let config = store_config(Arc::new(ClusterMap::even(9, LEADER.node, 1, 2)), LEADER);
+    let config = store_config(Arc::new(FoundingMap::even(9, LEADER.node, 1, 2)), LEADER);
     StoreConfig { level, adopted_level, founders: Arc::new([founder()]), description: founder(), ..config }
 }
 

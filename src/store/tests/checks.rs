@@ -1,7 +1,7 @@
 //! Tests of replica checks, with three stores that are connected in memory.
 
 use super::store::{SHARD, increments};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Message};
 use crate::sim::host::{ClusterHost, location};
@@ -37,7 +37,7 @@ const SCOPES: [PartScope; 4] = [
 
 /// Three replicas with different page sizes, and keys in all [`SCOPES`].
 fn start(change: impl Fn(StoreConfig) -> StoreConfig) -> ClusterHost {
-    let map = ClusterMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3);
+    let map = FoundingMap::formatted(9, &NODES.map(|node| (location(node).node, 1)), 1, 3);
     let mut cluster = ClusterHost::of_stores(map, NODES.len(), FormatLevel::CALLS, |config| {
         change(StoreConfig { scrub_every_micros: PASS_MICROS, page_keys_max: 1 + 2 * config.node.0 as usize, ..config })
     });

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::Pool;
 use crate::raft::configuration::Configuration;
 use crate::raft::{Effects, Group, RecoveredReplica};
@@ -24,7 +24,7 @@ pub(crate) fn node_at(node: u64) -> StoreLocation {
 
 fn config(nodes: u64) -> StoreConfig {
     let ids: Vec<_> = (1..=nodes).map(|node| (NodeId(node), 1)).collect();
-    let config = store_config(Arc::new(ClusterMap::formatted(9, &ids, 1, ids.len().min(3))), node_at(1));
+    let config = store_config(Arc::new(FoundingMap::formatted(9, &ids, 1, ids.len().min(3))), node_at(1));
     let stores = (1..=nodes).map(node_at).collect();
     StoreConfig { stores, level: FormatLevel::NEWEST, adopted_level: FormatLevel::NEWEST, ..config }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::store::{Subject, config, increments, refusals, stamp};
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::counters::Pool;
@@ -389,7 +389,7 @@ fn asked_about_a_replica_that_is_being_removed() {
 #[test]
 fn a_replica_without_a_leader_asks_all_stores_whether_it_is_a_member() {
     let nodes = [1, 2, 3, 4].map(|node| (NodeId(node), 1));
-    let map = Arc::new(ClusterMap::formatted(9, &nodes, 4, 3));
+    let map = Arc::new(FoundingMap::formatted(9, &nodes, 4, 3));
     let mut follower =
         Follower::new(StoreConfig { stores: map.stores().into(), founding_map: Arc::clone(&map), ..quiet() });
     follower.append(2, 9, EntryId::default(), 1, &[1, 1]);
@@ -449,7 +449,7 @@ fn a_node_that_has_missed_changes_learns_them_from_any_other() {
 /// Also if the meta shard has a single replica, which sends messages to no other.
 #[test]
 fn other_nodes_are_told_which_sessions_have_expired() {
-    let map = Arc::new(ClusterMap::formatted(9, &[(NodeId(1), 1), (NodeId(2), 1)], 2, 1));
+    let map = Arc::new(FoundingMap::formatted(9, &[(NodeId(1), 1), (NodeId(2), 1)], 2, 1));
     let mut subject = Subject::open(MemoryDir::default(), StoreConfig { founding_map: map, ..quiet() });
     subject.session(b"");
     let mut told = SessionId::NONE;

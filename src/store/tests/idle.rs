@@ -1,6 +1,6 @@
 //! Idle groups, in simulated time: three stores with a replica of each shard, and a network without delay.
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::mutant;
 use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{ClusterHost, SentMessage, location};
@@ -34,7 +34,7 @@ fn is_pre_vote(sent: &SentMessage) -> bool {
 impl ClusterHost {
     /// A cluster that has had no work for several seconds. Nodes beyond the third have no replicas, and never run.
     fn at_rest(level: FormatLevel, all_nodes: usize) -> ClusterHost {
-        let map = ClusterMap::formatted(0, &[0, 1, 2].map(|position| (location(position).node, 1)), 1, 3);
+        let map = FoundingMap::formatted(0, &[0, 1, 2].map(|position| (location(position).node, 1)), 1, 3);
         let tune = |config| StoreConfig { stores: (0..all_nodes).map(location).collect(), ..config };
         let mut cluster = ClusterHost::of_stores(map, 3, level, tune);
         (cluster.step_micros, cluster.wait_micros_max) = (STEP_MICROS, 5 * SECOND);

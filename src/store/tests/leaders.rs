@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::control::{Announcement, ControlMessage};
 use crate::counters::Pool;
@@ -21,7 +21,7 @@ fn at(node: u64) -> StoreLocation {
 /// One of five nodes. All replicas were created on node 1.
 fn start(node: u64, dir: MemoryDir) -> StoreHost {
     let (level, adopted_level, stores) = (FormatLevel::NEWEST, FormatLevel::NEWEST, (1..=5).map(at).collect());
-    let config = store_config(Arc::new(ClusterMap::even(9, NodeId(1), 1, 3)), at(node));
+    let config = store_config(Arc::new(FoundingMap::even(9, NodeId(1), 1, 3)), at(node));
     let config = StoreConfig { level, adopted_level, stores, ..config };
     let mut host = StoreHost::start(Pool::borrowed(), config, dir, Micros(0)).expect("the log is intact");
     while host.turn().had_work {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::counters::Pool;
@@ -21,7 +21,7 @@ fn a_node_that_is_not_polled_after_its_start_reports_to_the_likely_controller() 
     let describe = |node| NodeDescription { node: NodeId(node), stores: 1, ..NodeDescription::default() };
     let mut nodes = ClusterState::default();
     nodes.apply(&ClusterCommand::Found((1..=30).map(describe).collect(), 1)).expect("the first nodes");
-    let map = Arc::new(ClusterMap::even(9, controller, 1, 1));
+    let map = Arc::new(FoundingMap::even(9, controller, 1, 1));
     let config = StoreConfig { cluster_state: Arc::new(nodes), ..store_config(map, here) };
     let started = Micros(100 * CONTROLLER_POLL_MICROS);
     let mut host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), started).expect("an empty disk");

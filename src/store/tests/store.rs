@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::{Counters, CountersConfig, HashSecret, Increment, Pool};
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
@@ -38,7 +38,7 @@ pub(super) fn config() -> StoreConfig {
     StoreConfig {
         stores: (1..=3).map(|node| StoreLocation { node: NodeId(node), ..location }).collect(),
         session_age_micros: AGE,
-        ..store_config(Arc::new(ClusterMap::even(9, NodeId(1), 1, 1)), location)
+        ..store_config(Arc::new(FoundingMap::even(9, NodeId(1), 1, 1)), location)
     }
 }
 
@@ -338,7 +338,7 @@ fn a_new_single_server_is_ready_only_with_its_cluster_state() {
 #[test]
 fn another_cluster_map_is_refused() {
     let subject = Subject::open(MemoryDir::default(), config());
-    let other = StoreConfig { founding_map: Arc::new(ClusterMap::even(10, NodeId(1), 1, 1)), ..config() };
+    let other = StoreConfig { founding_map: Arc::new(FoundingMap::even(10, NodeId(1), 1, 1)), ..config() };
     // So short a log does not show yet that its map is committed. That shows when the next leader commits it.
     let (store, found) =
         Store::open(other, Pool::borrowed(), &mut subject.dir.clone(), true, NOW, &mut |_| {}).expect("not known yet");
@@ -349,7 +349,7 @@ fn another_cluster_map_is_refused() {
     let mut subject = Subject::open(subject.dir, config());
     subject.increment(&[("a", 1)]);
     subject.settle();
-    let elsewhere = StoreConfig { founding_map: Arc::new(ClusterMap::even(9, NodeId(2), 1, 1)), ..config() };
+    let elsewhere = StoreConfig { founding_map: Arc::new(FoundingMap::even(9, NodeId(2), 1, 1)), ..config() };
     assert!(matches!(
         Store::open(elsewhere, Pool::borrowed(), &mut subject.dir, true, NOW, &mut |_| {}),
         Err(OpenError::UnexpectedShard(_))
@@ -492,7 +492,7 @@ fn an_entry_of_another_epoch_uses_no_sequence_number() {
     use crate::raft::Entry;
     use crate::store::machine::{EntryResults, PartOutcome, StateMachine};
     let range = (KeyHash(0), KeyHash(u64::MAX));
-    let map = ClusterMap::even(config().founding_map.routing_seed, NodeId(1), 1, 1);
+    let map = FoundingMap::even(config().founding_map.routing_seed, NodeId(1), 1, 1);
     let setup = StateMachine::setup(range, &map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
     let mut machine = StateMachine::new(SHARD, Some(setup));
     let mut effects = EntryResults::default();

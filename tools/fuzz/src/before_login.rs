@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::redis::facts::Statistics;
 use dkc::redis::{Next, Node, Progress, Scratch, Session};
@@ -57,7 +57,7 @@ fn as_frames(mut frames: &[u8], requires_login: bool) {
         cluster: ClusterId(1),
         node,
         store: StoreId(0),
-        founding_map: Arc::new(ClusterMap::even(9, node, 1, 1)),
+        founding_map: Arc::new(FoundingMap::even(9, node, 1, 1)),
         addresses: Vec::new(),
         operator_secrets: vec![secret.clone()],
         session_secret: secret,

@@ -25,7 +25,7 @@ use dkc::archive::{
     CheckpointFooter, CheckpointHeader, ClusterPiece, DeadlinePagePiece, DedupPiece, EnvelopeContent, EventIdsPiece,
     PageImage, PagePiece, RegistryPiece, VerdictsPiece,
 };
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::cluster::codec::Encode;
 use dkc::counters::{Counters, CountersConfig, Increment, PageCursor, PageView, Pool};
 use dkc::raft::configuration::Configuration;
@@ -433,7 +433,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let mut registry = SessionRegistry::default();
     registry.open();
     registry.open_named(b"job", OpeningId(7), false);
-    let mut head = CheckpointHeader { map: ClusterMap::even(ROUTING_SEED, NodeId(5), 1, 1).encode(), ..blank_head() };
+    let mut head = CheckpointHeader { map: FoundingMap::even(ROUTING_SEED, NodeId(5), 1, 1).encode(), ..blank_head() };
     registry.put_into(&mut head);
     let page =
         PagePiece { key_lengths: vec![2, 1], keys: b"abc".to_vec(), counts: vec![5, -5], ..PagePiece::default() };

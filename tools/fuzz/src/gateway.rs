@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::counters::Pool;
 use dkc::gateway::{ConnectionId, Gateway, GatewayConfig};
 use dkc::peer_wire::{self, PeerFrame};
@@ -105,7 +105,7 @@ impl Node {
             session_age_micros: SESSION_AGE_MICROS,
             level: FormatLevel::NEWEST,
             adopted_level: FormatLevel::NEWEST,
-            ..store_config(Arc::new(ClusterMap::even(9, here.node, 1, SHARDS)), here)
+            ..store_config(Arc::new(FoundingMap::even(9, here.node, 1, SHARDS)), here)
         };
         let addresses = vec![StoreAddress { node: here.node, store: here.store, address: "a:1".into() }];
         let gateway =

@@ -4,7 +4,7 @@
 //! again after a change of a format.
 
 use dkc::client::{Calendar, CalendarUnit, CreateCalendar, SetZone, UtcOffsets};
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::peer_wire::{self, PeerHello};
 use dkc::raft::heartbeats::Beat;
 use dkc::raft::{self, Entry, Envelope};
@@ -413,7 +413,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     meta.extend(command::close_part(SessionId(2), SessionEpoch(1), Sequence(9)));
     meta.extend(command::expire_part(SessionId(1)));
     seed("meta", ENTRY, &meta);
-    let map = ClusterMap::even(9, NodeId(1), 2, 3).encode();
+    let map = FoundingMap::even(9, NodeId(1), 2, 3).encode();
     seed("map-entry", ENTRY, &command::map(&map));
     seed("map", MAP, &map);
     let segment = SegmentHeader {

@@ -9,7 +9,7 @@
 //!         │ 4  a cluster map
 //! ```
 
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::cluster::codec::Encode;
 use dkc::cluster::state::ClusterCommand;
 use dkc::counters::event_ids::IdKey;
@@ -283,11 +283,11 @@ fn check_segment_header(bytes: &[u8]) {
 }
 
 fn check_map(bytes: &[u8]) {
-    let (map, peak) = peak_of(|| ClusterMap::decode(bytes));
+    let (map, peak) = peak_of(|| FoundingMap::decode(bytes));
     // The 23 bytes of a shard become 40 bytes and a list of locations. The list of shards doubles its capacity when it
     // grows.
     assert!(peak <= 8 * bytes.len() + 1_024, "{peak} bytes of memory for a map of {}", bytes.len());
     if let Ok(map) = map {
-        assert_eq!(ClusterMap::decode(&map.encode()), Ok(map), "a map changes by being encoded");
+        assert_eq!(FoundingMap::decode(&map.encode()), Ok(map), "a map changes by being encoded");
     }
 }

@@ -12,7 +12,7 @@ use super::World;
 use super::node::Event;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
-use crate::cluster::{ClusterMap, PresentMap};
+use crate::cluster::{FoundingMap, ShardMap};
 use crate::sim::sabotage::Sabotage;
 use crate::store::Store;
 use crate::store::input::Input;
@@ -38,7 +38,7 @@ pub(super) struct Splits {
     /// Whether this world requests splits.
     is_enabled: bool,
     /// The shards, according to the entries that some replica has applied.
-    present: PresentMap,
+    present: ShardMap,
     are_faults_paused: bool,
     /// The event at which a node gets a fault, and that node.
     aimed_fault: Option<(u64, usize)>,
@@ -47,10 +47,10 @@ pub(super) struct Splits {
 impl Splits {
     /// A world without a second node requests splits only if it has one store. Its checks need each shard in one log, and
     /// the planner would move children to another store.
-    pub(super) fn new(seed: u64, map: Arc<ClusterMap>, level: FormatLevel, (nodes, stores): (usize, usize)) -> Splits {
+    pub(super) fn new(seed: u64, map: Arc<FoundingMap>, level: FormatLevel, (nodes, stores): (usize, usize)) -> Splits {
         let mut prng = Prng::new(mix(seed ^ 0x5b11));
         let is_enabled = level >= FormatLevel::SPLITS && prng.chance(1, 3) && (nodes > 1 || stores == 1);
-        Splits { prng, is_enabled, present: PresentMap::new(map), are_faults_paused: false, aimed_fault: None }
+        Splits { prng, is_enabled, present: ShardMap::new(map), are_faults_paused: false, aimed_fault: None }
     }
 
     /// The number of shards that were split.

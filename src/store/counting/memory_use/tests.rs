@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::{Counters, CountersConfig, FRAME_BYTES};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
@@ -30,7 +30,7 @@ fn key(namespace: NamespaceId, number: u64, bytes: usize) -> (KeyHash, Vec<u8>) 
 impl Subject {
     fn new() -> Subject {
         let location = StoreLocation { node: NodeId(1), store: StoreId(0) };
-        let config = store_config(Arc::new(ClusterMap::even(ROUTING_SEED, NodeId(1), 1, 1)), location);
+        let config = store_config(Arc::new(FoundingMap::even(ROUTING_SEED, NodeId(1), 1, 1)), location);
         let (config, pool) = (StoreConfig { memory_bytes_max: LIMIT, ..config }, Pool::borrowed());
         let mut subject =
             Subject(StoreHost::start(pool.clone(), config, MemoryDir::default(), Micros(0)).expect("empty"));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::counters::Pool;
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::StoreConfig;
@@ -24,7 +24,7 @@ const CONTROLLER: StoreLocation = StoreLocation { node: NodeId(2), store: StoreI
 fn boot(nodes: u64, ahead_micros: u64) -> StoreHost {
     let here = StoreLocation { node: NodeId(1), store: StoreId(0) };
     let ids: Vec<_> = (1..=nodes).map(|node| (NodeId(node), 1)).collect();
-    let config = store_config(Arc::new(ClusterMap::formatted(9, &ids, 1, ids.len())), here);
+    let config = store_config(Arc::new(FoundingMap::formatted(9, &ids, 1, ids.len())), here);
     let config = StoreConfig { level: FormatLevel::NEWEST, adopted_level: FormatLevel::NEWEST, ..config };
     let mut host = StoreHost::start(Pool::borrowed(), config, MemoryDir::default(), Micros(0)).expect("it is new");
     set_own(&mut host, ahead_micros);

@@ -5,7 +5,7 @@
 //! request is refused as unavailable, and the client repeats it.
 
 use super::Controller;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::cluster::since;
@@ -44,7 +44,7 @@ impl Controller {
         &mut self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         number: NodeNumber,
     ) -> DrainCheck {
         let Some(node) = state.node(number).map(|node| node.description.node) else { return DrainCheck::Safe };
@@ -87,7 +87,7 @@ impl Controller {
         &self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         shard: ShardId,
     ) -> Vec<Vec<NodeId>> {
         let mut sets = self.possible_voters(now, state, map, shard);

@@ -1,6 +1,6 @@
 //! The controller's replies to operators: the status, a plan, and why a change of the nodes is refused.
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::planner::{Observed, forecast, shards_max, splits_pending};
 use crate::cluster::state::{ClusterCommand, ClusterState, NodeRecord};
 use crate::store::meta::controller::Controller;
@@ -25,7 +25,7 @@ impl Controller {
     pub(crate) fn refusal(
         &mut self,
         now: Micros,
-        (state, map): (&ClusterState, &ClusterMap),
+        (state, map): (&ClusterState, &FoundingMap),
         change: &ClusterChange,
         is_changing: bool,
     ) -> Option<PartAnswer> {
@@ -59,7 +59,7 @@ impl Controller {
         &self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         replaced: NodeNumber,
     ) -> Option<PartAnswer> {
         let node = state.node(replaced).filter(|node| node.state != NodeState::Removed)?;
@@ -84,7 +84,7 @@ impl Controller {
         &self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         number: NodeNumber,
     ) -> Option<String> {
         let node = state.node(number)?.description.node;
@@ -110,7 +110,7 @@ impl Controller {
         &self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         observed: &Observed,
         status: &mut ClusterStatus,
     ) {
@@ -145,7 +145,7 @@ impl Controller {
         &self,
         now: Micros,
         state: &ClusterState,
-        map: &ClusterMap,
+        map: &FoundingMap,
         without: &[NodeNumber],
         with: &[NodeDescription],
     ) -> ClusterPlan {
@@ -170,7 +170,7 @@ impl Controller {
     }
 
     /// What `dkc node list` shows.
-    pub(crate) fn status(&self, now: Micros, state: &ClusterState, map: &ClusterMap) -> ClusterStatus {
+    pub(crate) fn status(&self, now: Micros, state: &ClusterState, map: &FoundingMap) -> ClusterStatus {
         let observed = self.observed(now, state, map);
         let shards = state.shards(map).count() + 1;
         let mut status = ClusterStatus {

@@ -4,7 +4,7 @@
 //! cluster state has the split, so a new controller needs nothing from the one before it.
 
 use super::Controller;
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
@@ -17,7 +17,7 @@ const SPLITS_AT_ONCE: usize = 256;
 
 impl Controller {
     /// Notes the splits that a store has carried out.
-    pub(crate) fn note_splits(&mut self, state: &ClusterState, map: &ClusterMap, splits: &[(ShardId, EntryId)]) {
+    pub(crate) fn note_splits(&mut self, state: &ClusterState, map: &FoundingMap, splits: &[(ShardId, EntryId)]) {
         for &(parent, entry) in splits.iter().filter(|(parent, _)| !state.splits().contains_key(parent)) {
             let Some(children) = map.children_of(parent) else { continue };
             self.has_new_splits |= self.reported_splits.insert(parent, entry).is_none();
@@ -32,7 +32,7 @@ impl Controller {
     }
 
     /// The reported splits that the state lacks. A child's split follows that of its parent.
-    pub(crate) fn splits_to_log(&mut self, state: &ClusterState, map: &ClusterMap) -> Vec<ClusterCommand> {
+    pub(crate) fn splits_to_log(&mut self, state: &ClusterState, map: &FoundingMap) -> Vec<ClusterCommand> {
         self.reported_splits.retain(|parent, _| !state.splits().contains_key(parent));
         let command = |(&parent, &entry): (&ShardId, &EntryId)| {
             let children = map.children_of(parent).filter(|_| state.has_shard(map, parent))?;

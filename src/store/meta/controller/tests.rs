@@ -148,14 +148,14 @@ fn the_second_of_two_replicas_is_complete_although_it_does_not_vote() {
 }
 
 /// A map with all shards that these tests report.
-fn many_shards() -> ClusterMap {
-    ClusterMap::even(1, NodeId(1), 1, 8)
+fn many_shards() -> FoundingMap {
+    FoundingMap::even(1, NodeId(1), 1, 8)
 }
 
 /// One shard on the first nodes.
-fn map(copies: u64) -> ClusterMap {
+fn map(copies: u64) -> FoundingMap {
     let nodes: Vec<_> = (1..=copies).map(|node| (NodeId(node), 1)).collect();
-    ClusterMap::formatted_at(FormatLevel(1), 1, &nodes, 1, copies as usize)
+    FoundingMap::formatted_at(FormatLevel(1), 1, &nodes, 1, copies as usize)
 }
 
 #[test]

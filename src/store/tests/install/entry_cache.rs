@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::raft::Group;
 use crate::sim::host::{ClusterHost, location};
 use crate::store::StoreConfig;
@@ -23,7 +23,7 @@ const LONG_MICROS: u64 = 8_000_000;
 
 /// Three nodes with one shard of [`KEYS`] keys. Node 0 is its preferred leader, and leads.
 fn filled(memory_bytes_max: u64) -> ClusterHost {
-    let map = ClusterMap::formatted(9, &[0, 1, 2].map(|node| (location(node).node, 1)), 1, 3);
+    let map = FoundingMap::formatted(9, &[0, 1, 2].map(|node| (location(node).node, 1)), 1, 3);
     let tune = |config| StoreConfig {
         cache_bytes_max: CACHE_BYTES,
         memory_bytes_max,

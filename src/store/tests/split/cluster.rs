@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::ClusterMap;
+use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
 use crate::raft::Group;
 use crate::sim::host::{ClusterHost, location};
@@ -26,7 +26,7 @@ impl ClusterHost {
     /// A shard with this replication factor, in which each key was counted once, and one more node without a replica.
     pub(super) fn with_parent(replicas: usize) -> ClusterHost {
         let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
-        let map = ClusterMap::formatted(9, &founders, 1, replicas);
+        let map = FoundingMap::formatted(9, &founders, 1, replicas);
         let tune = |config| StoreConfig { page_keys_max: 4, ..config };
         let mut cluster = ClusterHost::of_stores(map, replicas + 1, FormatLevel::SPLITS, tune);
         cluster.step_micros = STEP_MICROS;

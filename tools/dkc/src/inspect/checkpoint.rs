@@ -5,7 +5,7 @@ use crate::args::{Format, InspectCheckpointArgs, UsageError};
 use crate::output::csv_field;
 use crate::output::keys::escape;
 use dkc::archive::CheckpointHeader;
-use dkc::cluster::ClusterMap;
+use dkc::cluster::FoundingMap;
 use dkc::counters::Pool;
 use dkc::raft::configuration::Configuration;
 use dkc::store::checkpoint::CheckpointDir;
@@ -62,10 +62,10 @@ impl StoreContext {
 
     /// The cluster map, from the node file. If that was not copied, from a checkpoint of the meta shard or from its log;
     /// only some nodes of a cluster have that shard.
-    fn map(&self) -> Option<ClusterMap> {
+    fn map(&self) -> Option<FoundingMap> {
         let data = self.data.as_ref()?;
         match dkc::node_file::read(data) {
-            Ok(Some(node)) => return Some(ClusterMap::clone(&node.cluster_map())),
+            Ok(Some(node)) => return Some(FoundingMap::clone(&node.cluster_map())),
             Ok(None) => {}
             Err(error) => crate::warn(&error.to_string()),
         }
@@ -75,7 +75,7 @@ impl StoreContext {
         files.retain(|file| file.shard == ShardId::META);
         let held = files.iter().rev().find_map(|file| {
             let bytes = folder.length(&file.name()).ok()?;
-            ClusterMap::decode(&Manifest::read(&mut folder, *file, bytes).ok()?.head.map).ok()
+            FoundingMap::decode(&Manifest::read(&mut folder, *file, bytes).ok()?.head.map).ok()
         });
         held.or_else(|| map_of_log(&store.join(LOG)))
     }
@@ -89,7 +89,7 @@ fn checkpoints_in_log(path: &Path) -> Result<Vec<ReferencedCheckpoint>, Recovery
     Ok(referenced_checkpoints(&survey.base(), survey.end()))
 }
 
-fn map_of_log(path: &Path) -> Option<ClusterMap> {
+fn map_of_log(path: &Path) -> Option<FoundingMap> {
     let mut folder = ReadOnlyDir::new(path);
     let (identity, config) = read_headers(&mut folder).ok()?.owner?;
     let mut map = None;
@@ -98,7 +98,7 @@ fn map_of_log(path: &Path) -> Option<ClusterMap> {
         if let Record::Entry { shard: ShardId::META, payload, .. } = record
             && let Ok(Command::Map(encoded)) = command::decode(&payload)
         {
-            map = ClusterMap::decode(encoded).ok();
+            map = FoundingMap::decode(encoded).ok();
         }
         Ok(())
     });
@@ -161,7 +161,7 @@ fn print_folder(
     path: &Path,
     only: Option<CheckpointFile>,
     context: &StoreContext,
-    map: Option<&ClusterMap>,
+    map: Option<&FoundingMap>,
 ) -> anyhow::Result<bool> {
     let mut folder = ReadOnlyDir::new(path);
     let mut files = match only {
@@ -202,7 +202,7 @@ fn inspect_file(
     file: CheckpointFile,
     standing: Standing,
     args: &InspectCheckpointArgs,
-    map: Option<&ClusterMap>,
+    map: Option<&FoundingMap>,
 ) -> InspectedCheckpoint {
     let mut found = InspectedCheckpoint { file, standing, bytes: 0, manifest: None, verified: None, damage: None };
     match folder.length(&file.name()) {
@@ -244,9 +244,9 @@ fn verify(
     folder: &mut ReadOnlyDir,
     manifest: &Manifest,
     expected: &ReferencedCheckpoint,
-    map: Option<&ClusterMap>,
+    map: Option<&FoundingMap>,
 ) -> Result<(), String> {
-    let held = ClusterMap::decode(&manifest.head.map).ok();
+    let held = FoundingMap::decode(&manifest.head.map).ok();
     let Some(map) = held.as_ref().or(map) else {
         return Err(format!(
             "checkpoint {}: the range of its keys is unknown; verify it in its data directory, where node.toml has the \
