@@ -20,7 +20,7 @@ use crate::store::Store;
 use crate::store::budget::Job;
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
@@ -131,15 +131,15 @@ impl Core {
         // The saved format level belongs to the node, so the host answers parts about it. The store gets all other
         // parts.
         let body = match (host.inspect_part(now, &part), &part.body) {
-            (Some(code), _) => PartAnswer::Refused { code },
-            (None, PartBody::AskLevel(_)) => PartAnswer::Level(host.adopted_level()),
+            (Some(code), _) => PartResult::Refused { code },
+            (None, PartBody::AskLevel(_)) => PartResult::Level(host.adopted_level()),
             (None, &PartBody::AdoptLevel(level)) => {
                 // The gateway asks again until the saved level is high enough.
                 let adopted = host.adopted_level();
                 if adopted < level {
                     host.adopt_level(level);
                 }
-                PartAnswer::Level(adopted)
+                PartResult::Level(adopted)
             }
             (None, body) => {
                 // A local read reports the age of its state, so it needs the current time.
@@ -293,7 +293,7 @@ impl Core {
         // A part that cannot be sent is answered at once, so its request does not wait for a timeout.
         for (to, part) in remote_parts {
             if let Some(refusal) = host.send_part(now, to, part) {
-                self.gateway.answer(refusal);
+                self.gateway.on_reply(refusal);
             }
         }
         for reply in output.replies.drain(..) {
@@ -310,7 +310,7 @@ impl Core {
     fn deliver_reply(&mut self, mut reply: PartReply, host: &mut impl Host) {
         host.inspect_reply(&mut reply);
         if reply.ticket.origin == self.store.location() {
-            self.gateway.answer(reply);
+            self.gateway.on_reply(reply);
         } else {
             host.send_reply(reply);
         }

@@ -7,7 +7,7 @@ use dkc::cluster::is_at_target;
 use dkc::cluster::state::ClusterState;
 use dkc::raft::Group;
 use dkc::store::CONTROLLER_POLL_MICROS;
-use dkc::store::part::{PartAnswer, PartBody};
+use dkc::store::part::{PartBody, PartResult};
 use dkc::types::cluster::{ClusterChange, NodeState};
 use dkc::types::ids::ShardId;
 use dkc::types::location::StoreLocation;
@@ -37,7 +37,7 @@ impl Cluster {
                 self.host.ask_shard(site, ShardId::META, PartBody::ChangeCluster(change.clone()));
             }
             self.pass(ATTEMPT_PAUSE_MICROS);
-            if self.host.replies.last().is_some_and(|reply| matches!(reply.body, PartAnswer::ClusterChanged { .. })) {
+            if self.host.replies.last().is_some_and(|reply| matches!(reply.body, PartResult::ClusterChanged { .. })) {
                 return;
             }
         }

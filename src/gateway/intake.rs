@@ -16,7 +16,7 @@ use super::top::passed::{PassedRound, RoundResult};
 use super::top::round::{Asker, Member};
 use super::{ConnectionId, Gateway};
 use crate::mutant::mutant;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::session::Credentials;
@@ -287,7 +287,7 @@ impl Gateway {
         // refused.
         if self.in_flight.has_stalled_shards() && window_bytes > 0 {
             for part in self.router.recall(parts, |part| self.in_flight.sheds(part, window_bytes)) {
-                self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
+                self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::Unavailable });
             }
         }
         true

@@ -9,7 +9,7 @@
 //! | take a slot, with a timeout | `Gateway::start` | `intake` |
 //! | split the keys, send the parts | `RequestState::start`, `PendingGet::start` | `requests`, `requests/get` |
 //! | hand the parts to the runtime | [`Gateway::take_output`] | here |
-//! | find the request of an answer | [`Gateway::answer`] | `progress` |
+//! | find the request of an answer | [`Gateway::on_reply`] | `progress` |
 //! | send a returned part again | `Gateway::follow_redirect` | `redirects` |
 //! | put the counts in order | `RequestState::merge`, `PendingGet::merge` | `requests`, `requests/get` |
 //! | free the slot, reply | `Gateway::finish`, `PendingGet::reply` | `progress`, `requests/get` |

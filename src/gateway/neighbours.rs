@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use super::top::passed::{PassedRound, RoundResult};
 use crate::mutant::mutant;
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartReply, PartRequest, PartResult, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, StoreId};
 use crate::types::limits::DIRECT_PAIRS_MAX;
@@ -44,7 +44,7 @@ impl GatewayMessage {
         let code = ErrorCode::Overloaded;
         match *self {
             GatewayMessage::Forward(_, PartRequest { ticket, shard, .. }) => {
-                Some(GatewayMessage::Reply(PartReply { ticket, shard, body: PartAnswer::Refused { code } }))
+                Some(GatewayMessage::Reply(PartReply { ticket, shard, body: PartResult::Refused { code } }))
             }
             GatewayMessage::Round(round) => Some(GatewayMessage::RoundEnded(round.ticket, RoundResult::refused(code))),
             GatewayMessage::Reply(_) | GatewayMessage::RoundEnded(..) => None,
@@ -157,8 +157,8 @@ impl Neighbours {
 
     /// Passes the answer to a forwarded part back to the gateway that has the ticket `first`.
     pub(crate) fn pass_back(&mut self, first: Ticket, mut reply: PartReply) {
-        if mutant!("forwarder-refuses-lost-parts") && reply.body == (PartAnswer::Refused { code: ErrorCode::Unknown }) {
-            reply.body = PartAnswer::Refused { code: ErrorCode::Unavailable };
+        if mutant!("forwarder-refuses-lost-parts") && reply.body == (PartResult::Refused { code: ErrorCode::Unknown }) {
+            reply.body = PartResult::Refused { code: ErrorCode::Unavailable };
         }
         // The ticket comes from another node, so it is checked.
         if first.origin.store.0 < self.own_stores && first.origin.store != self.here.store {

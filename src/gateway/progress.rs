@@ -7,7 +7,7 @@ use super::requests::finalize::LOST_AFTER_MICROS;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartReply, PartRequest, PartResult, Ticket};
 use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ShardId};
@@ -16,7 +16,7 @@ use crate::wire::frame::FrameKind;
 
 impl Gateway {
     /// Handles a shard's answer to a part.
-    pub fn answer(&mut self, reply: PartReply) {
+    pub fn on_reply(&mut self, reply: PartReply) {
         // Some answers are not merged here: they are for another gateway, a lookup of routes, or a change of users.
         if let Some(first) = reply.ticket.first_ticket() {
             return self.router.neighbours.pass_back(first, reply);
@@ -30,25 +30,25 @@ impl Gateway {
         let routes = &mut self.router.routes;
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.
-            PartAnswer::Status(_) | PartAnswer::Level(_) => {}
-            PartAnswer::Counts { .. } | PartAnswer::Top { .. } => routes.read_answered(reply.shard),
+            PartResult::Status(_) | PartResult::Level(_) => {}
+            PartResult::Counts { .. } | PartResult::Top { .. } => routes.read_answered(reply.shard),
             // A follower may have answered it.
-            PartAnswer::Called(_) | PartAnswer::CallRefused { .. }
+            PartResult::Called(_) | PartResult::CallRefused { .. }
                 if self.in_flight.get(reply.ticket).is_none_or(|pending| pending.envelope.is_read) =>
             {
                 routes.read_answered(reply.shard);
             }
-            PartAnswer::Incremented { .. } => routes.answered(reply.shard, true),
+            PartResult::Incremented { .. } => routes.answered(reply.shard, true),
             _ => routes.answered(reply.shard, false),
         }
 
         // After a redirect or a split the part is sent again. Any other answer is final.
         let PartReply { ticket, shard, body } = reply;
         match body {
-            PartAnswer::Redirect { leader, members, body } => {
+            PartResult::Redirect { leader, members, body } => {
                 self.follow_redirect(PartRequest { ticket, shard, body: *body }, leader, members);
             }
-            PartAnswer::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
+            PartResult::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
             answer => self.merge(ticket, shard, answer),
         }
     }
@@ -61,7 +61,7 @@ impl Gateway {
                 let ticket = part.ticket.forwarded_by(self.router.routes.here.store);
                 self.router.send_to(to, PartRequest { ticket, ..part });
             }
-            GatewayMessage::Reply(reply) => self.answer(reply),
+            GatewayMessage::Reply(reply) => self.on_reply(reply),
             GatewayMessage::Round(round) => self.join_passed_round(round),
             GatewayMessage::RoundEnded(ticket, result) => {
                 if let Some(RequestState::TopK(round)) = self.in_flight.state(ticket) {
@@ -93,9 +93,9 @@ impl Gateway {
 
     /// Adds the final answer of a part to its request.
     #[inline]
-    pub(super) fn merge(&mut self, ticket: Ticket, shard: ShardId, answer: PartAnswer) {
+    pub(super) fn merge(&mut self, ticket: Ticket, shard: ShardId, answer: PartResult) {
         // An applied write proves that its shard works again, even if the request has timed out.
-        if self.in_flight.has_stalled_shards() && matches!(answer, PartAnswer::Incremented { .. }) {
+        if self.in_flight.has_stalled_shards() && matches!(answer, PartResult::Incremented { .. }) {
             self.in_flight.end_stall(shard);
         }
 

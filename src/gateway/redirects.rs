@@ -8,7 +8,7 @@ use super::routing::children::parts_for_children;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
-use crate::store::part::{PartAnswer, PartBody, PartRequest};
+use crate::store::part::{PartBody, PartRequest, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
 use crate::types::limits::LEADER_WAIT_MICROS_MAX;
@@ -37,7 +37,7 @@ impl Gateway {
         }
         // Only a client can name such a shard.
         if part.shard != ShardId::META && !self.router.routes.map().contains(part.shard) {
-            return self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::WrongShard });
+            return self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::WrongShard });
         }
         let now = self.now;
         let known = self.router.routes.redirected(now, part.shard, leader, members);
@@ -65,7 +65,7 @@ impl Gateway {
             if known && part.shard != ShardId::META && self.view.clock.is_none() {
                 pending.envelope.info.wait = Wait::Clock;
             }
-            return self.merge(part.ticket, part.shard, PartAnswer::Refused { code: ErrorCode::Unavailable });
+            return self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::Unavailable });
         }
         if known && redirects <= REDIRECTS_AT_ONCE {
             self.resend(part);
@@ -107,7 +107,7 @@ impl Gateway {
         let Some(pending) = self.in_flight.get(ticket) else { return };
         pending.redirects.remove(&ticket.part);
         match parts_for_children(self.router.routes.map(), part, pending.state.key_parts()) {
-            Err(code) => self.merge(ticket, parent, PartAnswer::Refused { code }),
+            Err(code) => self.merge(ticket, parent, PartResult::Refused { code }),
             Ok(parts) => {
                 pending.parts_outstanding = pending.parts_outstanding - 1 + parts.len();
                 for part in parts {

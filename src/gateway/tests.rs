@@ -30,7 +30,7 @@ use crate::sessions::token::SessionSecret;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::sim::host::ClusterHost;
 use crate::store::command::{self, Command, CommandPart};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::consistency::ReadConsistency;
@@ -140,7 +140,7 @@ impl Subject {
     fn exchange(&mut self, cluster: &mut ClusterHost, reaches: impl Fn(ShardId) -> bool) -> Option<Reply> {
         loop {
             cluster.settle();
-            cluster.replies.drain(..).for_each(|reply| self.gateway.answer(reply));
+            cluster.replies.drain(..).for_each(|reply| self.gateway.on_reply(reply));
             let (mut replies, parts) = self.output();
             if !replies.is_empty() || parts.is_empty() {
                 return replies.pop().map(|(_, reply)| reply);
@@ -163,7 +163,7 @@ fn through_the_wire(write: impl FnOnce(&mut peer_wire::Encoder, &mut Vec<u8>)) -
 fn applied(part: &PartRequest, index: u64, refused: Vec<u32>) -> PartReply {
     let PartBody::Increment { count, .. } = part.body else { panic!("not an increment") };
     let values = (0..count).map(|place| i64::from(place) + 1_000 * i64::from(part.shard.0)).collect();
-    let body = PartAnswer::Incremented { index: Index(index), first_position: 7, refused, values, limit: None };
+    let body = PartResult::Incremented { index: Index(index), first_position: 7, refused, values, limit: None };
     PartReply { ticket: part.ticket, shard: part.shard, body }
 }
 
@@ -180,7 +180,7 @@ fn answers_come_back_in_the_order_of_the_request() {
     // The last part answers first, and one of its increments overflows.
     for part in parts.iter().rev() {
         let refused = if part.ticket.part == 2 { vec![1] } else { Vec::new() };
-        subject.gateway.answer(applied(part, 10 + u64::from(part.shard.0), refused));
+        subject.gateway.on_reply(applied(part, 10 + u64::from(part.shard.0), refused));
     }
     let (replies, _) = subject.output();
     let (5, Reply::Increment(reply)) = &replies[0] else { panic!("{replies:?}") };
@@ -205,13 +205,13 @@ fn refusals_of_some_parts_are_outcomes_and_of_all_parts_an_error() {
     let refuse = |part: &PartRequest| PartReply {
         ticket: part.ticket,
         shard: part.shard,
-        body: PartAnswer::Refused { code: ErrorCode::DiskFull },
+        body: PartResult::Refused { code: ErrorCode::DiskFull },
     };
     subject.increment(1, &keys(20));
     subject.increment(2, &keys(20));
     let (_, parts) = subject.output();
-    subject.gateway.answer(applied(&parts[0], 3, Vec::new()));
-    parts[1..].iter().for_each(|part| subject.gateway.answer(refuse(part)));
+    subject.gateway.on_reply(applied(&parts[0], 3, Vec::new()));
+    parts[1..].iter().for_each(|part| subject.gateway.on_reply(refuse(part)));
     let (replies, _) = subject.output();
     let (1, Reply::Increment(partly)) = &replies[0] else { panic!("{replies:?}") };
     let refused = (0..20).filter(|&place| partly.outcome(place) == ErrorCode::DiskFull).count();
@@ -236,8 +236,8 @@ fn of_several_refusals_the_one_that_promises_least_is_reported() {
             subject.increment(1, &keys(20));
             let (_, parts) = subject.output();
             for (part, code) in parts.iter().zip(order.map(|place: usize| codes[place])) {
-                let body = PartAnswer::Refused { code };
-                subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+                let body = PartResult::Refused { code };
+                subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
             }
             let (replies, _) = subject.output();
             let (1, Reply::Error { code, .. }) = &replies[0] else { panic!("{replies:?}") };
@@ -269,7 +269,7 @@ fn clients_learn_which_nodes_have_joined_and_left() {
     subject.gateway.cluster_changed(&Arc::new(nodes));
     subject.increment(1, &keys(1));
     let (_, parts) = subject.output();
-    subject.gateway.answer(applied(&parts[0], 1, Vec::new()));
+    subject.gateway.on_reply(applied(&parts[0], 1, Vec::new()));
     let output = subject.gateway.take_output();
     let frame = |frame: &ReplyFrame| Frame::parse(&output.bytes[frame.range.clone()], REPLY_BYTES_MAX);
     let kinds = output.frames.iter().map(|one| frame(one).expect("intact").expect("whole").kind);
@@ -297,10 +297,10 @@ fn a_timeout_is_unknown_and_late_answers_are_dropped() {
     assert!(matches!(&replies[0], (1, Reply::Error { code: ErrorCode::Unknown, .. })));
     // The slot has a new user; the late answer is not for it.
     subject.increment(2, &keys(1));
-    subject.gateway.answer(applied(&late[0], 9, Vec::new()));
+    subject.gateway.on_reply(applied(&late[0], 9, Vec::new()));
     let (replies, parts) = subject.output();
     assert!(replies.is_empty());
-    subject.gateway.answer(applied(&parts[0], 10, Vec::new()));
+    subject.gateway.on_reply(applied(&parts[0], 10, Vec::new()));
     assert!(matches!(&subject.output().0[0], (2, Reply::Increment(_))));
 }
 
@@ -338,7 +338,7 @@ fn a_silent_leader_is_given_up() {
     assert_eq!(asked(&mut subject, LEADER_SILENCE_MICROS_MAX).0, hung, "it may only be slow");
     let (other, part) = asked(&mut subject, LEADER_SILENCE_MICROS_MAX + 1);
     assert_ne!(other, hung);
-    subject.gateway.answer(applied(&part, 9, Vec::new()));
+    subject.gateway.on_reply(applied(&part, 9, Vec::new()));
     subject.gateway.take_output();
     assert_eq!(asked(&mut subject, 3 * LEADER_SILENCE_MICROS_MAX).0, other, "it answers");
 }
@@ -362,14 +362,14 @@ fn a_replica_on_this_node_is_asked_about_a_silent_leader() {
     subject.send(|encoder, out| encoder.get(out, 2, &key, ReadConsistency::Linearizable));
     let (to, PartRequest { ticket, shard, .. }) = subject.gateway.take_output().parts.remove(0);
     assert_eq!(to.node, here);
-    let body = PartAnswer::Counts {
+    let body = PartResult::Counts {
         index: Index(1),
         age_micros: 0,
         counts: vec![None],
         deadlines: Vec::new(),
         time: UnixMillis(0),
     };
-    subject.gateway.answer(PartReply { ticket, shard, body });
+    subject.gateway.on_reply(PartReply { ticket, shard, body });
     let late = LEADER_SILENCE_MICROS_MAX + 1;
     assert_eq!(asked(&mut subject, late).node, here, "it knows who leads, or that nobody else does; reads say nothing");
     assert_eq!(asked(&mut subject, late + 1), hung, "one at a time");
@@ -383,7 +383,7 @@ fn one_stuck_request_does_not_pile_up_deadlines() {
     for id in 2..20_000 {
         subject.increment(id, &keys(1));
         let (_, parts) = subject.output();
-        subject.gateway.answer(applied(&parts[0], id, Vec::new()));
+        subject.gateway.on_reply(applied(&parts[0], id, Vec::new()));
         subject.output();
     }
     assert!(
@@ -419,7 +419,7 @@ fn top_lists_are_merged_with_ties_by_key() {
         let mut keys = PackedKeys::default();
         list.iter().for_each(|(key, _)| keys.push(key.as_bytes()));
         let counts = list.iter().map(|&(_, count)| count).collect();
-        let body = PartAnswer::Top {
+        let body = PartResult::Top {
             index: Index(4),
             age_micros: 0,
             keys,
@@ -430,7 +430,7 @@ fn top_lists_are_merged_with_ties_by_key() {
             window: None,
             expiring: 0,
         };
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let (replies, _) = subject.output();
     let (1, Reply::TopK(reply)) = &replies[0] else { panic!("{replies:?}") };
@@ -490,8 +490,8 @@ fn the_answer_to_a_status_request_counts_as_in_flight() {
     let (_, parts) = subject.output();
     for (part, shards) in parts.iter().zip([SHARDS as usize + 1, 0]) {
         let status = StoreStatus { shards: vec![shard.clone(); shards], ..StoreStatus::default() };
-        let body = PartAnswer::Status(Box::new(status));
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        let body = PartResult::Status(Box::new(status));
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let bytes = subject.gateway.take_output().bytes.len();
     assert!(bytes <= reserved, "{bytes} bytes, {reserved} reserved");
@@ -501,8 +501,8 @@ fn the_answer_to_a_status_request_counts_as_in_flight() {
 /// Answers the requests to the session registry that are in flight.
 fn register(subject: &mut Subject, said: impl Fn(u64) -> Registered) {
     for (part, number) in subject.output().1.into_iter().zip(0..) {
-        let body = PartAnswer::Registered(said(number));
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        let body = PartResult::Registered(said(number));
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
 }
 
@@ -556,8 +556,8 @@ fn parts_are_sent_to_new_leaders_at_once_however_many_there_are() {
     assert_eq!(parts.len(), 20);
     for PartRequest { ticket, shard, body } in parts {
         let leader = Some(StoreLocation { node: NodeId(2), store: StoreId(0) });
-        let body = PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(body) };
-        subject.gateway.answer(PartReply { ticket, shard, body });
+        let body = PartResult::Redirect { leader, members: Vec::new(), body: Box::new(body) };
+        subject.gateway.on_reply(PartReply { ticket, shard, body });
     }
     assert_eq!(subject.output().1.len(), 20);
 }
@@ -586,7 +586,7 @@ fn the_second_round_of_a_top_k_has_a_ticket_for_each_shard() {
         for part in std::mem::take(&mut parts) {
             // The first shard has low counts, the others have high ones only.
             let highest = if part.shard == ShardId(1) { 10 } else { 1_000 };
-            subject.gateway.answer(top_answer(&part, highest));
+            subject.gateway.on_reply(top_answer(&part, highest));
         }
         (replies, parts) = subject.output();
     }
@@ -599,7 +599,7 @@ fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
     let mut keys = PackedKeys::default();
     (0..k).for_each(|place| keys.push(format!("{}-{place}", part.shard.0).as_bytes()));
     let counts = (0..k).map(|place| highest - i64::from(place)).collect();
-    let body = PartAnswer::Top {
+    let body = PartResult::Top {
         index: Index(4),
         age_micros: 0,
         keys,
@@ -619,15 +619,15 @@ fn a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second() {
     let mut subject = Subject::of(FoundingMap::even(9, NodeId(1), 1, 2), 0).greet();
     subject.send(|encoder, out| encoder.top_k(out, 1, 4, ReadConsistency::Linearizable));
     let first = subject.output().1;
-    subject.gateway.answer(top_answer(&first[0], 1_000));
-    subject.gateway.answer(top_answer(&first[1], 10));
+    subject.gateway.on_reply(top_answer(&first[0], 1_000));
+    subject.gateway.on_reply(top_answer(&first[1], 10));
     let second = subject.output().1.remove(0);
     let remote = StoreLocation { node: NodeId(2), store: StoreId(0) };
     let mut forwarded = crate::store::peer::RemoteParts::default();
     forwarded.sent(remote, &second);
     for answer in [top_answer(&first[0], 1_000), top_answer(&second, 1_000)] {
         if forwarded.answered(remote, &answer) {
-            subject.gateway.answer(answer);
+            subject.gateway.on_reply(answer);
         }
     }
     let replies = subject.output().0;
@@ -666,21 +666,21 @@ fn other_stores_accept_whatever_a_gateway_accepts() {
 #[test]
 fn an_answer_that_does_not_fit_its_part_is_unknown() {
     let answers = [
-        PartAnswer::Incremented {
+        PartResult::Incremented {
             index: Index(1),
             first_position: 0,
             refused: Vec::new(),
             values: vec![1; 99],
             limit: None,
         },
-        PartAnswer::Incremented {
+        PartResult::Incremented {
             index: Index(1),
             first_position: 0,
             refused: vec![99],
             values: Vec::new(),
             limit: None,
         },
-        PartAnswer::Counts {
+        PartResult::Counts {
             index: Index(1),
             age_micros: 0,
             counts: Vec::new(),
@@ -692,7 +692,7 @@ fn an_answer_that_does_not_fit_its_part_is_unknown() {
         let mut subject = Subject::greeted(3);
         subject.increment(1, &keys(20));
         for PartRequest { ticket, shard, .. } in subject.output().1 {
-            subject.gateway.answer(PartReply { ticket, shard, body: body.clone() });
+            subject.gateway.on_reply(PartReply { ticket, shard, body: body.clone() });
         }
         let (replies, _) = subject.output();
         assert!(matches!(&replies[..], [(1, Reply::Error { code: ErrorCode::Unknown, .. })]), "{replies:?}");
@@ -768,8 +768,8 @@ fn opening_a_session_returns_its_token_or_that_it_expired() {
             (part.shard, &part.body),
             (ShardId::META, &PartBody::OpenSession { name: b"job".to_vec(), opening, tracks_input: false })
         );
-        let body = PartAnswer::Registered(said);
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        let body = PartResult::Registered(said);
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let (replies, _) = subject.output();
     let (1, Reply::OpenSession(opened)) = &replies[0] else { panic!("{replies:?}") };
@@ -789,13 +789,13 @@ fn attaching_asks_every_shard_and_returns_the_highest_acknowledged_number() {
         let floor = Sequence(u64::from(part.shard.0 % 3));
         let missing = part.ticket.slot == parts[5].ticket.slot && part.shard == ShardId(2);
         let body = match missing {
-            true => PartAnswer::Refused { code: ErrorCode::Unavailable },
-            false => PartAnswer::Attached {
+            true => PartResult::Refused { code: ErrorCode::Unavailable },
+            false => PartResult::Attached {
                 index: Index(9),
                 attachment: Attachment { floor, reached: Sequence(floor.0 + 5), ..Attachment::default() },
             },
         };
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let (replies, _) = subject.output();
     let (1, Reply::AttachSession(reply)) = &replies[0] else { panic!("{replies:?}") };
@@ -816,8 +816,8 @@ fn resolving_asks_the_shards_of_the_keys_or_all() {
     let (_, parts) = subject.output();
     assert_eq!(parts.len(), 1 + 3);
     for part in &parts {
-        let body = PartAnswer::Resolved(RequestOutcome::Fenced(Index(6)));
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body });
+        let body = PartResult::Resolved(RequestOutcome::Fenced(Index(6)));
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let (replies, _) = subject.output();
     for ((id, reply), shards) in replies.iter().zip([1, 3]) {
@@ -839,7 +839,11 @@ fn the_scans_of_a_connection_are_cancelled_when_it_ends() {
     let answer = |subject: &mut Subject, part: &PartRequest, last: bool| {
         let cursor = 100 + u64::from(part.ticket.slot);
         let piece = ScanReply { shard: part.shard, cursor, last, ..ScanReply::default() };
-        subject.gateway.answer(PartReply { ticket: part.ticket, shard: part.shard, body: PartAnswer::Scanned(piece) });
+        subject.gateway.on_reply(PartReply {
+            ticket: part.ticket,
+            shard: part.shard,
+            body: PartResult::Scanned(piece),
+        });
         cursor
     };
     let (begun, whole, asked) = (ask(&mut subject, 1), ask(&mut subject, 2), ask(&mut subject, 3));
@@ -850,8 +854,8 @@ fn the_scans_of_a_connection_are_cancelled_when_it_ends() {
     let left = |parts: Vec<PartRequest>| parts.into_iter().map(|part| part.body).collect::<Vec<_>>();
     let leave = |scan, cursor| PartBody::Scan(ScanRequest { shard: ShardId(2), scan, piece: u64::MAX, cursor });
     let parts = subject.output().1;
-    let refused = PartAnswer::Refused { code: ErrorCode::ScanLost };
-    subject.gateway.answer(PartReply { ticket: parts[0].ticket, shard: ShardId(2), body: refused });
+    let refused = PartResult::Refused { code: ErrorCode::ScanLost };
+    subject.gateway.on_reply(PartReply { ticket: parts[0].ticket, shard: ShardId(2), body: refused });
     assert_eq!(left(parts), [leave(1, first)], "what is whole is over");
     // The reply to a scan that was requested before the connection ended comes only now.
     let second = answer(&mut subject, &asked, false);
@@ -868,12 +872,12 @@ fn a_scan_is_cancelled_where_it_is_even_if_another_replica_leads_now() {
     let shard = ShardId(1);
     subject.send(|encoder, out| encoder.scan(out, 1, &ScanRequest { shard, scan: 1, piece: 0, cursor: 0 }, &[]));
     let (_, PartRequest { ticket, body, .. }) = subject.gateway.take_output().parts.remove(0);
-    let redirect = PartAnswer::Redirect { leader: Some(at(2)), members: Vec::new(), body: Box::new(body) };
-    subject.gateway.answer(PartReply { ticket, shard, body: redirect });
+    let redirect = PartResult::Redirect { leader: Some(at(2)), members: Vec::new(), body: Box::new(body) };
+    subject.gateway.on_reply(PartReply { ticket, shard, body: redirect });
     let (to, part) = subject.gateway.take_output().parts.remove(0);
     assert_eq!(to, at(2));
-    let piece = PartAnswer::Scanned(ScanReply { shard, cursor: 5, ..ScanReply::default() });
-    subject.gateway.answer(PartReply { ticket: part.ticket, shard, body: piece });
+    let piece = PartResult::Scanned(ScanReply { shard, cursor: 5, ..ScanReply::default() });
+    subject.gateway.on_reply(PartReply { ticket: part.ticket, shard, body: piece });
     subject.gateway.leader_changed(shard, at(3));
     subject.gateway.take_output();
     subject.gateway.disconnect(CLIENT);
@@ -961,8 +965,8 @@ fn a_scan_returns_only_keys_with_the_prefix() {
         scanned.keys.push(key.as_bytes());
         scanned.counts.push(count);
     }
-    let answer = PartReply { ticket: parts[0].ticket, shard: parts[0].shard, body: PartAnswer::Scanned(scanned) };
-    subject.gateway.answer(answer);
+    let answer = PartReply { ticket: parts[0].ticket, shard: parts[0].shard, body: PartResult::Scanned(scanned) };
+    subject.gateway.on_reply(answer);
     let (replies, _) = subject.output();
     let Reply::Scan(reply) = &replies[0].1 else { panic!("{replies:?}") };
     assert_eq!(

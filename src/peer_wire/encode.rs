@@ -9,7 +9,7 @@ use crate::raft::snapshot_transfer::CheckpointId;
 use crate::raft::{Chunk, Entry, Envelope, Message};
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::admission::RefusalKind;
 use crate::store::peer::starts::Start;
@@ -288,7 +288,7 @@ impl Encoder {
         let kind = |kind| fb::PartBodyArgs { kind, ..Default::default() };
         let mut stamp = None;
         let scope = if let PartBody::Scoped(scope, _) = body { *scope } else { PartScope::DEFAULT };
-        let fields = match body.question() {
+        let fields = match body.unscoped() {
             PartBody::Increment { count, encoded, want_values, stamp: own } => {
                 stamp = own.as_ref().map(part_stamp);
                 let fields = kind(fb::PartKind::Increment);
@@ -382,19 +382,19 @@ impl Encoder {
         let PartReply { ticket: Ticket { slot, generation, part, .. }, shard, body } = reply;
         let mut leader_at = None;
         let fields = match body {
-            PartAnswer::Redirect { leader, members, body } => {
+            PartResult::Redirect { leader, members, body } => {
                 leader_at = leader.map(location);
                 let members = self.builder.create_vector_from_iter(members.iter().map(|member| location(*member)));
                 let (members, body) = (Some(members), Some(self.body(body)));
                 fb::PartReplyArgs { kind: fb::AnswerKind::Elsewhere, members, body, ..Default::default() }
             }
-            PartAnswer::Split { body } => {
+            PartResult::Split { body } => {
                 fb::PartReplyArgs { kind: fb::AnswerKind::Split, body: Some(self.body(body)), ..Default::default() }
             }
             other => self.answer(other),
         };
         let (slot, generation, part, shard) = (*slot, *generation, *part, shard.0);
-        let totals = if let PartAnswer::Top { totals, .. } = body { *totals } else { None };
+        let totals = if let PartResult::Top { totals, .. } = body { *totals } else { None };
         let totals = totals.map(|totals| {
             let (low, high) = totals.sum_words();
             fb::Totals::new(totals.keys, low, high)
@@ -405,10 +405,10 @@ impl Encoder {
         self.finish(out, FrameKind::PartReply, root);
     }
 
-    fn answer(&mut self, answer: &PartAnswer) -> fb::PartReplyArgs<'static> {
+    fn answer(&mut self, answer: &PartResult) -> fb::PartReplyArgs<'static> {
         let kind = |kind| fb::PartReplyArgs { kind, ..Default::default() };
         match answer {
-            PartAnswer::Incremented { index, first_position, refused, values, limit } => fb::PartReplyArgs {
+            PartResult::Incremented { index, first_position, refused, values, limit } => fb::PartReplyArgs {
                 numbers: limit.map(|limit| self.builder.create_vector(&limit.numbers().map(|number| number as u64))),
                 index: index.0,
                 first_position: *first_position,
@@ -416,7 +416,7 @@ impl Encoder {
                 counts: (!values.is_empty()).then(|| self.builder.create_vector(values)),
                 ..kind(fb::AnswerKind::Incremented)
             },
-            PartAnswer::Counts { index, age_micros, counts, deadlines, time } => {
+            PartResult::Counts { index, age_micros, counts, deadlines, time } => {
                 let found: Vec<u8> = counts.iter().map(|count| count.is_some().into()).collect();
                 let counts = counts.iter().map(|count| count.unwrap_or_default());
                 fb::PartReplyArgs {
@@ -429,7 +429,7 @@ impl Encoder {
                     ..kind(fb::AnswerKind::Counts)
                 }
             }
-            PartAnswer::Top {
+            PartResult::Top {
                 index,
                 age_micros,
                 keys,
@@ -459,7 +459,7 @@ impl Encoder {
                     ..fields
                 }
             }
-            PartAnswer::Attached { index, attachment } => fb::PartReplyArgs {
+            PartResult::Attached { index, attachment } => fb::PartReplyArgs {
                 index: index.0,
                 floor: attachment.floor.0,
                 reached: attachment.reached.0,
@@ -467,9 +467,9 @@ impl Encoder {
                 fenced: attachment.fenced.0,
                 ..kind(fb::AnswerKind::Attached)
             },
-            PartAnswer::Resolved(fate) => resolved(fate, kind(fb::AnswerKind::Resolved)),
-            PartAnswer::Registered(fields) => registered(fields, kind(fb::AnswerKind::Registered)),
-            PartAnswer::Scanned(ScanReply {
+            PartResult::Resolved(fate) => resolved(fate, kind(fb::AnswerKind::Resolved)),
+            PartResult::Registered(fields) => registered(fields, kind(fb::AnswerKind::Registered)),
+            PartResult::Scanned(ScanReply {
                 applied_index, cursor, keys_total, last, keys, counts, deadlines, ..
             }) => {
                 let deadlines = create_deadlines(&mut self.builder, deadlines);
@@ -477,29 +477,29 @@ impl Encoder {
                 let (index, cursor, keys_total, last) = (applied_index.0, *cursor, *keys_total, *last);
                 fb::PartReplyArgs { kind: fb::AnswerKind::Scanned, index, cursor, keys_total, last, ..fields }
             }
-            PartAnswer::Sessions(list) => self.sessions(list),
-            PartAnswer::Refused { code } => refused(*code),
-            PartAnswer::Level(level) => fb::PartReplyArgs { level: level.0, ..kind(fb::AnswerKind::Level) },
-            PartAnswer::Namespaces(namespaces) => self.content(fb::AnswerKind::Namespaces, &namespaces.encode()),
-            PartAnswer::NamespacesLearned => kind(fb::AnswerKind::NamespacesLearned),
-            PartAnswer::Cluster(status) => self.content(fb::AnswerKind::Cluster, &status.encode()),
-            PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems } => {
+            PartResult::Sessions(list) => self.sessions(list),
+            PartResult::Refused { code } => refused(*code),
+            PartResult::Level(level) => fb::PartReplyArgs { level: level.0, ..kind(fb::AnswerKind::Level) },
+            PartResult::Namespaces(namespaces) => self.content(fb::AnswerKind::Namespaces, &namespaces.encode()),
+            PartResult::NamespacesLearned => kind(fb::AnswerKind::NamespacesLearned),
+            PartResult::Cluster(status) => self.content(fb::AnswerKind::Cluster, &status.encode()),
+            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems } => {
                 let plan = ((*replicas, *bytes), (*busiest_bytes, problems.clone()));
                 self.content(fb::AnswerKind::ClusterPlan, &plan.encode())
             }
-            PartAnswer::ClusterChanged { node, state } => {
+            PartResult::ClusterChanged { node, state } => {
                 fb::PartReplyArgs { node: node.0, ..self.content(fb::AnswerKind::ClusterChanged, state) }
             }
-            PartAnswer::ChangeRefused(why) => {
+            PartResult::ChangeRefused(why) => {
                 self.content(fb::AnswerKind::ChangeRefused, truncate_text(why).as_bytes())
             }
-            PartAnswer::Called(reply) => self.content(fb::AnswerKind::Called, reply),
-            PartAnswer::CallRefused { code, text } => {
+            PartResult::Called(reply) => self.content(fb::AnswerKind::Called, reply),
+            PartResult::CallRefused { code, text } => {
                 let fields = self.content(fb::AnswerKind::CallRefused, truncate_text(text).as_bytes());
                 fb::PartReplyArgs { code: fb::ErrorCode(*code as u8), ..fields }
             }
             // Other nodes never ask for a status; `reply` encodes the parts that come back.
-            PartAnswer::Status(_) | PartAnswer::Redirect { .. } | PartAnswer::Split { .. } => {
+            PartResult::Status(_) | PartResult::Redirect { .. } | PartResult::Split { .. } => {
                 refused(ErrorCode::Unsupported)
             }
         }

@@ -28,7 +28,7 @@ use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::admission::RefusalKind;
 use crate::store::peer::starts::Start;
@@ -458,7 +458,7 @@ fn input(table: &fb::PartBody<'_>) -> Option<InputProgress> {
     table.tracks_input().then_some(input)
 }
 
-fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
+fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
     let index = index(table.index())?;
     let (first_position, age_micros) = (table.first_position(), table.age_micros());
     let counts = || integers(table.counts().unwrap_or_default());
@@ -473,14 +473,14 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             let refused = places.iter().map(|&place| u32::from_le_bytes(place)).collect();
             let limit = table.numbers().filter(|numbers| numbers.len() == 3);
             let limit = limit.map(|numbers| Limit::of_numbers([0, 1, 2].map(|at| numbers.get(at) as i64)));
-            PartAnswer::Incremented { index, first_position, refused, values: counts(), limit }
+            PartResult::Incremented { index, first_position, refused, values: counts(), limit }
         }
         fb::AnswerKind::Counts => {
             let (counts, found) = (counts(), table.found().unwrap_or_default().bytes());
             expect_length("found", found.len(), counts.len())?;
             let deadlines = deadlines(table.deadlines(), counts.len())?;
             let counts = counts.into_iter().zip(found).map(|(count, &found)| (found != 0).then_some(count)).collect();
-            PartAnswer::Counts { index, age_micros, counts, deadlines, time: UnixMillis(table.time()) }
+            PartResult::Counts { index, age_micros, counts, deadlines, time: UnixMillis(table.time()) }
         }
         fb::AnswerKind::Top => {
             let keys = keys(TOP_KEYS_MAX)?;
@@ -493,7 +493,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                     Some(Box::new(TopWindow { since, errors: errors.iter().collect(), unlisted_max }))
                 }
             };
-            PartAnswer::Top {
+            PartResult::Top {
                 index,
                 age_micros,
                 keys,
@@ -512,9 +512,9 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
                 digest: table.input_digest(),
                 fenced: Sequence(number(table.fenced())?),
             };
-            PartAnswer::Attached { index, attachment }
+            PartResult::Attached { index, attachment }
         }
-        fb::AnswerKind::Resolved => PartAnswer::Resolved(match table.fate() {
+        fb::AnswerKind::Resolved => PartResult::Resolved(match table.fate() {
             fb::FateKind::Applied => {
                 let (increments, refused) = (table.increments(), table.overflows());
                 RequestOutcome::Applied { index, first_position, increments, refused }
@@ -523,9 +523,9 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             fb::FateKind::Forgotten => RequestOutcome::Forgotten,
             other => return Err(unknown("a fate", other.0)),
         }),
-        fb::AnswerKind::Registered => PartAnswer::Registered(registered(&table)?),
-        fb::AnswerKind::Level => PartAnswer::Level(FormatLevel(table.level())),
-        fb::AnswerKind::Scanned => PartAnswer::Scanned(ScanReply {
+        fb::AnswerKind::Registered => PartResult::Registered(registered(&table)?),
+        fb::AnswerKind::Level => PartResult::Level(FormatLevel(table.level())),
+        fb::AnswerKind::Scanned => PartResult::Scanned(ScanReply {
             shard: ShardId(table.shard()),
             applied_index: index,
             cursor: table.cursor(),
@@ -535,8 +535,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             deadlines: deadlines(table.deadlines(), table.counts().unwrap_or_default().len())?,
             counts: counts(),
         }),
-        fb::AnswerKind::Sessions => PartAnswer::Sessions(sessions(&table, &keys_of_names(&table)?)?),
-        fb::AnswerKind::NamespacesLearned => PartAnswer::NamespacesLearned,
+        fb::AnswerKind::Sessions => PartResult::Sessions(sessions(&table, &keys_of_names(&table)?)?),
+        fb::AnswerKind::NamespacesLearned => PartResult::NamespacesLearned,
         fb::AnswerKind::Cluster
         | fb::AnswerKind::Namespaces
         | fb::AnswerKind::ClusterPlan
@@ -547,17 +547,17 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
             if members.len() > GROUP_MEMBERS_MAX {
                 return Err(PayloadError::too_large("replicas of a shard", members.len(), GROUP_MEMBERS_MAX));
             }
-            PartAnswer::Redirect {
+            PartResult::Redirect {
                 leader: table.leader().map(location),
                 members: members.iter().map(location).collect(),
                 body: returned_part(&table)?,
             }
         }
-        fb::AnswerKind::Split => PartAnswer::Split { body: returned_part(&table)? },
-        fb::AnswerKind::Refused => PartAnswer::Refused { code: refusal_code(&table) },
-        fb::AnswerKind::Called => PartAnswer::Called(table.content().unwrap_or_default().bytes().to_vec()),
+        fb::AnswerKind::Split => PartResult::Split { body: returned_part(&table)? },
+        fb::AnswerKind::Refused => PartResult::Refused { code: refusal_code(&table) },
+        fb::AnswerKind::Called => PartResult::Called(table.content().unwrap_or_default().bytes().to_vec()),
         fb::AnswerKind::CallRefused => {
-            PartAnswer::CallRefused { code: refusal_code(&table), text: refusal_text(&table)? }
+            PartResult::CallRefused { code: refusal_code(&table), text: refusal_text(&table)? }
         }
         other => return Err(unknown("an answer", other.0)),
     })
@@ -581,19 +581,19 @@ fn refusal_text(table: &fb::PartReply<'_>) -> Result<String, PayloadError> {
     Ok(text.replace(char::is_control, " "))
 }
 
-fn about_cluster(table: &fb::PartReply<'_>) -> Result<PartAnswer, PayloadError> {
+fn about_cluster(table: &fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
     let content = table.content().unwrap_or_default().bytes();
     Ok(match table.kind() {
-        fb::AnswerKind::Cluster => PartAnswer::Cluster(Box::new(encoded(content)?)),
-        fb::AnswerKind::Namespaces => PartAnswer::Namespaces(Box::new(encoded(content)?)),
+        fb::AnswerKind::Cluster => PartResult::Cluster(Box::new(encoded(content)?)),
+        fb::AnswerKind::Namespaces => PartResult::Namespaces(Box::new(encoded(content)?)),
         fb::AnswerKind::ClusterPlan => {
             let ((replicas, bytes), (busiest_bytes, problems)) = encoded(content)?;
-            PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems }
+            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems }
         }
         fb::AnswerKind::ClusterChanged if content.len() <= CLUSTER_STATE_BYTES_MAX => {
-            PartAnswer::ClusterChanged { node: NodeNumber(table.node()), state: content.to_vec() }
+            PartResult::ClusterChanged { node: NodeNumber(table.node()), state: content.to_vec() }
         }
-        fb::AnswerKind::ChangeRefused => PartAnswer::ChangeRefused(refusal_text(table)?),
+        fb::AnswerKind::ChangeRefused => PartResult::ChangeRefused(refusal_text(table)?),
         _ => {
             return Err(PayloadError::too_large("bytes about the cluster", content.len(), CLUSTER_STATE_BYTES_MAX));
         }

@@ -104,18 +104,18 @@ fn description() -> NodeDescription {
     }
 }
 
-fn cluster_answers() -> Vec<PartAnswer> {
+fn cluster_answers() -> Vec<PartResult> {
     let node = NodeStatus { number: NodeNumber(1), description: description(), replicas: 7, ..NodeStatus::default() };
     let status = ClusterStatus { nodes: vec![node], problems: vec!["no room".into()], ..ClusterStatus::default() };
     let (bytes, busiest_bytes, problems) = (1 << 40, 1 << 39, vec!["no room".into(), String::new()]);
     vec![
-        PartAnswer::Cluster(Box::new(status)),
-        PartAnswer::ClusterPlan { replicas: 12, bytes, busiest_bytes, problems },
-        PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2, 3] },
-        PartAnswer::ClusterChanged { node: NodeNumber(0), state: Vec::new() },
-        PartAnswer::Called(vec![1, 2, 3]),
-        PartAnswer::CallRefused { code: ErrorCode::Refused, text: "the name is taken".into() },
-        PartAnswer::ChangeRefused("too few nodes would be left".into()),
+        PartResult::Cluster(Box::new(status)),
+        PartResult::ClusterPlan { replicas: 12, bytes, busiest_bytes, problems },
+        PartResult::ClusterChanged { node: NodeNumber(4), state: vec![1, 2, 3] },
+        PartResult::ClusterChanged { node: NodeNumber(0), state: Vec::new() },
+        PartResult::Called(vec![1, 2, 3]),
+        PartResult::CallRefused { code: ErrorCode::Refused, text: "the name is taken".into() },
+        PartResult::ChangeRefused("too few nodes would be left".into()),
     ]
 }
 
@@ -163,7 +163,7 @@ fn bodies() -> Vec<PartBody> {
     ]
 }
 
-fn answers() -> Vec<PartAnswer> {
+fn answers() -> Vec<PartResult> {
     let (index, keys, counts) = (Index(5), packed(&["a", "bc"]), vec![7, i64::MIN]);
     let applied = RequestOutcome::Applied { index, first_position: 1, increments: 2, refused: 1 };
     let opened = |input| Registered::Opened {
@@ -186,24 +186,24 @@ fn answers() -> Vec<PartAnswer> {
         counts: counts.clone(),
         deadlines: Vec::new(),
     };
-    let elsewhere = |leader, members, body| PartAnswer::Redirect { leader, members, body: Box::new(body) };
+    let elsewhere = |leader, members, body| PartResult::Redirect { leader, members, body: Box::new(body) };
     let mut answers = vec![
-        PartAnswer::Incremented {
+        PartResult::Incremented {
             index,
             first_position: 3,
             refused: vec![1],
             values: vec![5, 0],
             limit: Some(Limit::of_numbers([-1, 5, 60])),
         },
-        PartAnswer::Incremented { index, first_position: 0, refused: vec![], values: vec![], limit: None },
-        PartAnswer::Counts {
+        PartResult::Incremented { index, first_position: 0, refused: vec![], values: vec![], limit: None },
+        PartResult::Counts {
             index,
             age_micros: 4,
             counts: vec![Some(0), None],
             deadlines: Vec::new(),
             time: UnixMillis(0),
         },
-        PartAnswer::Top {
+        PartResult::Top {
             index,
             age_micros: 0,
             keys: keys.clone(),
@@ -214,7 +214,7 @@ fn answers() -> Vec<PartAnswer> {
             expiring: 0,
             highest_due: Some(0),
         },
-        PartAnswer::Top {
+        PartResult::Top {
             index,
             age_micros: 0,
             window: Some(Box::new(TopWindow {
@@ -229,32 +229,32 @@ fn answers() -> Vec<PartAnswer> {
             expiring: 0,
             highest_due: None,
         },
-        PartAnswer::Attached {
+        PartResult::Attached {
             index,
             attachment: Attachment { floor: Sequence(1), reached: Sequence(2), digest: u64::MAX, fenced: Sequence(3) },
         },
-        PartAnswer::Resolved(applied),
-        PartAnswer::Resolved(RequestOutcome::Fenced(index)),
-        PartAnswer::Resolved(RequestOutcome::Forgotten),
-        PartAnswer::Registered(opened(None)),
-        PartAnswer::Registered(opened(Some(InputProgress { digest: 7, is_complete: false }))),
-        PartAnswer::Registered(Registered::Complete { progress: Sequence(9), digest: 8 }),
-        PartAnswer::Registered(Registered::InputTracked),
-        PartAnswer::Registered(Registered::Forgotten { was_known: true }),
-        PartAnswer::Registered(Registered::NameVersion(NameVersion(8))),
-        PartAnswer::Registered(Registered::NameChanged),
-        PartAnswer::Sessions(SessionList { names, last: true, open: 5, open_max: 6 }),
-        PartAnswer::Registered(Registered::Closed),
-        PartAnswer::Registered(Registered::Expired),
-        PartAnswer::Registered(Registered::Taken),
-        PartAnswer::Scanned(scanned),
-        PartAnswer::Refused { code: ErrorCode::DiskFull },
-        PartAnswer::Level(FormatLevel(3)),
+        PartResult::Resolved(applied),
+        PartResult::Resolved(RequestOutcome::Fenced(index)),
+        PartResult::Resolved(RequestOutcome::Forgotten),
+        PartResult::Registered(opened(None)),
+        PartResult::Registered(opened(Some(InputProgress { digest: 7, is_complete: false }))),
+        PartResult::Registered(Registered::Complete { progress: Sequence(9), digest: 8 }),
+        PartResult::Registered(Registered::InputTracked),
+        PartResult::Registered(Registered::Forgotten { was_known: true }),
+        PartResult::Registered(Registered::NameVersion(NameVersion(8))),
+        PartResult::Registered(Registered::NameChanged),
+        PartResult::Sessions(SessionList { names, last: true, open: 5, open_max: 6 }),
+        PartResult::Registered(Registered::Closed),
+        PartResult::Registered(Registered::Expired),
+        PartResult::Registered(Registered::Taken),
+        PartResult::Scanned(scanned),
+        PartResult::Refused { code: ErrorCode::DiskFull },
+        PartResult::Level(FormatLevel(3)),
         elsewhere(None, vec![], PartBody::Attach { session: SessionId(1), epoch: SessionEpoch(1) }),
     ];
     answers.extend(cluster_answers());
     answers.extend(bodies().into_iter().map(|body| elsewhere(Some(THERE), vec![HERE, THERE], body)));
-    answers.extend(bodies().into_iter().map(|body| PartAnswer::Split { body: Box::new(body) }));
+    answers.extend(bodies().into_iter().map(|body| PartResult::Split { body: Box::new(body) }));
     answers
 }
 

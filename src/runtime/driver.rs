@@ -397,7 +397,7 @@ impl Driver {
                 self.note_neighbours_part(now, &part.body);
                 core.take_part(now, part, self);
             }
-            MeshMessage::Reply(reply) => core.gateway.answer(reply),
+            MeshMessage::Reply(reply) => core.gateway.on_reply(reply),
             MeshMessage::Gateway(message) => {
                 if let GatewayMessage::Forward(_, part) = &message {
                     self.note_neighbours_part(now, &part.body);
@@ -421,7 +421,7 @@ impl Driver {
 
     /// A part of another store's gateway may be that of a light client, unless it is a long read.
     fn note_neighbours_part(&mut self, now: Micros, body: &PartBody) {
-        if !matches!(body.question(), PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)) {
+        if !matches!(body.unscoped(), PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)) {
             self.state.scheduler.note_light_request(now);
         }
     }
@@ -474,7 +474,7 @@ impl Driver {
                     self.state.scheduler.note_light_request(now);
                     core.take_part(now, part, self);
                 }
-                LinkEvent::Reply(reply) => core.gateway.answer(reply),
+                LinkEvent::Reply(reply) => core.gateway.on_reply(reply),
                 LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
                 LinkEvent::TimedOut { to, age_micros } => core.store.step(now, Input::LinkTimedOut { to, age_micros }),
                 LinkEvent::NodeDown(node) => {

@@ -17,7 +17,7 @@ use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
 use crate::store::meta::{MetaShard, calendars, users};
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
@@ -117,29 +117,29 @@ fn shard_write<C: Control>(
 }
 
 /// The answer to the gateway, from a handler that cannot postpone its call.
-pub(super) fn answer(result: CallResult) -> PartAnswer {
+pub(super) fn answer(result: CallResult) -> PartResult {
     match result {
-        Ok(reply) => PartAnswer::Called(reply),
-        Err(CallError::Refused(code, text)) => PartAnswer::CallRefused { code, text },
-        Err(CallError::Postponed) => PartAnswer::Refused { code: ErrorCode::Unavailable },
+        Ok(reply) => PartResult::Called(reply),
+        Err(CallError::Refused(code, text)) => PartResult::CallRefused { code, text },
+        Err(CallError::Postponed) => PartResult::Refused { code: ErrorCode::Unavailable },
     }
 }
 
 impl Store {
     /// Answers a call that needs no replica.
-    pub(super) fn answer_local_call(&self, call: &AnyControl) -> PartAnswer {
-        let Handler::Local(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
+    pub(super) fn answer_local_call(&self, call: &AnyControl) -> PartResult {
+        let Handler::Local(read) = handler(call) else { return PartResult::Refused { code: ErrorCode::Unsupported } };
         answer(read(self))
     }
 
     /// Answers a read from the present state.
-    pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyControl>) -> PartAnswer {
-        let Handler::Read(read) = handler(call) else { return PartAnswer::Refused { code: ErrorCode::Unsupported } };
+    pub(super) fn read_call(&mut self, position: usize, call: &Arc<AnyControl>) -> PartResult {
+        let Handler::Read(read) = handler(call) else { return PartResult::Refused { code: ErrorCode::Unsupported } };
         reply_or_postpone(read(self, position), call, &self.replicas[position])
     }
 
     /// As the leader: answers a call, unless it has to be proposed.
-    pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyControl>) -> Option<PartAnswer> {
+    pub(super) fn lead_call(&mut self, position: usize, call: &Arc<AnyControl>) -> Option<PartResult> {
         let is_meta = self.replicas[position].machine.meta().is_some();
         match handler(call) {
             Handler::Read(read) => Some(reply_or_postpone(read(self, position), call, &self.replicas[position])),
@@ -152,7 +152,7 @@ impl Store {
     }
 }
 
-fn reply_or_postpone(result: CallResult, call: &Arc<AnyControl>, replica: &Replica) -> PartAnswer {
+fn reply_or_postpone(result: CallResult, call: &Arc<AnyControl>, replica: &Replica) -> PartResult {
     match result {
         Err(CallError::Postponed) => replica.postpone(PartBody::Call(Arc::clone(call))),
         result => answer(result),

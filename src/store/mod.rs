@@ -101,7 +101,7 @@ use crate::raft::Entry;
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, PartSpec, Target};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, PartSpec, Target};
 use crate::store::replica::Replica;
 pub use crate::store::replica::SessionLimits;
 use crate::types::clock::WallClock;
@@ -655,10 +655,10 @@ impl Store {
         // Parts for the store itself need no replica.
         if target == Target::Store {
             let body = match body {
-                PartBody::Status => PartAnswer::Status(Box::new(self.status())),
+                PartBody::Status => PartResult::Status(Box::new(self.status())),
                 PartBody::Call(call) => self.answer_local_call(&call),
                 // Parts about the node's format level never get here: `Core::take_part` answers them.
-                _ => PartAnswer::Refused { code: ErrorCode::Unsupported },
+                _ => PartResult::Refused { code: ErrorCode::Unsupported },
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
@@ -667,16 +667,16 @@ impl Store {
         let Some(position) = self.position_of(shard) else {
             // Its replicas may have moved since the cluster was formatted. Other stores know where they are.
             let body = match self.cluster.map().locations_of(shard) {
-                [] => PartAnswer::Refused { code: ErrorCode::WrongShard },
-                _ if self.splits.entry(&self.cluster, shard).is_some() => PartAnswer::Split { body: Box::new(body) },
-                _ => PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
+                [] => PartResult::Refused { code: ErrorCode::WrongShard },
+                _ if self.splits.entry(&self.cluster, shard).is_some() => PartResult::Split { body: Box::new(body) },
+                _ => PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) },
             };
             return self.output.replies.push(PartReply { ticket, shard, body });
         };
 
         // Parts about counters are only for counting shards. All other parts are only for the meta shard.
         if (target == Target::Counting) == (shard == ShardId::META) {
-            let body = PartAnswer::Refused { code: ErrorCode::WrongShard };
+            let body = PartResult::Refused { code: ErrorCode::WrongShard };
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
 

@@ -90,7 +90,7 @@ impl PartRequest {
     /// About how much memory it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let content_bytes = match self.body.question() {
+        let content_bytes = match self.body.unscoped() {
             PartBody::Increment { encoded, .. } => encoded.len(),
             PartBody::Get { keys, .. } => keys.size_bytes(),
             _ => 0,
@@ -270,7 +270,7 @@ impl PartBody {
 
     /// The request without its scope.
     #[must_use]
-    pub fn question(&self) -> &PartBody {
+    pub fn unscoped(&self) -> &PartBody {
         match self {
             PartBody::Scoped(_, body) => body,
             body => body,
@@ -327,7 +327,7 @@ impl PartBody {
     #[must_use]
     pub fn is_local(&self) -> bool {
         matches!(
-            self.question(),
+            self.unscoped(),
             PartBody::Get { reading, .. } | PartBody::TopK { reading, .. } | PartBody::TopRecent { reading, .. }
                 if *reading == ReadConsistency::Local
         )
@@ -342,7 +342,7 @@ pub struct PartReply {
     /// The shard that answered.
     pub shard: ShardId,
     /// What it answered.
-    pub body: PartAnswer,
+    pub body: PartResult,
 }
 
 impl PartReply {
@@ -350,12 +350,12 @@ impl PartReply {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.body {
-            PartAnswer::Incremented { values, .. } => size_of_val(values.as_slice()),
-            PartAnswer::Counts { counts, .. } => size_of_val(counts.as_slice()),
-            PartAnswer::Top { keys, counts, .. } | PartAnswer::Scanned(ScanReply { keys, counts, .. }) => {
+            PartResult::Incremented { values, .. } => size_of_val(values.as_slice()),
+            PartResult::Counts { counts, .. } => size_of_val(counts.as_slice()),
+            PartResult::Top { keys, counts, .. } | PartResult::Scanned(ScanReply { keys, counts, .. }) => {
                 keys.size_bytes() + size_of_val(counts.as_slice())
             }
-            PartAnswer::Called(reply) => reply.len(),
+            PartResult::Called(reply) => reply.len(),
             _ => 0,
         }
     }
@@ -363,7 +363,7 @@ impl PartReply {
 
 /// The content of a [`PartReply`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PartAnswer {
+pub enum PartResult {
     /// The increments were decided, each by itself: now, or by an earlier copy of the request.
     Incremented {
         /// Index of the entry that held them.

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use crate::raft::PeerView;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
-use crate::store::part::{PartAnswer, PartBody, Ticket};
+use crate::store::part::{PartBody, PartResult, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
@@ -23,9 +23,9 @@ const ANSWERED_MICROS_MAX: u64 = 1_000_000;
 
 impl Store {
     /// Queues a part that changes something, or returns the answer that refuses or redirects it.
-    pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartAnswer> {
+    pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartResult> {
         let replica = &mut self.replicas[position];
-        let refused = |code| Err(PartAnswer::Refused { code });
+        let refused = |code| Err(PartResult::Refused { code });
 
         // Only a leader that will stay takes writes. The gateway tries another replica.
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
@@ -59,7 +59,7 @@ impl Store {
         }
         match self.ask_controller(position, &body) {
             // The controller has just begun to lead.
-            Some(PartAnswer::Refused { code: ErrorCode::Unavailable }) => {
+            Some(PartResult::Refused { code: ErrorCode::Unavailable }) => {
                 return Err(self.replicas[position].postpone(body));
             }
             Some(answer) => return Err(answer),

@@ -23,7 +23,7 @@ use crate::store::counting::expiry::{ConfirmedRead, ReadOutcome};
 use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::namespaces::ReadObstacle;
 use crate::store::counting::reads::TrendProgress;
-use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::store::replica::{Replica, position_of};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -136,7 +136,7 @@ impl Store {
             return self.output.replies.push(PartReply { ticket, shard: replica.shard, body: replica.redirect(body) });
         }
         // All further pieces of a scan show the state at the first one's index.
-        let is_local = body.is_local() || matches!(body.question(), PartBody::Scan(scan) if scan.piece > 0);
+        let is_local = body.is_local() || matches!(body.unscoped(), PartBody::Scan(scan) if scan.piece > 0);
         let is_readable = replica.is_readable() || mutant!("unfinished-states-are-read");
         if (is_local || mutant!("every-read-is-local")) && is_readable {
             // The age of the state stays low for as long as it is read.
@@ -193,14 +193,14 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::ListSessions { after, limit } => {
-                let refused = PartAnswer::Refused { code: ErrorCode::WrongShard };
-                let body = replica.sessions(&after, limit).map_or(refused, PartAnswer::Sessions);
+                let refused = PartResult::Refused { code: ErrorCode::WrongShard };
+                let body = replica.sessions(&after, limit).map_or(refused, PartResult::Sessions);
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::ListNamespaces => {
                 let namespaces = replica.machine.cluster().map(|cluster| Box::new(cluster.namespaces().clone()));
-                let refused = PartAnswer::Refused { code: ErrorCode::WrongShard };
-                let body = namespaces.map_or(refused, PartAnswer::Namespaces);
+                let refused = PartResult::Refused { code: ErrorCode::WrongShard };
+                let body = namespaces.map_or(refused, PartResult::Namespaces);
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
             PartBody::TopK { k, floor, .. } => LongReadKind::Top { k, reading, floor },
@@ -223,7 +223,7 @@ impl Store {
             | PartBody::DescribeCluster
             | PartBody::PlanCluster { .. }
             | PartBody::ChangeCluster(_) => {
-                let body = PartAnswer::Refused { code: ErrorCode::Unsupported };
+                let body = PartResult::Refused { code: ErrorCode::Unsupported };
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
         };
@@ -267,7 +267,7 @@ impl Store {
     fn refuse_read(&mut self, position: usize, ticket: Ticket, body: PartBody, refusal: Refusal) {
         let replica = &self.replicas[position];
         let answer = match refusal {
-            Refusal::Overloaded => PartAnswer::Refused { code: ErrorCode::Overloaded },
+            Refusal::Overloaded => PartResult::Refused { code: ErrorCode::Overloaded },
             _ => replica.redirect(body),
         };
         self.output.replies.push(PartReply { ticket, shard: replica.shard, body: answer });

@@ -11,7 +11,7 @@
 //! The children begin with table 0, and take the tables of namespaces in steps (`counting/tables/division.rs`).
 //!
 //! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
-//! [`PartAnswer::Split`].
+//! [`PartResult::Split`].
 //!
 //! The parent has no leader after the split, so nobody sends the entry to a replica that lags. Instead, a store that knows
 //! of the split replies to every message for the parent with the id of the entry. The cluster state has that id too, for
@@ -39,7 +39,7 @@ use crate::store::checkpoint::CheckpointScheduler;
 use crate::store::groups::setup;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::store::output::ReplicaEvent;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::store::replica::{Replica, position_of};
 use crate::types::ids::{EntryId, FormatLevel, Index, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
@@ -276,8 +276,8 @@ impl Store {
         let parent = self.drop_replica(position);
         let returned: Vec<_> = self.output.replies.drain(replied..).collect();
         for mut reply in returned {
-            if let PartAnswer::Redirect { body, .. } = reply.body {
-                reply.body = PartAnswer::Split { body };
+            if let PartResult::Redirect { body, .. } = reply.body {
+                reply.body = PartResult::Split { body };
             }
             self.output.replies.push(reply);
         }

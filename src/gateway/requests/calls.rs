@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::refusals::Refusals;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::wire::calls::AnyControl;
 use crate::wire::frame::{FrameKind, push_frame};
@@ -38,14 +38,14 @@ impl PendingCall {
         PendingCall { call, reply_kind, reply: None, refused: Refusals::default(), reason: None }
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, answer: PartResult) {
         match (answer, &self.reply) {
-            (PartAnswer::Called(reply), None) => self.reply = Some(reply),
-            (PartAnswer::Called(next), Some(first)) => match self.call.merge(first, &next) {
+            (PartResult::Called(reply), None) => self.reply = Some(reply),
+            (PartResult::Called(next), Some(first)) => match self.call.merge(first, &next) {
                 Ok(merged) => self.reply = Some(merged),
                 Err(_) => self.refused.note(ErrorCode::Unknown),
             },
-            (PartAnswer::CallRefused { code, text }, _) => {
+            (PartResult::CallRefused { code, text }, _) => {
                 self.refused.note(code);
                 self.reason = Some((code, text));
             }

@@ -6,7 +6,7 @@ use crate::gateway::GatewayConfig;
 use crate::gateway::access::admission;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;
 use crate::types::operator::{ClusterPlan, Invitation, InvitationPurpose, limit_problems};
@@ -25,12 +25,12 @@ pub(crate) enum ClusterRequest {
 
 impl ClusterRequest {
     /// Whether this can be the answer.
-    fn fits(self, answer: &PartAnswer) -> bool {
+    fn fits(self, answer: &PartResult) -> bool {
         match self {
-            ClusterRequest::Describe => matches!(answer, PartAnswer::Cluster(_)),
-            ClusterRequest::Plan => matches!(answer, PartAnswer::ClusterPlan { .. } | PartAnswer::ChangeRefused(_)),
+            ClusterRequest::Describe => matches!(answer, PartResult::Cluster(_)),
+            ClusterRequest::Plan => matches!(answer, PartResult::ClusterPlan { .. } | PartResult::ChangeRefused(_)),
             ClusterRequest::Change | ClusterRequest::Join | ClusterRequest::Admit(_) => {
-                matches!(answer, PartAnswer::ClusterChanged { .. } | PartAnswer::ChangeRefused(_))
+                matches!(answer, PartResult::ClusterChanged { .. } | PartResult::ChangeRefused(_))
             }
         }
     }
@@ -48,31 +48,31 @@ fn refusal_text(code: ErrorCode) -> &'static str {
 
 pub(crate) struct PendingCluster {
     kind: ClusterRequest,
-    answer: PartAnswer,
+    answer: PartResult,
 }
 
 impl PendingCluster {
     pub(crate) fn start(sender: &mut PartSender<'_>, kind: ClusterRequest, body: PartBody) -> Self {
         sender.send_to_meta(body);
-        PendingCluster { kind, answer: PartAnswer::Refused { code: ErrorCode::Unknown } }
+        PendingCluster { kind, answer: PartResult::Refused { code: ErrorCode::Unknown } }
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
-        self.answer = if self.kind.fits(&answer) { answer } else { PartAnswer::Refused { code: error_of(&answer) } };
+    pub(crate) fn merge(&mut self, answer: PartResult) {
+        self.answer = if self.kind.fits(&answer) { answer } else { PartResult::Refused { code: error_of(&answer) } };
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>, config: &GatewayConfig) {
         match self.answer {
-            PartAnswer::Cluster(mut status) => {
+            PartResult::Cluster(mut status) => {
                 limit_problems(&mut status.problems);
                 to.send(|encoder, out, id| encoder.cluster_status_reply(out, id, &status));
             }
-            PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, mut problems } => {
+            PartResult::ClusterPlan { replicas, bytes, busiest_bytes, mut problems } => {
                 limit_problems(&mut problems);
                 let plan = ClusterPlan { replicas, bytes, busiest_bytes, problems, splits: 0 };
                 to.send(|encoder, out, id| encoder.plan_cluster_reply(out, id, &plan));
             }
-            PartAnswer::ClusterChanged { node, state } => match self.kind {
+            PartResult::ClusterChanged { node, state } => match self.kind {
                 ClusterRequest::Admit(purpose) => {
                     let secrets = admission::grant(&config.session_secret, &config.operator_secrets, purpose);
                     let reply = Admitted { number: node, state, secrets }.encode();
@@ -81,7 +81,7 @@ impl PendingCluster {
                 ClusterRequest::Join => to.send(|encoder, out, id| encoder.join_cluster_reply(out, id, node, &state)),
                 _ => to.send(|encoder, out, id| encoder.change_cluster_reply(out, id, node)),
             },
-            PartAnswer::ChangeRefused(why) => to.error(ErrorCode::Refused, &why),
+            PartResult::ChangeRefused(why) => to.error(ErrorCode::Refused, &why),
             other => to.error(error_of(&other), refusal_text(error_of(&other))),
         }
     }

@@ -22,7 +22,7 @@
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::mutant::mutant;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NodeId, StoreId};
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
@@ -71,16 +71,16 @@ impl Finalization {
     }
 
     /// Handles the answer to one part: from the meta shard in the last step, else from a node.
-    pub(crate) fn merge(&mut self, part: usize, answer: &PartAnswer) {
+    pub(crate) fn merge(&mut self, part: usize, answer: &PartResult) {
         let level = self.reply.level;
         if self.step == FinalizeStep::Raise {
-            self.reply.is_raised = matches!(answer, PartAnswer::Level(raised) if *raised >= level);
+            self.reply.is_raised = matches!(answer, PartResult::Level(raised) if *raised >= level);
         } else if let Some(node) = self.reply.nodes.get_mut(part) {
             let is_enough = self.step == FinalizeStep::Ask || mutant!("level-shown-is-enough");
             node.readiness = match answer {
-                PartAnswer::Level(adopted) if *adopted >= level || is_enough => Readiness::Ready,
-                PartAnswer::Level(_) => Readiness::Writing,
-                PartAnswer::Refused { code: ErrorCode::Unsupported } => Readiness::OlderProgram,
+                PartResult::Level(adopted) if *adopted >= level || is_enough => Readiness::Ready,
+                PartResult::Level(_) => Readiness::Writing,
+                PartResult::Refused { code: ErrorCode::Unsupported } => Readiness::OlderProgram,
                 _ => Readiness::Silent,
             };
         }
@@ -135,8 +135,8 @@ impl Finalization {
     }
 
     /// The pause before a retry, if a part has not reached its node while nodes may still be left out.
-    pub(crate) fn retry_micros(&self, answer: &PartAnswer) -> Option<u64> {
-        let has_replied = matches!(answer, PartAnswer::Level(_) | PartAnswer::Refused { code: ErrorCode::Unsupported });
+    pub(crate) fn retry_micros(&self, answer: &PartResult) -> Option<u64> {
+        let has_replied = matches!(answer, PartResult::Level(_) | PartResult::Refused { code: ErrorCode::Unsupported });
         (self.seeks_lost_nodes() && !has_replied).then_some(RETRY_MICROS)
     }
 
@@ -216,11 +216,11 @@ mod tests {
                     for node in (0..NODES).filter(|node| !ready[*node]) {
                         let (mut nodes, mut ready) = (nodes, ready);
                         let answer = match nodes[node].0 {
-                            Program::Off => PartAnswer::Refused { code: ErrorCode::Unavailable },
-                            Program::Old => PartAnswer::Refused { code: ErrorCode::Unsupported },
+                            Program::Off => PartResult::Refused { code: ErrorCode::Unavailable },
+                            Program::Old => PartResult::Refused { code: ErrorCode::Unsupported },
                             Program::New => {
                                 nodes[node].2 |= step == FinalizeStep::Adopt && nodes[node].1 < LEVEL;
-                                PartAnswer::Level(nodes[node].1)
+                                PartResult::Level(nodes[node].1)
                             }
                         };
                         let mut one = Finalization { step, ..Finalization::new(LEVEL, [NodeId(1)]) };
@@ -266,10 +266,10 @@ mod tests {
         let mut finalizing = Finalization::new(LEVEL, [1, 2].map(NodeId));
         let asked = |finalizing: &Finalization| finalizing.parts().map(|(.., body)| body).collect::<Vec<_>>();
         assert_eq!(asked(&finalizing), [PartBody::AskLevel(LEVEL), PartBody::AskLevel(LEVEL)]);
-        finalizing.merge(0, &PartAnswer::Level(FormatLevel::FIRST));
-        finalizing.merge(1, &PartAnswer::Refused { code: ErrorCode::Unsupported });
+        finalizing.merge(0, &PartResult::Level(FormatLevel::FIRST));
+        finalizing.merge(1, &PartResult::Refused { code: ErrorCode::Unsupported });
         assert_eq!(finalizing.advance(), None);
-        finalizing.merge(1, &PartAnswer::Level(FormatLevel::FIRST));
+        finalizing.merge(1, &PartResult::Level(FormatLevel::FIRST));
         assert_eq!(finalizing.advance(), Some(FinalizeStep::Adopt));
         assert_eq!(asked(&finalizing), [PartBody::AdoptLevel(LEVEL), PartBody::AdoptLevel(LEVEL)]);
         assert_eq!(finalizing.advance(), None, "nobody has answered that");
@@ -281,8 +281,8 @@ mod tests {
             let mut finalizing =
                 Finalization { lost: vec![NodeId(lost)], ..Finalization::new(LEVEL, [1, 2].map(NodeId)) };
             [(); 2].map(|()| {
-                finalizing.merge(0, &PartAnswer::Level(LEVEL));
-                finalizing.merge(1, &PartAnswer::Refused { code });
+                finalizing.merge(0, &PartResult::Level(LEVEL));
+                finalizing.merge(1, &PartResult::Refused { code });
                 finalizing.advance()
             })
         };
@@ -295,9 +295,9 @@ mod tests {
     fn a_reply_lists_the_nodes_that_are_not_ready() {
         let mut finalizing =
             Finalization { step: FinalizeStep::Adopt, ..Finalization::new(LEVEL, [1, 2, 3, 4].map(NodeId)) };
-        finalizing.merge(0, &PartAnswer::Level(LEVEL));
-        finalizing.merge(1, &PartAnswer::Level(FormatLevel::FIRST));
-        finalizing.merge(2, &PartAnswer::Refused { code: ErrorCode::Unsupported });
+        finalizing.merge(0, &PartResult::Level(LEVEL));
+        finalizing.merge(1, &PartResult::Level(FormatLevel::FIRST));
+        finalizing.merge(2, &PartResult::Refused { code: ErrorCode::Unsupported });
         assert_eq!(finalizing.advance(), None);
         let said = finalizing.reply.nodes.into_iter().map(|node| node.readiness);
         let expected = [Readiness::Ready, Readiness::Writing, Readiness::OlderProgram, Readiness::Silent];

@@ -10,7 +10,7 @@ use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
 use crate::gateway::routing::split::SplitPart;
 use crate::gateway::view::ClusterView;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
@@ -60,9 +60,9 @@ impl PendingGet {
         PendingGet { reply, ends, refused: Refusals::default() }
     }
 
-    pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, part: usize, answer: PartResult) {
         let PendingGet { reply, ends, refused } = self;
-        let PartAnswer::Counts { index, age_micros, counts, deadlines, time } = answer else {
+        let PartResult::Counts { index, age_micros, counts, deadlines, time } = answer else {
             return refused.note_answer(&answer);
         };
 

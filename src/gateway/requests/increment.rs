@@ -12,7 +12,7 @@ use crate::gateway::view::ClusterView;
 use crate::mutant::mutant;
 use crate::store::command;
 use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId};
@@ -163,8 +163,8 @@ impl PendingIncrement {
         }
     }
 
-    pub(crate) fn merge(&mut self, part: usize, answer: PartAnswer) {
-        let PartAnswer::Incremented { index, first_position, refused, mut values, limit } = answer else {
+    pub(crate) fn merge(&mut self, part: usize, answer: PartResult) {
+        let PartResult::Incremented { index, first_position, refused, mut values, limit } = answer else {
             return self.refuse(part, error_of(&answer));
         };
 

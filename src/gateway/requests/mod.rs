@@ -31,7 +31,7 @@ use super::routing::key_order::KeyParts;
 use super::top::kind::{RoundKind, window_start};
 use super::top::round::TopRound;
 use super::view::ClusterView;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, ShardId};
 use crate::types::namespace::PartScope;
@@ -159,7 +159,7 @@ impl RequestState {
 
     /// Adds the answer to one part.
     #[inline]
-    pub(crate) fn merge(&mut self, part: usize, shard: ShardId, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, part: usize, shard: ShardId, answer: PartResult) {
         match self {
             Self::Increment(increment) => increment.merge(part, answer),
             Self::Get(get) => get.merge(part, answer),

@@ -14,7 +14,7 @@ use crate::cluster::namespaces::Namespaces;
 use crate::gateway::access::rights::Caller;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::user::Right;
@@ -58,18 +58,18 @@ impl PendingNamespaces {
         Self { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused: Refusals::default() }
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, answer: PartResult) {
         match (self.step, answer) {
-            (Step::Deciding, PartAnswer::Namespaces(all)) => self.all = Some(*all),
-            (Step::Deciding, PartAnswer::ChangeRefused(why)) => self.why_not = Some(why),
-            (Step::Deciding | Step::Settling, PartAnswer::ClusterChanged { state, .. }) => {
+            (Step::Deciding, PartResult::Namespaces(all)) => self.all = Some(*all),
+            (Step::Deciding, PartResult::ChangeRefused(why)) => self.why_not = Some(why),
+            (Step::Deciding | Step::Settling, PartResult::ClusterChanged { state, .. }) => {
                 match Namespaces::decode(&state) {
                     Ok(all) => self.all = Some(all),
                     Err(_) => self.refused.note(ErrorCode::Unknown),
                 }
             }
             (Step::Deciding, other) => self.refused.note_answer(&other),
-            (Step::Telling, PartAnswer::NamespacesLearned) => {}
+            (Step::Telling, PartResult::NamespacesLearned) => {}
             // The change is decided, and will take effect.
             _ => self.refused.note(ErrorCode::Unknown),
         }

@@ -1,6 +1,6 @@
 //! One error code for a request of which several parts were refused.
 
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::types::error::ErrorCode;
 
 /// The advice if some node might still run an older program.
@@ -29,13 +29,13 @@ impl Refusals {
     }
 
     /// Notes an answer that is not the expected result.
-    pub(crate) fn note_answer(&mut self, answer: &PartAnswer) {
+    pub(crate) fn note_answer(&mut self, answer: &PartResult) {
         self.note(error_of(answer));
     }
 }
 
 /// The error code of an answer that is not the expected result. An answer of the wrong kind or size says nothing: the part
 /// may have been applied.
-pub(crate) fn error_of(answer: &PartAnswer) -> ErrorCode {
-    if let PartAnswer::Refused { code } = answer { *code } else { ErrorCode::Unknown }
+pub(crate) fn error_of(answer: &PartResult) -> ErrorCode {
+    if let PartResult::Refused { code } = answer { *code } else { ErrorCode::Unknown }
 }

@@ -8,7 +8,7 @@ use crate::gateway::ConnectionId;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::{PartSender, Router};
 use crate::store::counting::scans::ABANDONED;
-use crate::store::part::{PartAnswer, PartBody, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartRequest, PartResult, Ticket};
 use crate::types::limits::SHARD_SCANS_MAX;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::PartScope;
@@ -35,9 +35,9 @@ impl PendingScan {
         Self { scan: request.scan, prefix: prefix.to_vec(), location, reply: None, refused: Refusals::default() }
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, answer: PartResult) {
         match answer {
-            PartAnswer::Scanned(chunk) if chunk.keys.len() == chunk.counts.len() => self.reply = Some(chunk),
+            PartResult::Scanned(chunk) if chunk.keys.len() == chunk.counts.len() => self.reply = Some(chunk),
             other => self.refused.note_answer(&other),
         }
     }

@@ -12,7 +12,7 @@ use crate::gateway::view::ClusterView;
 use crate::mutant::mutant;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NameVersion, NamespaceId, SessionId, ShardId};
 use crate::types::limits::SESSIONS_LISTED_MAX;
@@ -33,8 +33,8 @@ impl PendingRegister {
         PendingRegister { closes, result: Err(ErrorCode::Unknown) }
     }
 
-    pub(crate) fn merge(&mut self, answer: &PartAnswer) {
-        self.result = if let PartAnswer::Registered(result) = answer { Ok(*result) } else { Err(error_of(answer)) };
+    pub(crate) fn merge(&mut self, answer: &PartResult) {
+        self.result = if let PartResult::Registered(result) = answer { Ok(*result) } else { Err(error_of(answer)) };
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>, config: &GatewayConfig) {
@@ -110,8 +110,8 @@ impl PendingSessionList {
         PendingSessionList { page: None, limit: limit as usize, refused: Refusals::default() }
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
-        let PartAnswer::Sessions(page) = answer else { return self.refused.note_answer(&answer) };
+    pub(crate) fn merge(&mut self, answer: PartResult) {
+        let PartResult::Sessions(page) = answer else { return self.refused.note_answer(&answer) };
         self.page = Some(page);
     }
 
@@ -149,8 +149,8 @@ impl PendingAttach {
         Self::default()
     }
 
-    pub(crate) fn merge(&mut self, shard: ShardId, answer: &PartAnswer) {
-        let PartAnswer::Attached { index, attachment } = answer else { return self.refused.note_answer(answer) };
+    pub(crate) fn merge(&mut self, shard: ShardId, answer: &PartResult) {
+        let PartResult::Attached { index, attachment } = answer else { return self.refused.note_answer(answer) };
         let reply = &mut self.reply;
         reply.parts.push(Part { shard, applied_index: *index, ..Part::default() });
         reply.floor = reply.floor.max(attachment.floor);
@@ -198,8 +198,8 @@ impl PendingResolve {
         Self::default()
     }
 
-    pub(crate) fn merge(&mut self, shard: ShardId, answer: &PartAnswer) {
-        let PartAnswer::Resolved(outcome) = *answer else { return self.refused.note_answer(answer) };
+    pub(crate) fn merge(&mut self, shard: ShardId, answer: &PartResult) {
+        let PartResult::Resolved(outcome) = *answer else { return self.refused.note_answer(answer) };
         self.reply.parts.push(resolved(shard, outcome));
     }
 

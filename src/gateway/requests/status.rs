@@ -4,7 +4,7 @@ use super::refusals::Refusals;
 use crate::gateway::GatewayConfig;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::FormatLevel;
 use crate::types::location::StoreLocation;
@@ -25,8 +25,8 @@ impl PendingStatus {
         Self::default()
     }
 
-    pub(crate) fn merge(&mut self, answer: PartAnswer) {
-        let PartAnswer::Status(status) = answer else { return self.refused.note_answer(&answer) };
+    pub(crate) fn merge(&mut self, answer: PartResult) {
+        let PartResult::Status(status) = answer else { return self.refused.note_answer(&answer) };
         self.stores.push(*status);
     }
 

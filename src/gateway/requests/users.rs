@@ -18,7 +18,7 @@ use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::gateway::timers::{Timer, Timers};
 use crate::mutant::mutant;
-use crate::store::part::{PartAnswer, PartBody, PartReply};
+use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::USERS_CONFIRM_MICROS_MAX;
@@ -86,7 +86,7 @@ impl UsersChange {
     pub(crate) fn confirm(&mut self, reply: &PartReply) -> Option<bool> {
         let stores = &mut self.confirming.as_mut()?.stores;
         let store = usize::from(reply.ticket.part).checked_sub(1).and_then(|at| stores.get_mut(at));
-        if let (Some((_, has_confirmed)), PartAnswer::Called(_)) = (store, &reply.body) {
+        if let (Some((_, has_confirmed)), PartResult::Called(_)) = (store, &reply.body) {
             *has_confirmed = true;
         }
         Some(!stores.is_empty() && stores.iter().all(|(_, has_confirmed)| *has_confirmed))

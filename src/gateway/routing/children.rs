@@ -45,7 +45,7 @@ pub(crate) fn parts_for_children(
     if !map.is_split(parent) {
         return Err(ErrorCode::Unknown);
     }
-    match body.question() {
+    match body.unscoped() {
         PartBody::Increment { .. } => return divide_increments(map, reply, ticket, &body).ok_or(ErrorCode::Unknown),
         PartBody::Get { .. } => return divide_gets(map, reply, ticket, body).ok_or(ErrorCode::Unknown),
         PartBody::Scan(_) if mutant!("scans-go-on-in-a-child") => children.truncate(1),

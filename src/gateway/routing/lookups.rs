@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::Router;
 use crate::cluster::state::ClusterState;
-use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::types::ids::{Micros, ShardId};
 use crate::wire::calls::{LocateShards, Payload, ShardLocations};
 
@@ -66,14 +66,14 @@ impl Router {
             return false;
         }
         match &reply.body {
-            PartAnswer::Redirect { leader, members, .. } => {
+            PartResult::Redirect { leader, members, .. } => {
                 self.routes.answered(ShardId::META, false);
                 self.routes.redirected(now, ShardId::META, *leader, members.clone());
                 self.lookups.attempts_left = self.lookups.attempts_left.saturating_sub(1);
                 self.lookups.is_wanted = self.lookups.attempts_left > 0;
                 self.lookups.not_before = now.plus(LOOKUP_RETRY_MICROS);
             }
-            PartAnswer::Called(bytes) => {
+            PartResult::Called(bytes) => {
                 self.routes.answered(ShardId::META, true);
                 (self.lookups.is_wanted, self.lookups.has_succeeded) = (false, true);
                 let ShardLocations { replicas } = ShardLocations::decode(bytes).unwrap_or_default();

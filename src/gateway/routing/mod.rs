@@ -49,7 +49,7 @@ impl Router {
     /// leader too, because one replica keeps the scan's state: every gateway has to find the same one for the next
     /// chunk. Returns the location of the replica.
     pub(crate) fn send(&mut self, now: Micros, part: PartRequest) -> StoreLocation {
-        let near = part.body.is_read() && !matches!(part.body.question(), PartBody::Scan(_));
+        let near = part.body.is_read() && !matches!(part.body.unscoped(), PartBody::Scan(_));
         let to = match near {
             true => self.routes.route_to_nearest(now, part.shard),
             false => self.routes.route_to_leader(now, part.shard),

@@ -69,7 +69,7 @@ fn a_refusal_does_not_blame_a_wait_for_the_clock_that_has_ended() {
     subject.gateway.tick(subject.now);
     let code = ErrorCode::Unavailable;
     for PartRequest { ticket, shard, .. } in subject.output().1 {
-        subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Refused { code } });
+        subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Refused { code } });
     }
     assert_eq!(subject.output().0, [9, 2].map(|id| (id, Reply::Error { code, text: code.advice().into() })));
 }

@@ -40,13 +40,13 @@ impl Cluster {
     fn answer(&mut self, to: StoreLocation, part: &PartRequest) -> Option<PartReply> {
         self.contacted.insert(to.node);
         let PartRequest { ticket, shard, .. } = *part;
-        let redirect = |leader| PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(part.body.clone()) };
+        let redirect = |leader| PartResult::Redirect { leader, members: Vec::new(), body: Box::new(part.body.clone()) };
         let body = match shard {
             ShardId::META if to != at(3, 0) => redirect(Some(at(3, 0))),
             ShardId::META => {
                 self.lookups.push(self.subject.now);
                 let replicas = (1..=SHARDS).map(ShardId).map(|shard| (shard, leader(shard))).collect();
-                self.has_controller.then(|| PartAnswer::Called(Payload::encode(&ShardLocations { replicas })))?
+                self.has_controller.then(|| PartResult::Called(Payload::encode(&ShardLocations { replicas })))?
             }
             _ if to == leader(shard) => applied(part, 1, Vec::new()).body,
             _ => redirect(None),
@@ -67,7 +67,7 @@ impl Cluster {
             }
             self.subject.gateway.tick(self.subject.now);
             for (to, part) in output.parts {
-                self.answer(to, &part).into_iter().for_each(|reply| self.subject.gateway.answer(reply));
+                self.answer(to, &part).into_iter().for_each(|reply| self.subject.gateway.on_reply(reply));
             }
         }
     }

@@ -5,11 +5,11 @@ use crate::gateway::requests::finalize::LOST_AFTER_MICROS;
 use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 use crate::wire::client::{FinalizeReply, Readiness};
 
-const READY: PartAnswer = PartAnswer::Level(FormatLevel::NEWEST);
-const UNREACHABLE: PartAnswer = PartAnswer::Refused { code: ErrorCode::Unavailable };
+const READY: PartResult = PartResult::Level(FormatLevel::NEWEST);
+const UNREACHABLE: PartResult = PartResult::Refused { code: ErrorCode::Unavailable };
 
 /// Finalizes without node 3, whose answers depend on the time. Returns the reply, and when it came.
-fn finalize(third: impl Fn(Micros) -> Option<PartAnswer>) -> (FinalizeReply, Micros) {
+fn finalize(third: impl Fn(Micros) -> Option<PartResult>) -> (FinalizeReply, Micros) {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
     let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 3, 3), 4).greet();
     subject.send(|encoder, out| encoder.finalize_without(out, 1, &[NodeId(3)]));
@@ -24,10 +24,10 @@ fn finalize(third: impl Fn(Micros) -> Option<PartAnswer>) -> (FinalizeReply, Mic
             let is_raise = matches!(body, PartBody::RaiseLevel(_));
             if is_raise {
                 // Late answers must not be taken for that of the meta shard.
-                unanswered.drain(..).for_each(|late| subject.gateway.answer(late));
+                unanswered.drain(..).for_each(|late| subject.gateway.on_reply(late));
             }
             match if to.node == NodeId(3) && !is_raise { third(subject.now) } else { Some(READY) } {
-                Some(body) => subject.gateway.answer(PartReply { ticket, shard, body }),
+                Some(body) => subject.gateway.on_reply(PartReply { ticket, shard, body }),
                 None => unanswered.push(PartReply { ticket, shard, body: UNREACHABLE }),
             }
         }
@@ -38,7 +38,7 @@ fn finalize(third: impl Fn(Micros) -> Option<PartAnswer>) -> (FinalizeReply, Mic
 
 #[test]
 fn a_named_node_is_asked_even_if_its_link_opens_late() {
-    let older = PartAnswer::Refused { code: ErrorCode::Unsupported };
+    let older = PartResult::Refused { code: ErrorCode::Unsupported };
     for (answer, expected) in [(older, (false, Readiness::OlderProgram)), (READY, (true, Readiness::Ready))] {
         let (reply, _) =
             finalize(|now| Some(if now.0 <= LINK_HANDSHAKE_MICROS_MAX { UNREACHABLE } else { answer.clone() }));

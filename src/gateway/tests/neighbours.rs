@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn answer_tops(&mut self, parts: &[(usize, StoreLocation, PartRequest)], highest: i64) {
-        parts.iter().for_each(|(store, _, part)| self.gateways[*store].gateway.answer(top_answer(part, highest)));
+        parts.iter().for_each(|(store, _, part)| self.gateways[*store].gateway.on_reply(top_answer(part, highest)));
     }
 
     /// The store that runs the rounds of a `k`.
@@ -118,7 +118,7 @@ fn in_a_large_cluster_only_the_forwarder_sends_to_a_store() {
     // All gateways have used the same slot and generation, and each gets its own answers.
     for (store, _, part) in &parts {
         let first = part.ticket.first_ticket().unwrap_or(part.ticket);
-        node.gateways[*store].gateway.answer(applied(part, 10 + u64::from(first.origin.store.0), Vec::new()));
+        node.gateways[*store].gateway.on_reply(applied(part, 10 + u64::from(first.origin.store.0), Vec::new()));
     }
     let replies = node.take_replies();
     assert_eq!(replies.len(), usize::from(STORES));
@@ -153,7 +153,7 @@ fn a_forwarded_write_that_is_lost_is_unknown_and_is_not_sent_again() {
     let (first, (forwarder, to, part)) = forwarded_increment(&mut node);
     let mut link = RemoteParts::default();
     link.sent(to, &part);
-    link.connections_broke(|_| true).into_iter().for_each(|reply| node.gateways[forwarder].gateway.answer(reply));
+    link.connections_broke(|_| true).into_iter().for_each(|reply| node.gateways[forwarder].gateway.on_reply(reply));
 
     let replies = node.take_replies();
     assert!(matches!(replies[..], [(store, 5, Reply::Error { code: ErrorCode::Unknown, .. })] if store == first));
@@ -165,7 +165,7 @@ fn a_forwarded_write_that_is_lost_is_unknown_and_is_not_sent_again() {
 fn a_part_that_the_forwarder_cannot_send_goes_back_to_its_gateway() {
     let mut node = Node::new(STORES);
     let (first, (forwarder, _, part)) = forwarded_increment(&mut node);
-    node.gateways[forwarder].gateway.answer(unsent(part.clone()));
+    node.gateways[forwarder].gateway.on_reply(unsent(part.clone()));
     assert_eq!(node.take_parts(), []);
 
     // Only the first gateway retries.
@@ -181,7 +181,7 @@ fn a_ticket_that_names_no_store_of_the_node_is_dropped() {
     let mut node = Node::new(STORES);
     let (_, (forwarder, _, mut part)) = forwarded_increment(&mut node);
     part.ticket.slot = u32::MAX;
-    node.gateways[forwarder].gateway.answer(applied(&part, 1, Vec::new()));
+    node.gateways[forwarder].gateway.on_reply(applied(&part, 1, Vec::new()));
     assert!(node.take_replies().is_empty());
 }
 
@@ -252,8 +252,8 @@ fn a_passed_round_that_is_refused_or_never_answered_ends_at_both_stores() {
     // The shards refuse.
     node.top(asker, 1, 1);
     for (store, _, PartRequest { ticket, shard, .. }) in node.take_parts() {
-        let body = PartAnswer::Refused { code: ErrorCode::Unavailable };
-        node.gateways[store].gateway.answer(PartReply { ticket, shard, body });
+        let body = PartResult::Refused { code: ErrorCode::Unavailable };
+        node.gateways[store].gateway.on_reply(PartReply { ticket, shard, body });
     }
     assert_eq!(code(node.take_replies()), ErrorCode::Unavailable);
 

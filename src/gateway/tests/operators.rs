@@ -13,7 +13,7 @@ use crate::wire::calls::admission::{Admit, Admitted, GrantedSecrets};
 const LEAVE: ClusterChange = ClusterChange::Decommission(NodeNumber(2));
 
 /// Sends a request, which becomes one part for the meta shard, and answers that. Returns the part and the reply.
-fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartAnswer) -> (PartBody, Reply) {
+fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartResult) -> (PartBody, Reply) {
     let mut subject = Subject::greeted(2);
     // From the next level on, a plan is a call.
     subject.gateway.view.config.level = FormatLevel::RETENTION;
@@ -21,7 +21,7 @@ fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartAnswer) -> 
     let (replies, mut parts) = subject.output();
     assert_eq!((replies.len(), parts.len(), parts[0].shard), (0, 1, ShardId::META), "{replies:?}");
     let PartRequest { ticket, shard, body } = parts.remove(0);
-    subject.gateway.answer(PartReply { ticket, shard, body: answer });
+    subject.gateway.on_reply(PartReply { ticket, shard, body: answer });
     assert_eq!(subject.gateway.in_flight(), 0);
     (body, subject.output().0.remove(0).1)
 }
@@ -41,7 +41,7 @@ fn change(encoder: &mut Encoder, out: &mut Vec<u8>) {
 }
 
 fn refused_with(code: ErrorCode) -> (ErrorCode, String) {
-    let (_, reply) = ask(change, PartAnswer::Refused { code });
+    let (_, reply) = ask(change, PartResult::Refused { code });
     let Reply::Error { code, text } = reply else { panic!("{reply:?}") };
     (code, text)
 }
@@ -50,7 +50,7 @@ fn refused_with(code: ErrorCode) -> (ErrorCode, String) {
 fn anyone_may_look_at_the_cluster() {
     let problems = |count: usize| (0..count).map(|number| format!("problem {number}")).collect::<Vec<_>>();
     let status = ClusterStatus { shards: 5, problems: problems(CLUSTER_PROBLEMS_MAX + 1), ..ClusterStatus::default() };
-    let answer = PartAnswer::Cluster(Box::new(status.clone()));
+    let answer = PartResult::Cluster(Box::new(status.clone()));
     let (asked, reply) = ask(|encoder, out| encoder.cluster_status(out, 1), answer);
     assert_eq!(asked, PartBody::DescribeCluster);
     let problems = [problems(CLUSTER_PROBLEMS_MAX - 1), vec!["and 2 more problems".into()]].concat();
@@ -62,9 +62,9 @@ fn only_operators_may_change_the_cluster() {
     let key = OperatorKey(SECRET.operator_key().0 ^ 1);
     let (code, text) = refusal(|encoder, out| encoder.change_cluster(out, 1, key, &LEAVE));
     assert!(code == ErrorCode::Refused && text.contains("the operator's key is wrong"), "{text}");
-    let changed = |state| PartAnswer::ClusterChanged { node: NodeNumber(2), state };
+    let changed = |state| PartResult::ClusterChanged { node: NodeNumber(2), state };
     assert_eq!(ask(change, changed(vec![1])), (PartBody::ChangeCluster(LEAVE), Reply::ChangeCluster(NodeNumber(2))));
-    let (_, reply) = ask(change, PartAnswer::ChangeRefused("too few nodes would be left".into()));
+    let (_, reply) = ask(change, PartResult::ChangeRefused("too few nodes would be left".into()));
     assert_eq!(reply, Reply::Error { code: ErrorCode::Refused, text: "too few nodes would be left".into() });
 }
 
@@ -81,7 +81,7 @@ fn only_invited_nodes_may_join() {
     subject.gateway.view.config.level = FormatLevel::RETENTION;
     subject.send(join(Invitation { replaces: None, ..invitation }));
     assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Refused, .. })]));
-    let answer = PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
+    let answer = PartResult::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
     let (asked, reply) = ask(join(invitation), answer);
     assert_eq!(asked, PartBody::ChangeCluster(ClusterChange::Join { invitation: 5, replaces, description }));
     assert_eq!(reply, Reply::JoinCluster { number: NodeNumber(4), state: vec![1, 2] });
@@ -122,14 +122,14 @@ fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
     let mut subject = Subject::greeted(2);
     subject.gateway.view.config.requires_login = true;
     subject.gateway.set_clock(Some(WallClock::showing(Micros(0), 1_000_000_000)));
-    let request = |subject: &mut Subject, expires, answer: PartAnswer| {
+    let request = |subject: &mut Subject, expires, answer: PartResult| {
         let call = admit(InvitationPurpose::Join { expires: UnixSeconds(expires) });
         let join = ClusterChange::Join { invitation: 5, replaces: None, description: call.description.clone() };
         subject.send(|encoder, out| encoder.control(out, 1, &call.into()));
         let (mut replies, parts) = subject.output();
         for PartRequest { ticket, shard, body } in parts {
             assert_eq!(body, PartBody::ChangeCluster(join.clone()), "neither the code nor the proof leaves the node");
-            subject.gateway.answer(PartReply { ticket, shard, body: answer.clone() });
+            subject.gateway.on_reply(PartReply { ticket, shard, body: answer.clone() });
         }
         replies.extend(subject.output().0);
         match replies.remove(0).1 {
@@ -138,11 +138,11 @@ fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
             reply => panic!("{reply:?}"),
         }
     };
-    let admitted = || PartAnswer::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
+    let admitted = || PartResult::ClusterChanged { node: NodeNumber(4), state: vec![1, 2] };
     assert_eq!(request(&mut subject, 1_001, admitted()), Err(ErrorCode::Refused), "in plain text");
     subject.gateway.connect(CLIENT, ClientOrigin { is_encrypted: true, ..ClientOrigin::default() });
     assert_eq!(request(&mut subject, 1_000, admitted()), Err(ErrorCode::Refused), "expired");
-    assert_eq!(request(&mut subject, 1_001, PartAnswer::ChangeRefused("used".into())), Err(ErrorCode::Refused));
+    assert_eq!(request(&mut subject, 1_001, PartResult::ChangeRefused("used".into())), Err(ErrorCode::Refused));
     let secrets = GrantedSecrets { session: SECRET.0, signing: SECRET.0 };
     assert_eq!(request(&mut subject, 1_001, admitted()), Ok(Some(secrets)));
 }
@@ -152,7 +152,7 @@ fn planned_nodes_have_different_ids() {
     let planned =
         [PlannedNode { stores: 4, memory_bytes_max: 1 << 33 }, PlannedNode { stores: 2, memory_bytes_max: 0 }];
     let problems = vec!["no room".to_owned()];
-    let answer = PartAnswer::ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: problems.clone() };
+    let answer = PartResult::ClusterPlan { replicas: 1, bytes: 2, busiest_bytes: 3, problems: problems.clone() };
     let (asked, reply) = ask(|encoder, out| encoder.plan_cluster(out, 1, &[NodeNumber(2)], &planned), answer);
     let PartBody::PlanCluster { without, with } = asked else { panic!("{asked:?}") };
     assert_eq!(without, [NodeNumber(2)]);
@@ -182,7 +182,7 @@ fn a_change_without_an_answer_may_have_been_made() {
     let codes: Vec<ErrorCode> = subject.output().0.iter().map(code).collect();
     assert_eq!(codes, [ErrorCode::Unknown, ErrorCode::Unavailable]);
     // Another node's answer may not fit the question.
-    let (_, reply) = ask(change, PartAnswer::Cluster(Box::default()));
+    let (_, reply) = ask(change, PartResult::Cluster(Box::default()));
     assert!(matches!(reply, Reply::Error { code: ErrorCode::Unknown, .. }), "{reply:?}");
 }
 
@@ -192,11 +192,11 @@ fn a_clear_that_one_shard_refuses_is_not_called_refused() {
     let clear = crate::wire::client::NamespacesRequest::Clear { id: NamespaceId(1), after: Revision(0) };
     subject.send(|encoder, out| encoder.namespaces(out, 1, &clear));
     let state = crate::cluster::namespaces::Namespaces::default().encode();
-    let of_meta = vec![PartAnswer::ClusterChanged { node: NodeNumber(0), state }];
-    let of_shards = vec![PartAnswer::NamespacesLearned, PartAnswer::Refused { code: ErrorCode::Unavailable }];
+    let of_meta = vec![PartResult::ClusterChanged { node: NodeNumber(0), state }];
+    let of_shards = vec![PartResult::NamespacesLearned, PartResult::Refused { code: ErrorCode::Unavailable }];
     for answers in [of_meta, of_shards] {
         for (PartRequest { ticket, shard, .. }, body) in subject.output().1.into_iter().zip(answers) {
-            subject.gateway.answer(PartReply { ticket, shard, body });
+            subject.gateway.on_reply(PartReply { ticket, shard, body });
         }
     }
     assert!(matches!(subject.output().0[..], [(1, Reply::Error { code: ErrorCode::Unknown, .. })]));

@@ -97,7 +97,7 @@ impl Bottleneck {
         }
         while let Some((_, part)) = self.queue.pop_front_if(|(due, _)| *due <= self.subject.now) {
             self.applied_bytes += size(&part);
-            self.subject.gateway.answer(applied(&part, 1, Vec::new()));
+            self.subject.gateway.on_reply(applied(&part, 1, Vec::new()));
         }
     }
 }
@@ -198,8 +198,8 @@ fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients()
         subject.gateway.connections.open(CLIENT).is_translated = is_redis;
         subject.increment(1, &keys(1));
         while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {
-            let body = PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
-            subject.gateway.answer(PartReply { ticket, shard, body });
+            let body = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
+            subject.gateway.on_reply(PartReply { ticket, shard, body });
             subject.now = subject.now.plus(SECOND / 10);
             subject.gateway.tick(subject.now);
         }

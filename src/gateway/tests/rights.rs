@@ -308,14 +308,14 @@ fn the_parts_of_a_request_agree_with_its_row() {
 }
 
 /// Sends a request as a user who may count in `own`, and answers its parts one after another. Returns them, and the reply.
-fn listed(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answers: Vec<PartAnswer>) -> (Vec<PartBody>, Reply) {
+fn listed(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answers: Vec<PartResult>) -> (Vec<PartBody>, Reply) {
     let mut subject = gateway(&cluster(limited(Right::Count)), true);
     log_in(&mut subject, Some(TOKEN));
     subject.send(request);
     let mut bodies = Vec::new();
     for answer in answers {
         let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
-        subject.gateway.answer(PartReply { ticket, shard, body: answer });
+        subject.gateway.on_reply(PartReply { ticket, shard, body: answer });
         bodies.push(body);
     }
     (bodies, subject.output().0.remove(0).1)
@@ -323,7 +323,7 @@ fn listed(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answers: Vec<PartAns
 
 #[test]
 fn lists_show_only_the_users_namespaces() {
-    let all = PartAnswer::Namespaces(Box::new(cluster(limited(Right::Count)).namespaces().clone()));
+    let all = PartResult::Namespaces(Box::new(cluster(limited(Right::Count)).namespaces().clone()));
     let (_, reply) = listed(|encoder, out| encoder.namespaces(out, 1, &NamespacesRequest::List), vec![all]);
     assert!(matches!(&reply, Reply::Namespaces(list) if list.len() == 1 && list[0].id == OWN), "{reply:?}");
 
@@ -338,7 +338,7 @@ fn lists_show_only_the_users_namespaces() {
     };
     let pages = [page(&["a"], false), page(&["b in namespace 2", "c in namespace 1", "d in namespace 1"], true)];
     let (parts, reply) =
-        listed(|encoder, out| encoder.list_sessions(out, 1, &[], 1), pages.map(PartAnswer::Sessions).to_vec());
+        listed(|encoder, out| encoder.list_sessions(out, 1, &[], 1), pages.map(PartResult::Sessions).to_vec());
     assert!(matches!(&parts[1], PartBody::ListSessions { after, .. } if after == b"a"), "an empty page is skipped");
     assert_eq!(reply, Reply::ListSessions(page(&["c in namespace 1"], false)));
 }

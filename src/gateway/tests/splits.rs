@@ -47,7 +47,7 @@ impl Subject {
     }
 
     fn return_split(&mut self, PartRequest { ticket, shard, body }: PartRequest) {
-        self.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Split { body: Box::new(body) } });
+        self.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Split { body: Box::new(body) } });
     }
 
     /// Answers `Split` for these shards until only parts for other shards are left. Returns those, by shard.
@@ -95,34 +95,34 @@ impl Shards {
         own
     }
 
-    fn answer(&mut self, shard: ShardId, body: PartBody) -> PartAnswer {
+    fn answer(&mut self, shard: ShardId, body: PartBody) -> PartResult {
         if self.map.shards().len() < 12 && self.prng.chance(1, 6) {
             self.map.add_splits([shard]);
         }
         if self.map.is_split(shard) {
-            return PartAnswer::Split { body: Box::new(body) };
+            return PartResult::Split { body: Box::new(body) };
         }
         let index = Index(shard.0.into());
-        match body.question() {
+        match body.unscoped() {
             PartBody::Increment { encoded, .. } => {
                 let mut values = Vec::new();
                 for (key, delta) in command::IncrementPart::decode(encoded).expect("a part").increments {
                     assert_eq!(self.owner(key), shard);
                     values.push(*self.counts.entry(key.to_vec()).and_modify(|count| *count += delta).or_insert(delta));
                 }
-                PartAnswer::Incremented { index, first_position: 0, refused: Vec::new(), values, limit: None }
+                PartResult::Incremented { index, first_position: 0, refused: Vec::new(), values, limit: None }
             }
             PartBody::Get { keys, .. } => {
                 assert!(keys.iter().all(|key| self.owner(key) == shard));
                 let counts = keys.iter().map(|key| self.counts.get(key).copied()).collect();
-                PartAnswer::Counts { index, age_micros: 0, counts, deadlines: Vec::new(), time: UnixMillis(0) }
+                PartResult::Counts { index, age_micros: 0, counts, deadlines: Vec::new(), time: UnixMillis(0) }
             }
             PartBody::TopK { k, .. } => {
                 let (own, mut keys) = (self.highest(Some(shard)), PackedKeys::default());
                 let counts = own.iter().take(*k as usize).inspect(|(key, _)| keys.push(key)).map(|row| row.1).collect();
                 let totals = Some(Totals::of_words(own.len() as u64, (0, 0)));
                 let exhausted = own.len() <= *k as usize;
-                PartAnswer::Top {
+                PartResult::Top {
                     index,
                     age_micros: 0,
                     keys,
@@ -150,7 +150,7 @@ impl Shards {
             }
             let PartRequest { ticket, shard, body } =
                 waiting.swap_remove(self.prng.below(waiting.len() as u64) as usize);
-            subject.gateway.answer(PartReply { ticket, shard, body: self.answer(shard, body) });
+            subject.gateway.on_reply(PartReply { ticket, shard, body: self.answer(shard, body) });
         }
     }
 
@@ -244,8 +244,8 @@ fn conditional_operations_keep_their_cases_and_their_outcomes_keep_their_order()
         let increments = command::IncrementPart::decode(&encoded).expect("a part").increments;
         let values = increments.into_iter().flat_map(outcome).collect();
         let body =
-            PartAnswer::Incremented { index: Index(1), first_position: 0, refused: Vec::new(), values, limit: None };
-        subject.gateway.answer(PartReply { ticket, shard, body });
+            PartResult::Incremented { index: Index(1), first_position: 0, refused: Vec::new(), values, limit: None };
+        subject.gateway.on_reply(PartReply { ticket, shard, body });
     }
     let Reply::Increment(reply) = subject.replies_and_parts().0.remove(0) else { panic!("applied") };
     let counts = reply.operations.iter().filter_map(|outcome| Some((*outcome)?.before?.count));
@@ -257,9 +257,9 @@ fn a_refusal_by_one_child_is_the_outcome_of_its_keys_only() {
     let mut subject = Subject::greeted(1);
     subject.increment(1, &keys(20));
     let [lower, upper] = &subject.parts_after(&[1])[..] else { panic!("two children") };
-    let body = PartAnswer::Refused { code: ErrorCode::DiskFull };
-    subject.gateway.answer(PartReply { ticket: lower.ticket, shard: lower.shard, body });
-    subject.gateway.answer(applied(upper, 5, Vec::new()));
+    let body = PartResult::Refused { code: ErrorCode::DiskFull };
+    subject.gateway.on_reply(PartReply { ticket: lower.ticket, shard: lower.shard, body });
+    subject.gateway.on_reply(applied(upper, 5, Vec::new()));
     let Reply::Increment(reply) = subject.replies_and_parts().0.remove(0) else {
         panic!("one child has applied its part")
     };
@@ -275,7 +275,11 @@ fn an_attach_reaches_all_children() {
     subject.send(|encoder, out| encoder.attach_session(out, 1, &credentials()));
     for PartRequest { ticket, shard, .. } in subject.parts_after(&[1, 4]) {
         let attachment = Attachment { reached: Sequence(shard.0.into()), ..Attachment::default() };
-        subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Attached { index: Index(1), attachment } });
+        subject.gateway.on_reply(PartReply {
+            ticket,
+            shard,
+            body: PartResult::Attached { index: Index(1), attachment },
+        });
     }
     let Reply::AttachSession(reply) = subject.replies_and_parts().0.remove(0) else { panic!("attached") };
     assert_eq!((reply.parts.iter().map(|part| part.shard.0).collect(), reply.reached.0), (vec![2, 3, 9, 10], 10));
@@ -288,10 +292,10 @@ fn a_clear_reaches_all_children() {
     subject.send(|encoder, out| encoder.namespaces(out, 1, &clear));
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
     let state = subject.gateway.view.namespaces.all().encode();
-    subject.gateway.answer(PartReply {
+    subject.gateway.on_reply(PartReply {
         ticket,
         shard,
-        body: PartAnswer::ClusterChanged { node: NodeNumber(0), state },
+        body: PartResult::ClusterChanged { node: NodeNumber(0), state },
     });
     assert_eq!(subject.shards_after(&[2]), [1, 5, 6]);
 }
@@ -319,18 +323,18 @@ fn a_range_read_goes_to_the_child_with_its_first_hash() {
 #[test]
 fn a_scan_of_a_split_shard_is_lost_and_one_of_a_future_shard_is_refused() {
     let mut subject = Subject::greeted(1);
-    let mut scan = |shard, answer: fn(Box<PartBody>) -> PartAnswer| {
+    let mut scan = |shard, answer: fn(Box<PartBody>) -> PartResult| {
         let request = ScanRequest { shard: ShardId(shard), scan: 1, piece: 0, cursor: 0 };
         subject.send(|encoder, out| encoder.scan(out, 1, &request, &[]));
         let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
-        subject.gateway.answer(PartReply { ticket, shard, body: answer(Box::new(body)) });
+        subject.gateway.on_reply(PartReply { ticket, shard, body: answer(Box::new(body)) });
         let (replies, parts) = subject.replies_and_parts();
         let ([Reply::Error { code, .. }], []) = (&replies[..], &parts[..]) else { panic!("{replies:?} {parts:?}") };
         *code
     };
-    let no_replica = |body| PartAnswer::Redirect { leader: None, members: Vec::new(), body };
+    let no_replica = |body| PartResult::Redirect { leader: None, members: Vec::new(), body };
     assert_eq!(scan(2, no_replica), ErrorCode::WrongShard);
-    assert_eq!(scan(1, |body| PartAnswer::Split { body }), ErrorCode::ScanLost);
+    assert_eq!(scan(1, |body| PartResult::Split { body }), ErrorCode::ScanLost);
     assert_eq!(scan(1, no_replica), ErrorCode::ScanLost);
 }
 
@@ -344,8 +348,8 @@ fn a_part_that_waits_for_a_leader_follows_a_split_that_is_learned_otherwise() {
         let mut subject = Subject::greeted(1);
         subject.increment(1, &keys(20));
         let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
-        let body = PartAnswer::Redirect { leader: None, members: vec![StoreLocation::default()], body: Box::new(body) };
-        subject.gateway.answer(PartReply { ticket, shard, body });
+        let body = PartResult::Redirect { leader: None, members: vec![StoreLocation::default()], body: Box::new(body) };
+        subject.gateway.on_reply(PartReply { ticket, shard, body });
         learn(&mut subject);
         subject.gateway.tick(Micros(100_000));
         assert_eq!(subject.shards_after(&[]), [2, 3]);
@@ -374,7 +378,7 @@ fn clients_get_the_present_map_and_at_most_one_notice_a_second() {
         subject
             .parts_after(split.as_slice())
             .iter()
-            .for_each(|part| subject.gateway.answer(applied(part, 1, Vec::new())));
+            .for_each(|part| subject.gateway.on_reply(applied(part, 1, Vec::new())));
         subject.gateway.take_output().frames.iter().filter(|frame| !frame.answers).count()
     };
     let counts = [notices(0, Some(1)), notices(999_999, Some(2)), notices(1_000_000, None), notices(3_000_000, None)];

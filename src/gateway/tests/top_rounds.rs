@@ -15,7 +15,7 @@ impl Subject {
 
     /// Answers parts with counts that fall from `highest`.
     fn answer_tops(&mut self, parts: &[PartRequest], highest: i64) {
-        parts.iter().for_each(|part| self.gateway.answer(top_answer(part, highest)));
+        parts.iter().for_each(|part| self.gateway.on_reply(top_answer(part, highest)));
     }
 
     /// The ids and counts of the replies, and the parts.
@@ -207,7 +207,7 @@ fn a_refusal_reaches_every_request_and_releases_what_it_held() {
     [1, 2].into_iter().for_each(|id| subject.top(id, 3));
     let held = subject.gateway.in_flight.charged_bytes();
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
-    subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::NoNamespace } });
+    subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Refused { code: ErrorCode::NoNamespace } });
     let frames = subject.gateway.take_output().frames;
     let outcomes: Vec<_> = frames.iter().map(|frame| (frame.refused, frame.released)).collect();
     assert_eq!(outcomes, [(Some(ErrorCode::NoNamespace), held / 2); 2]);
@@ -223,7 +223,7 @@ fn large_requests_wait_for_memory_in_order_and_leave_room_for_others() {
     subject.increment(100, &keys(1_000));
     let (replies, mut parts) = subject.output();
     let increment = parts.iter().position(|part| matches!(part.body, PartBody::Increment { .. }));
-    subject.gateway.answer(applied(&parts.remove(increment.expect("it is admitted")), 3, Vec::new()));
+    subject.gateway.on_reply(applied(&parts.remove(increment.expect("it is admitted")), 3, Vec::new()));
     assert!(replies.is_empty() && matches!(subject.output().0[..], [(100, Reply::Increment(_))]));
     let mut answered = Vec::new();
     while !parts.is_empty() {
@@ -269,7 +269,7 @@ fn a_round_outlives_the_connection_that_carries_it_and_follows_a_split() {
     );
     let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
     subject.gateway.disconnect(other);
-    subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Split { body: Box::new(body) } });
+    subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Split { body: Box::new(body) } });
     let (_, children) = subject.output();
     subject.answer_tops(&children, 7);
     assert_eq!(subject.tops().0, [(1, vec![7, 7]), (2, vec![7, 7])]);
@@ -294,7 +294,7 @@ fn an_answer_to_a_part_that_was_never_sent_fails_only_its_own_request() {
     let (_, parts) = subject.output();
     let mut stray = top_answer(&parts[0], 9);
     stray.ticket.slot -= 1;
-    subject.gateway.answer(stray);
+    subject.gateway.on_reply(stray);
     assert_eq!(subject.errors(), [(1, ErrorCode::Unavailable)]);
     subject.answer_tops(&parts, 5);
     assert_eq!(subject.tops().0, [(2, vec![5])]);

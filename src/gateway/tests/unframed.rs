@@ -17,8 +17,8 @@ fn the_reply_has_no_frame_either_and_releases_what_the_request_held() {
     let (_, parts) = subject.output();
     let [PartRequest { ticket, shard, .. }] = parts[..] else { panic!("one part: {parts:?}") };
     let values = vec![4, 7];
-    let body = PartAnswer::Incremented { index: Index(1), first_position: 0, refused: Vec::new(), values, limit: None };
-    subject.gateway.answer(PartReply { ticket, shard, body });
+    let body = PartResult::Incremented { index: Index(1), first_position: 0, refused: Vec::new(), values, limit: None };
+    subject.gateway.on_reply(PartReply { ticket, shard, body });
     let output = subject.gateway.take_output();
     let [ReplyFrame { unencoded: Some(0), answers: true, released, .. }] = output.frames[..] else {
         panic!("one reply: {output:?}")

@@ -118,7 +118,7 @@ fn drop_own_user(unreachable: Option<StoreLocation>) -> UsersChanged {
     subject.send(|encoder, out| encoder.control(out, 1, &drop_of(&state, "web").into()));
     let PartRequest { ticket, shard, .. } = subject.output().1.remove(0);
     let changed = UsersChanged { revision: after.users().revision(), ..UsersChanged::default() };
-    subject.gateway.answer(PartReply { ticket, shard, body: PartAnswer::Called(Payload::encode(&changed)) });
+    subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Called(Payload::encode(&changed)) });
     assert_eq!(subject.output(), (Vec::new(), Vec::new()), "its own list of stores may be out of date");
     subject.gateway.cluster_changed(&after);
     loop {
@@ -133,9 +133,9 @@ fn drop_own_user(unreachable: Option<StoreLocation>) -> UsersChanged {
             subject.gateway.tick(subject.now);
         }
         for (to, PartRequest { ticket, shard, body }) in output.parts {
-            let lost = PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
-            let body = if Some(to) == unreachable { lost } else { PartAnswer::Called(Vec::new()) };
-            subject.gateway.answer(PartReply { ticket, shard, body });
+            let lost = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
+            let body = if Some(to) == unreachable { lost } else { PartResult::Called(Vec::new()) };
+            subject.gateway.on_reply(PartReply { ticket, shard, body });
         }
     }
 }
@@ -167,8 +167,8 @@ fn the_audit_log_has_user_and_address_and_limits_failures() {
     subject.send(|encoder, out| encoder.namespaces(out, 2, &create));
     let mut output = subject.gateway.take_output();
     let (_, PartRequest { ticket, shard, .. }) = output.parts.remove(0);
-    let body = PartAnswer::ClusterChanged { node: NodeNumber(0), state: Encode::encode(state.namespaces()) };
-    subject.gateway.answer(PartReply { ticket, shard, body });
+    let body = PartResult::ClusterChanged { node: NodeNumber(0), state: Encode::encode(state.namespaces()) };
+    subject.gateway.on_reply(PartReply { ticket, shard, body });
     output.audit.extend(subject.gateway.take_output().audit);
     assert!(output.audit.iter().all(|event| event.address == "10.0.0.7:5000"));
     let lines = output.audit.iter().map(|event| (event.kind, event.user.as_deref(), &*event.detail, event.suppressed));
@@ -189,8 +189,8 @@ fn the_audit_log_has_restored_ids_once_a_second() {
         subject.now = Micros(now);
         subject.send(|encoder, out| encoder.control(out, 1, &RestoreEventIds::default().into()));
         let (_, PartRequest { ticket, shard, .. }) = subject.gateway.take_output().parts.remove(0);
-        let body = PartAnswer::Called(Payload::encode(&IdsRestored::default()));
-        subject.gateway.answer(PartReply { ticket, shard, body });
+        let body = PartResult::Called(Payload::encode(&IdsRestored::default()));
+        subject.gateway.on_reply(PartReply { ticket, shard, body });
         events.extend(subject.gateway.take_output().audit);
     }
     let lines: Vec<_> = events.iter().map(|event| (event.user.as_deref(), &*event.detail, event.suppressed)).collect();

@@ -15,10 +15,10 @@ fn a_reply_names_the_last_shard_and_what_it_waited_for() {
         let (_, parts) = subject.output();
         if is_leaderless {
             let PartRequest { ticket, shard, body } = parts[1].clone();
-            let body = PartAnswer::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
-            subject.gateway.answer(PartReply { ticket, shard, body });
+            let body = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
+            subject.gateway.on_reply(PartReply { ticket, shard, body });
         }
-        [0, 2, 1].into_iter().for_each(|part| subject.gateway.answer(applied(&parts[part], 10, Vec::new())));
+        [0, 2, 1].into_iter().for_each(|part| subject.gateway.on_reply(applied(&parts[part], 10, Vec::new())));
         assert_eq!(waited(&mut subject), (40, parts[1].shard, wait));
     }
     subject.increment(2, &keys(1));

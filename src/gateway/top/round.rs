@@ -14,7 +14,7 @@ use crate::gateway::routing::{PartSender, Router, SECOND_ROUND_PART};
 use crate::gateway::view::ClusterView;
 use crate::gateway::wait::Wait;
 use crate::mutant::mutant;
-use crate::store::part::{PartAnswer, PartBody, Ticket};
+use crate::store::part::{PartBody, PartResult, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::namespace::PartScope;
@@ -89,10 +89,10 @@ impl TopRound {
         matches!(self.source, Source::Runner(_))
     }
 
-    pub(crate) fn merge(&mut self, shard: ShardId, answer: PartAnswer) {
+    pub(crate) fn merge(&mut self, shard: ShardId, answer: PartResult) {
         let Source::Shards { tops, refused } = &mut self.source else { return };
         match answer {
-            PartAnswer::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window, highest_due }
+            PartResult::Top { index, age_micros, keys, counts, exhausted, totals, expiring, window, highest_due }
                 if keys.len() == counts.len() && window.is_some() == self.kind.from.is_some() =>
             {
                 let window = window.map(|window| *window);

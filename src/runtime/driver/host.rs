@@ -10,7 +10,7 @@ use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::mailbox::MeshMessage;
 use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
-use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::turn::{Core, Host};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
@@ -36,7 +36,7 @@ impl Host for Driver {
     }
 
     fn inspect_reply(&mut self, reply: &mut PartReply) {
-        if let PartAnswer::Status(status) = &mut reply.body {
+        if let PartResult::Status(status) = &mut reply.body {
             self.add_runtime_status(status);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Target, Ticket};
+use crate::store::part::{PartReply, PartRequest, PartResult, Target, Ticket};
 use crate::types::ids::{Micros, ShardId};
 use crate::types::location::StoreLocation;
 
@@ -24,7 +24,7 @@ pub(super) struct Misdirected {
 impl Leaders {
     /// Only new leaders are announced to a node without a replica. It learns the first one from a reply.
     pub(super) fn note_reply(&mut self, from: StoreLocation, reply: &PartReply) {
-        if matches!(reply.body, PartAnswer::Incremented { .. }) {
+        if matches!(reply.body, PartResult::Incremented { .. }) {
             self.known.entry(reply.shard).or_insert(from);
         }
     }

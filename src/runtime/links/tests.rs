@@ -16,7 +16,7 @@ use crate::mutant;
 use crate::runtime::links::*;
 use crate::runtime::net::{Listener, Security};
 use crate::runtime::os::clock::Clock;
-use crate::store::part::{PartAnswer, Ticket};
+use crate::store::part::{PartResult, Ticket};
 use crate::store::peer::admission::{Handshake, PortSecurity};
 use crate::store::peer::starts::{KnownStarts, StartHistory};
 use crate::types::cluster::{ClusterChange, NodeDescription};
@@ -224,7 +224,7 @@ fn an_older_program_is_reported_only_while_it_responds() {
     old.links.greeter.handshake.here.level = FormatLevel::TIMES;
     let ticket = Ticket { origin: new.at, slot: 0, generation: 0, part: 0 };
     let part = PartRequest { ticket, shard: ShardId::META, body: PartBody::AskLevel(FormatLevel::NEWEST) };
-    let refused = |code| Err(PartAnswer::Refused { code });
+    let refused = |code| Err(PartResult::Refused { code });
     for now in [Micros(1), Micros(60_000_000)] {
         let ask = |new: &mut Peer, to| new.links.request(now, to, part.clone()).map_err(|reply| reply.body);
         // In the second round the link is open, but the other node has been silent for long.

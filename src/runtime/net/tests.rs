@@ -21,7 +21,7 @@ use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::places::ClientPlaces;
 use crate::runtime::reactor::source::Source;
 use crate::sessions::token::SessionSecret;
-use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::store::peer::admission::PortSecurity;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -137,14 +137,14 @@ fn drive(
         waiting.extend(output.parts.drain(..).map(|(_, part)| part));
         clients.queue(now, &output);
         for PartRequest { ticket, shard, .. } in parts(&mut waiting) {
-            let body = PartAnswer::Counts {
+            let body = PartResult::Counts {
                 index: Index(1),
                 age_micros: 0,
                 counts: vec![Some(7)],
                 deadlines: Vec::new(),
                 time: UnixMillis(0),
             };
-            gateway.answer(PartReply { ticket, shard, body });
+            gateway.on_reply(PartReply { ticket, shard, body });
         }
         let output = gateway.take_output();
         clients.queue(now, &output);

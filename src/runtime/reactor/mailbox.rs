@@ -24,7 +24,7 @@ use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::runtime::reactor::places::Place;
 use crate::store::output::Broadcast;
-use crate::store::part::{PartAnswer, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartReply, PartRequest, PartResult, Ticket};
 use crate::store::scrub::{ScrubReport, ScrubTarget};
 use crate::tls::Tunnel;
 use crate::types::calendar::UtcOffsets;
@@ -61,7 +61,7 @@ impl MeshMessage {
     pub(super) fn overloaded(&self) -> Option<MeshMessage> {
         match self {
             &MeshMessage::Request(PartRequest { ticket, shard, .. }) => {
-                let body = PartAnswer::Refused { code: ErrorCode::Overloaded };
+                let body = PartResult::Refused { code: ErrorCode::Overloaded };
                 Some(MeshMessage::Reply(PartReply { ticket, shard, body }))
             }
             MeshMessage::Gateway(message) => message.overloaded().map(MeshMessage::Gateway),

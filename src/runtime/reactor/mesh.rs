@@ -94,7 +94,7 @@ mod tests {
     use crate::gateway::GatewayMessage;
     use crate::runtime::reactor::mailbox::{GATEWAY_REQUEST_BYTES_MAX, Mail, REQUESTS_MAX};
     use crate::runtime::reactor::mesh::*;
-    use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+    use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
     use crate::types::error::ErrorCode;
     use crate::types::ids::ShardId;
     use crate::types::location::StoreLocation;
@@ -126,7 +126,7 @@ mod tests {
             }
             MeshMessage::Reply(reply) | MeshMessage::Gateway(GatewayMessage::Reply(reply)) => {
                 let PartReply { ticket, body, .. } = reply;
-                assert_eq!(body, PartAnswer::Refused { code: ErrorCode::Overloaded });
+                assert_eq!(body, PartResult::Refused { code: ErrorCode::Overloaded });
                 -i64::from(ticket.slot)
             }
             other => unreachable!("nobody said {other:?}"),

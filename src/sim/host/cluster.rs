@@ -16,7 +16,7 @@ use crate::peer_wire::Encoder;
 use crate::raft::Group;
 use crate::store::input::Input;
 use crate::store::output::{Output, ReplicaEvent};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::{PeerMessage, unsent};
 use crate::store::{OpenError, Store, StoreConfig};
 use crate::types::clock::WallClock;
@@ -279,7 +279,7 @@ impl ClusterHost {
 
     /// Waits for the next of [`ClusterHost::replies`], and takes it.
     #[track_caller]
-    pub fn next_reply(&mut self) -> PartAnswer {
+    pub fn next_reply(&mut self) -> PartResult {
         self.run_until(|cluster| !cluster.replies.is_empty());
         self.replies.remove(0).body
     }
@@ -396,7 +396,7 @@ impl ClusterHost {
         let here = self.hosts[site].store.location();
         for (to, part) in parts {
             match self.site(to) {
-                other if !self.is_running(other) => self.deliver(site, |host, _| host.gateway.answer(unsent(part))),
+                other if !self.is_running(other) => self.deliver(site, |host, _| host.gateway.on_reply(unsent(part))),
                 other if to.node == here.node => self.deliver(other, |host, _| host.parts.push(part)),
                 other => self.send_frame(site, other, |encoder, frame| encoder.part(frame, &part)),
             }
@@ -415,7 +415,7 @@ impl ClusterHost {
         for reply in output.replies {
             match reply.ticket.origin {
                 OUTSIDE => self.replies.push(reply),
-                to if to.node == here.node => self.deliver(self.site(to), |host, _| host.gateway.answer(reply)),
+                to if to.node == here.node => self.deliver(self.site(to), |host, _| host.gateway.on_reply(reply)),
                 to => self.send_frame(site, self.site(to), |encoder, frame| encoder.reply(frame, &reply)),
             }
         }

@@ -104,7 +104,7 @@ impl CoreHost {
             PeerFrame::Part(part) => self.parts.push(part),
             PeerFrame::Reply(mut reply) => {
                 reply.ticket.origin = self.core.store.location();
-                self.core.gateway.answer(reply);
+                self.core.gateway.on_reply(reply);
             }
             other => panic!("no store sends {other:?}"),
         }

@@ -24,7 +24,7 @@ use crate::sim::sabotage::Sabotage;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
-use crate::store::part::{PartAnswer, PartReply, PartRequest};
+use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::store::peer::{PeerMessage, RemoteParts};
 use crate::store::scrub::ScrubTarget;
 use crate::store::{OpenError, RecoveryReport, Store, StoreConfig, digest_of_log};
@@ -298,7 +298,7 @@ impl World {
                 Event::PeerDown(node) => core.peer_down(now, node),
                 Event::Broadcast(broadcast) => core.take_broadcast(now, broadcast),
                 Event::Part(part) => core.take_part(now, part, &mut outbox),
-                Event::Reply(reply) => core.gateway.answer(reply),
+                Event::Reply(reply) => core.gateway.on_reply(reply),
                 Event::Gateway(message) => core.gateway.receive(now, message),
             }
             self.model.clocks.note(core.store.clock(), now);
@@ -345,8 +345,8 @@ impl World {
             return self.answer_operator(site, reply);
         }
         self.note_window_answered(reply);
-        self.report.parts_split += u64::from(matches!(reply.body, PartAnswer::Split { .. }));
-        self.report.memory_full += u64::from(matches!(reply.body, PartAnswer::Refused { code: ErrorCode::MemoryFull }));
+        self.report.parts_split += u64::from(matches!(reply.body, PartResult::Split { .. }));
+        self.report.memory_full += u64::from(matches!(reply.body, PartResult::Refused { code: ErrorCode::MemoryFull }));
     }
 
     /// Carries out the effects of a turn.

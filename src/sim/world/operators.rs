@@ -10,7 +10,7 @@ use super::node::{Event, SimNode};
 use crate::cluster::is_at_target;
 use crate::cluster::state::ClusterState;
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
 
@@ -92,7 +92,7 @@ impl World {
     pub(super) fn answer_operator(&mut self, site: usize, reply: &PartReply) {
         self.note(&format!("an operator is answered by store {site}: {:?}", reply.body));
         let is_latest = reply.ticket.generation == self.report.cluster_changes;
-        if is_latest && matches!(reply.body, PartAnswer::ClusterChanged { .. } | PartAnswer::ChangeRefused(_)) {
+        if is_latest && matches!(reply.body, PartResult::ClusterChanged { .. } | PartResult::ChangeRefused(_)) {
             self.asked_change = None;
         }
     }

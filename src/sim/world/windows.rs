@@ -4,7 +4,7 @@ use super::World;
 use crate::sim::recent::{ShardWindow, WindowAsked};
 use crate::sim::tables::DEFAULT_TABLE;
 use crate::sim::workload::{CountersAsked, top_recent};
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::types::ids::FormatLevel;
 use crate::wire::client::{Part, TopKReply};
 
@@ -25,7 +25,7 @@ impl World {
 
     /// A store answers a part. The model gets it if it is about a window.
     pub(super) fn note_window_answered(&mut self, reply: &PartReply) {
-        let PartAnswer::Top { index, keys, counts, totals, window: Some(window), exhausted, .. } = &reply.body else {
+        let PartResult::Top { index, keys, counts, totals, window: Some(window), exhausted, .. } = &reply.body else {
             return;
         };
         let shard = reply.shard;

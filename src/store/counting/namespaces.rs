@@ -19,7 +19,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::tables::TableKey;
 use crate::store::machine::StateMachine;
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::{Replica, WaitingPart};
 use crate::types::cluster::ClusterChange;
 use crate::types::consistency::ReadConsistency;
@@ -109,10 +109,10 @@ impl ReadObstacle {
     }
 
     /// The reply to a read that has met this obstacle.
-    pub(in crate::store) fn reply(&self, replica: &Replica, body: PartBody) -> PartAnswer {
+    pub(in crate::store) fn reply(&self, replica: &Replica, body: PartBody) -> PartResult {
         match self {
             ReadObstacle::Wait => replica.postpone(body),
-            ReadObstacle::NoPeriod => PartAnswer::Refused { code: ErrorCode::NoPeriod },
+            ReadObstacle::NoPeriod => PartResult::Refused { code: ErrorCode::NoPeriod },
         }
     }
 }

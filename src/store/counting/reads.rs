@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use crate::counters::{RecentTop, Top, TrendRead, TrendStep};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::key_of;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
@@ -23,7 +23,7 @@ pub(crate) struct TrendProgress {
     expiring: u64,
 }
 
-const NO_NAMESPACE: PartAnswer = PartAnswer::Refused { code: ErrorCode::NoNamespace };
+const NO_NAMESPACE: PartResult = PartResult::Refused { code: ErrorCode::NoNamespace };
 
 impl CountingShard {
     /// The counts and deadlines of keys, also of due keys. Their hashes must be in the range that the shard `owns`.
@@ -34,7 +34,7 @@ impl CountingShard {
         scope: PartScope,
         keys: &PackedKeys,
         (index, age_micros): ReadAt,
-    ) -> PartAnswer {
+    ) -> PartResult {
         if self.tables.list.was_dropped(scope.namespace) {
             return NO_NAMESPACE;
         }
@@ -42,7 +42,7 @@ impl CountingShard {
         let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
         // Ownership is checked at the moment of reading, whatever cluster map the client used.
         if !hashed.iter().all(|(hash, _)| owns.contains(hash)) {
-            return PartAnswer::Refused { code: ErrorCode::WrongShard };
+            return PartResult::Refused { code: ErrorCode::WrongShard };
         }
         let (mut counts, mut deadlines) = (Vec::with_capacity(keys.len()), Vec::new());
         match self.counters_of(scope) {
@@ -55,16 +55,16 @@ impl CountingShard {
             Some(counters) => counters.counts(&hashed, &mut counts),
             None => counts.resize(keys.len(), None),
         }
-        PartAnswer::Counts { index, age_micros, counts, deadlines, time: UnixMillis(0) }
+        PartResult::Counts { index, age_micros, counts, deadlines, time: UnixMillis(0) }
     }
 
     /// One bounded step of a read of the highest counts. `None` if the read needs more steps.
-    pub(crate) fn top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartAnswer> {
+    pub(crate) fn top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartResult> {
         if self.tables.list.was_dropped(scope.namespace) {
             return Some(NO_NAMESPACE);
         }
         let Some(counters) = self.counters_of_mut(scope) else { return Some(nothing_counted(index, age_micros)) };
-        let answer = counters.top_step(k as usize).map(|Top { keys, counts, exhausted }| PartAnswer::Top {
+        let answer = counters.top_step(k as usize).map(|Top { keys, counts, exhausted }| PartResult::Top {
             index,
             age_micros,
             keys,
@@ -87,7 +87,7 @@ impl CountingShard {
         (k, window): (u32, RangeInclusive<UnixSeconds>),
         at: ReadAt,
         progress: &mut Option<TrendProgress>,
-    ) -> Option<PartAnswer> {
+    ) -> Option<PartResult> {
         if self.tables.list.was_dropped(scope.namespace) {
             return Some(NO_NAMESPACE);
         }
@@ -114,9 +114,9 @@ impl CountingShard {
 }
 
 /// The reply to a read of `k` trending keys.
-fn trends(top: RecentTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartAnswer {
+fn trends(top: RecentTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartResult {
     let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
-    PartAnswer::Top {
+    PartResult::Top {
         index,
         age_micros,
         exhausted: rises.len() < k as usize,
@@ -130,8 +130,8 @@ fn trends(top: RecentTop, k: u32, (index, age_micros): ReadAt, totals: Totals, e
 }
 
 /// The highest counts where nothing was counted yet.
-fn nothing_counted(index: Index, age_micros: u64) -> PartAnswer {
-    PartAnswer::Top {
+fn nothing_counted(index: Index, age_micros: u64) -> PartResult {
+    PartResult::Top {
         index,
         age_micros,
         keys: PackedKeys::default(),

@@ -9,7 +9,7 @@ use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::store::Store;
 use crate::store::calls::{CallError, Handled};
 use crate::store::meta::cluster_view::MetaLeader;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::cluster::{LoadReport, NodeState};
 use crate::types::error::ErrorCode;
@@ -149,7 +149,7 @@ impl Store {
     }
 
     /// The controller's reply to a request of an operator. `None`: it has to be proposed.
-    pub(crate) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartAnswer> {
+    pub(crate) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartResult> {
         let is_for_controller =
             matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. } | PartBody::ChangeCluster(_));
         let machine = &self.replicas[position].machine;
@@ -157,18 +157,18 @@ impl Store {
         if machine.level() == FormatLevel::FIRST {
             // A new cluster writes its level into the log together with its map.
             let code = if machine.lacks_map() { ErrorCode::Unavailable } else { ErrorCode::Unsupported };
-            return Some(PartAnswer::Refused { code });
+            return Some(PartResult::Refused { code });
         }
         if !self.is_controller() || state.is_empty() {
-            return Some(PartAnswer::Refused { code: ErrorCode::Unavailable });
+            return Some(PartResult::Refused { code: ErrorCode::Unavailable });
         }
         let (now, map, is_changing) = (self.now, self.cluster.map(), self.is_cluster_changing());
         match body {
-            PartBody::DescribeCluster => Some(PartAnswer::Cluster(Box::new(self.controller.status(now, state, map)))),
+            PartBody::DescribeCluster => Some(PartResult::Cluster(Box::new(self.controller.status(now, state, map)))),
             PartBody::PlanCluster { without, with } => {
                 let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
                     self.controller.plan_cluster(now, state, map, without, with);
-                Some(PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems })
+                Some(PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems })
             }
             PartBody::ChangeCluster(change) => self.controller.refusal(now, (state, map), change, is_changing),
             _ => None,

@@ -14,7 +14,7 @@ use crate::mutant::mutant;
 use crate::raft::heartbeats::Beat;
 use crate::raft::{Envelope, Message};
 use crate::sessions::ended::SessionRange;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Target, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Target, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, ReplicaId, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
@@ -142,7 +142,7 @@ enum IfLost {
 impl RemoteParts {
     /// A part leaves for another store.
     pub fn sent(&mut self, to: StoreLocation, part: &PartRequest) {
-        let if_lost = match part.body.question() {
+        let if_lost = match part.body.unscoped() {
             PartBody::Scan(_) => IfLost::Refuse,
             _ if part.body.is_read() => IfLost::Resend(Box::new(part.body.clone())),
             _ if mutant!("lost-parts-taken-for-refused") => IfLost::Refuse,
@@ -214,9 +214,9 @@ impl RemoteParts {
 /// The answer to a part whose own answer will never come.
 fn lost(ticket: Ticket, shard: ShardId, if_lost: IfLost, leader: Option<StoreLocation>) -> PartReply {
     let body = match if_lost {
-        IfLost::Resend(body) => PartAnswer::Redirect { leader, members: Vec::new(), body },
-        IfLost::Refuse => PartAnswer::Refused { code: ErrorCode::Unavailable },
-        IfLost::Unknown => PartAnswer::Refused { code: ErrorCode::Unknown },
+        IfLost::Resend(body) => PartResult::Redirect { leader, members: Vec::new(), body },
+        IfLost::Refuse => PartResult::Refused { code: ErrorCode::Unavailable },
+        IfLost::Unknown => PartResult::Refused { code: ErrorCode::Unknown },
     };
     PartReply { ticket, shard, body }
 }
@@ -237,8 +237,8 @@ pub fn deferred(part: PartRequest, to: StoreLocation) -> PartReply {
 fn returned(part: PartRequest, leader: Option<StoreLocation>) -> PartReply {
     let PartRequest { ticket, shard, body } = part;
     let body = match body {
-        body if body.spec().target == Target::Store => PartAnswer::Refused { code: ErrorCode::Unavailable },
-        body => PartAnswer::Redirect { leader, members: Vec::new(), body: Box::new(body) },
+        body if body.spec().target == Target::Store => PartResult::Refused { code: ErrorCode::Unavailable },
+        body => PartResult::Redirect { leader, members: Vec::new(), body: Box::new(body) },
     };
     PartReply { ticket, shard, body }
 }
@@ -247,7 +247,7 @@ fn returned(part: PartRequest, leader: Option<StoreLocation>) -> PartReply {
 #[must_use]
 pub fn unknown_there(part: &PartRequest) -> PartReply {
     let PartRequest { ticket, shard, .. } = *part;
-    PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::Unsupported } }
+    PartReply { ticket, shard, body: PartResult::Refused { code: ErrorCode::Unsupported } }
 }
 
 #[cfg(test)]
@@ -266,7 +266,7 @@ mod tests {
         // There is a new leader. The old one redirects the part at once, and it is sent to the new one.
         let superseded = remote.sent_to_others(ShardId(1), at(3));
         let body = Box::new(part.body.clone());
-        let body = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body };
+        let body = PartResult::Redirect { leader: Some(at(3)), members: Vec::new(), body };
         assert!(remote.answered(at(2), &PartReply { ticket, shard: ShardId(1), body }));
         remote.sent(at(3), &part);
         assert_eq!(remote.give_up(&superseded, at(3)), []);
@@ -285,8 +285,8 @@ mod tests {
             remote.sent(at(2), &PartRequest { ticket, shard: ShardId(1), body });
         }
         let replies = remote.give_up(&remote.sent_to_others(ShardId(1), at(3)), at(3));
-        let resent = PartAnswer::Redirect { leader: Some(at(3)), members: Vec::new(), body: Box::new(read) };
-        let expected = [resent, PartAnswer::Refused { code: ErrorCode::Unknown }];
+        let resent = PartResult::Redirect { leader: Some(at(3)), members: Vec::new(), body: Box::new(read) };
+        let expected = [resent, PartResult::Refused { code: ErrorCode::Unknown }];
         assert!(replies.into_iter().map(|reply| reply.body).eq(expected));
     }
 }

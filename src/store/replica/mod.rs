@@ -35,7 +35,7 @@ use crate::store::counting::tables::key_of;
 use crate::store::health::commits::CommitWatch;
 use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::store::split::{PendingSplit, SplitAttempts};
 use crate::store::{calls, command};
 use crate::types::cluster::ClusterChange;
@@ -337,7 +337,7 @@ impl Replica {
     }
 
     /// The redirect for a part that another replica has to answer. It returns the part itself.
-    pub(super) fn redirect(&self, body: PartBody) -> PartAnswer {
+    pub(super) fn redirect(&self, body: PartBody) -> PartResult {
         let leader = self.group.leader().filter(|leader| *leader != self.group.replica());
         let leader = leader.and_then(|leader| self.locate(leader));
         let mut members = self.members();
@@ -345,13 +345,13 @@ impl Replica {
         if let Some(own) = self.locate(self.group.replica()).filter(|_| self.checks.is_quarantined) {
             members.retain(|member| *member != own);
         }
-        PartAnswer::Redirect { leader, members, body: Box::new(body) }
+        PartResult::Redirect { leader, members, body: Box::new(body) }
     }
 
     /// The redirect for a part that cannot be answered yet. It names the leader even if that is this replica, so the
     /// gateway asks there again after a pause.
-    pub(super) fn postpone(&self, body: PartBody) -> PartAnswer {
-        PartAnswer::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
+    pub(super) fn postpone(&self, body: PartBody) -> PartResult {
+        PartResult::Redirect { leader: self.leader_location(), members: self.members(), body: Box::new(body) }
     }
 
     /// When the next slice of a sweep is due, unless it is queued already.
@@ -411,7 +411,7 @@ impl Replica {
     pub(super) fn refuse_waiting(&mut self, code: ErrorCode) -> Option<PartReply> {
         let part = self.waiting.pop_front()?;
         self.uncommitted_bytes -= part.encoded.len();
-        Some(PartReply { ticket: part.ticket, shard: self.shard, body: PartAnswer::Refused { code } })
+        Some(PartReply { ticket: part.ticket, shard: self.shard, body: PartResult::Refused { code } })
     }
 
     /// Redirects the part that has waited longest.
@@ -537,7 +537,7 @@ impl Replica {
         let refused = |part: WaitingPart| PartReply {
             ticket: part.ticket,
             shard: self.shard,
-            body: PartAnswer::Refused { code },
+            body: PartResult::Refused { code },
         };
         replies.extend(parts.into_iter().map(refused));
     }
@@ -633,7 +633,7 @@ impl Replica {
             replies.reserve(proposal.parts.len());
             for (part, part_outcome) in proposal.parts.into_iter().zip(self.applied.part_outcomes.drain(..)) {
                 let mut body = answer(entry.index, part.wants_values(), part_outcome, &self.applied.outcomes);
-                if let (PartAnswer::ClusterChanged { state, .. }, Some(cluster)) = (&mut body, self.machine.cluster())
+                if let (PartResult::ClusterChanged { state, .. }, Some(cluster)) = (&mut body, self.machine.cluster())
                     && let PartBody::ChangeCluster(change) = &part.body
                 {
                     *state = match change {
@@ -705,30 +705,30 @@ fn answer(
     want_values: bool,
     part_outcome: PartOutcome,
     all: &[crate::counters::IncrementOutcome],
-) -> PartAnswer {
+) -> PartResult {
     match part_outcome {
         PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals } => {
             let outcomes = &all[outcomes];
             let refused = if has_no_refusals { Vec::new() } else { refused_positions(outcomes) };
             let limit = limit.filter(|_| !refused.is_empty());
             let values = if want_values { values(outcomes, limit) } else { Vec::new() };
-            PartAnswer::Incremented { index, first_position, refused, values, limit }
+            PartResult::Incremented { index, first_position, refused, values, limit }
         }
         PartOutcome::Repeated { index, first_position, refused, values, limit } => {
-            PartAnswer::Incremented { index, first_position, refused, values, limit }
+            PartResult::Incremented { index, first_position, refused, values, limit }
         }
         PartOutcome::Operated { first_position, refused, values, limit } => {
-            PartAnswer::Incremented { index, first_position, refused, values, limit }
+            PartResult::Incremented { index, first_position, refused, values, limit }
         }
-        PartOutcome::Refused(code) => PartAnswer::Refused { code },
-        PartOutcome::Attached(attachment) => PartAnswer::Attached { index, attachment },
-        PartOutcome::Resolved(fate) => PartAnswer::Resolved(fate),
-        PartOutcome::Registered(registered) => PartAnswer::Registered(registered),
-        PartOutcome::Level(level) => PartAnswer::Level(level),
-        PartOutcome::NamespacesLearned => PartAnswer::NamespacesLearned,
+        PartOutcome::Refused(code) => PartResult::Refused { code },
+        PartOutcome::Attached(attachment) => PartResult::Attached { index, attachment },
+        PartOutcome::Resolved(fate) => PartResult::Resolved(fate),
+        PartOutcome::Registered(registered) => PartResult::Registered(registered),
+        PartOutcome::Level(level) => PartResult::Level(level),
+        PartOutcome::NamespacesLearned => PartResult::NamespacesLearned,
         PartOutcome::Called(result) => calls::answer(result),
-        PartOutcome::Cluster(Ok(node)) => PartAnswer::ClusterChanged { node, state: Vec::new() },
-        PartOutcome::Cluster(Err(why)) => PartAnswer::ChangeRefused(why.to_string()),
+        PartOutcome::Cluster(Ok(node)) => PartResult::ClusterChanged { node, state: Vec::new() },
+        PartOutcome::Cluster(Err(why)) => PartResult::ChangeRefused(why.to_string()),
     }
 }
 
@@ -751,7 +751,7 @@ mod tests {
         replica.queue(WaitingPart::new(ticket, body, FormatLevel::FIRST).expect("it changes something"));
         let mut replies = Vec::new();
         replica.propose_waiting(Micros(700), (None, None), 0, &mut Effects::default(), &mut replies);
-        assert!(matches!(replies[..], [PartReply { body: PartAnswer::Redirect { .. }, .. }]), "it does not lead");
+        assert!(matches!(replies[..], [PartReply { body: PartResult::Redirect { .. }, .. }]), "it does not lead");
         assert_eq!(replica.elapsed(Micros(1_000)), 1_000);
     }
 }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use crate::counters::Counters;
 use crate::store::counting::reads::TrendProgress;
 use crate::store::counting::scans::ScanContext;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::store::replica::Replica;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -16,7 +16,7 @@ use crate::types::namespace::PartScope;
 use crate::wire::client::ScanRequest;
 
 /// The reply of the meta shard to a read of counters.
-const WRONG_SHARD: PartAnswer = PartAnswer::Refused { code: ErrorCode::WrongShard };
+const WRONG_SHARD: PartResult = PartResult::Refused { code: ErrorCode::WrongShard };
 
 impl Replica {
     /// Whether there is a consistent state to answer reads from, linearizable or not.
@@ -34,13 +34,13 @@ impl Replica {
     }
 
     /// The counts of keys.
-    pub(crate) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartAnswer {
+    pub(crate) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartResult {
         let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
         shard.get((routing_seed, self.first_hash..=self.last_hash), scope, keys, (self.group.applied(), age_micros))
     }
 
     /// The highest counts. `None` if the read has to be tried again.
-    pub(crate) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartAnswer> {
+    pub(crate) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartResult> {
         let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
         shard.top(scope, k, (self.group.applied(), age_micros))
     }
@@ -52,18 +52,18 @@ impl Replica {
         asked: (u32, RangeInclusive<UnixSeconds>),
         age_micros: u64,
         progress: &mut Option<TrendProgress>,
-    ) -> Option<PartAnswer> {
+    ) -> Option<PartResult> {
         let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
         shard.top_recent(scope, asked, (self.group.applied(), age_micros), progress)
     }
 
     /// A piece of a scan.
-    pub(crate) fn scan(&mut self, now: Micros, scope: PartScope, request: &ScanRequest) -> PartAnswer {
+    pub(crate) fn scan(&mut self, now: Micros, scope: PartScope, request: &ScanRequest) -> PartResult {
         let Some(shard) = self.machine.counting_mut() else { return WRONG_SHARD };
         let context =
             ScanContext { now, shard: self.shard, replica: self.group.replica(), applied: self.group.applied() };
         let piece = self.scans.piece(context, shard, scope, request);
-        piece.map_or_else(|code| PartAnswer::Refused { code }, PartAnswer::Scanned)
+        piece.map_or_else(|code| PartResult::Refused { code }, PartResult::Scanned)
     }
 
     /// Memory of its scans, in bytes: the old counts that they need, and the replies that are kept.

@@ -6,7 +6,7 @@ use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{ClusterHost, location};
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
-use crate::store::part::{PartAnswer, PartBody, PartReply};
+use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::tests::expiry::operations;
 use crate::store::tests::store::increments;
@@ -89,7 +89,7 @@ fn a_sole_voter_answers_a_read_only_after_all_that_was_committed() {
         cluster.settle();
 
         let read = |reply: &PartReply| match reply.body {
-            PartAnswer::Counts { index, age_micros, .. } => Some((index >= commit, age_micros)),
+            PartResult::Counts { index, age_micros, .. } => Some((index >= commit, age_micros)),
             _ => None,
         };
         assert_eq!(cluster.replies.iter().filter_map(read).collect::<Vec<_>>(), [(false, 0), (true, 0)]);
@@ -107,12 +107,12 @@ fn a_light_write_passes_a_bulk_load() {
         cluster.run_until(|cluster| cluster.replies.len() == 101);
 
         let is_light =
-            |reply: &PartReply| matches!(&reply.body, PartAnswer::Incremented { values, .. } if values.len() == 1);
+            |reply: &PartReply| matches!(&reply.body, PartResult::Incremented { values, .. } if values.len() == 1);
         let ahead = cluster.replies.iter().position(is_light);
         assert!(ahead.is_some_and(|parts| parts <= 30), "{ahead:?} parts were ahead of the light write");
         cluster.replies.clear();
         cluster.ask_shard(leader, SHARD, get(ReadConsistency::Linearizable));
-        assert!(matches!(cluster.next_reply(), PartAnswer::Counts { counts, .. } if counts == [Some(100)]));
+        assert!(matches!(cluster.next_reply(), PartResult::Counts { counts, .. } if counts == [Some(100)]));
     }
 }
 
@@ -137,7 +137,7 @@ fn held_parts_go_back_when_their_leader_is_deposed() {
     cluster.hosts[leader].is_cut_off = true;
     send_bulk(&mut cluster, leader, 200);
     cluster.run_until(|cluster| cluster.replies.len() == 200);
-    let redirects = cluster.replies.iter().filter(|reply| matches!(reply.body, PartAnswer::Redirect { .. })).count();
+    let redirects = cluster.replies.iter().filter(|reply| matches!(reply.body, PartResult::Redirect { .. })).count();
     assert!(redirects >= 150, "only {redirects} parts were kept out of the log");
 }
 
@@ -177,7 +177,7 @@ fn a_part_is_not_accepted_while_the_backlog_may_fill_the_memory() {
     cluster.settle();
     assert_eq!(
         cluster.replies.last().map(|reply| &reply.body),
-        Some(&PartAnswer::Refused { code: ErrorCode::MemoryFull })
+        Some(&PartResult::Refused { code: ErrorCode::MemoryFull })
     );
 }
 
@@ -237,7 +237,7 @@ fn checkpoints_and_sweeps_keep_up_with_a_steady_bulk_load() {
             lag_max = (shard.applied_index.0 - shard.checkpoint_index.0).max(lag_max);
         }
 
-        assert!(!cluster.replies.iter().any(|reply| matches!(reply.body, PartAnswer::Refused { .. })));
+        assert!(!cluster.replies.iter().any(|reply| matches!(reply.body, PartResult::Refused { .. })));
         assert!(keys_max <= 35_000, "{keys_max} of 100,000 keys were due at once");
         let entries = group(&cluster, 0).applied().0;
         assert!(lag_max <= entries / 2, "{lag_max} of {entries} entries were in no checkpoint at once");

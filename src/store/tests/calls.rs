@@ -13,7 +13,7 @@ use crate::raft::configuration::Configuration;
 use crate::raft::{Entry, Envelope, Message};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::{StoreConfig, command};
 use crate::types::cluster::NodeDescription;
@@ -47,7 +47,7 @@ fn start(dir: MemoryDir) -> StoreHost {
     host
 }
 
-fn answer(host: &mut StoreHost, shard: ShardId, body: PartBody) -> PartAnswer {
+fn answer(host: &mut StoreHost, shard: ShardId, body: PartBody) -> PartResult {
     host.ask_shard(shard, body);
     let reply = (0..10).find_map(|_| {
         host.step(Input::RunLongReads);
@@ -58,8 +58,8 @@ fn answer(host: &mut StoreHost, shard: ShardId, body: PartBody) -> PartAnswer {
 
 fn call<C: Control>(host: &mut StoreHost, call: C) -> Result<C::Reply, ErrorCode> {
     match answer(host, ShardId::META, PartBody::Call(Arc::new(call.into()))) {
-        PartAnswer::Called(reply) => Ok(Payload::decode(&reply).expect("a reply")),
-        PartAnswer::CallRefused { code, .. } | PartAnswer::Refused { code } => Err(code),
+        PartResult::Called(reply) => Ok(Payload::decode(&reply).expect("a reply")),
+        PartResult::CallRefused { code, .. } | PartResult::Refused { code } => Err(code),
         other => panic!("{other:?}"),
     }
 }
@@ -79,14 +79,14 @@ fn a_plan_is_the_same_as_a_call_and_as_the_older_part() {
     let ClusterPlan { replicas, bytes, busiest_bytes, problems, .. } =
         call(&mut host, PlanCluster { leaving, joining }).expect("planned");
     assert!(replicas > 0, "{problems:?}");
-    assert_eq!(older, PartAnswer::ClusterPlan { replicas, bytes, busiest_bytes, problems });
+    assert_eq!(older, PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems });
 }
 
 #[test]
 fn users_outlive_a_restart_and_hashes_are_listed_only_on_request() {
     let mut host = start(MemoryDir::default());
     let at_counting_shard = answer(&mut host, ShardId(1), PartBody::Call(Arc::new(web().into())));
-    assert_eq!(at_counting_shard, PartAnswer::Refused { code: ErrorCode::WrongShard });
+    assert_eq!(at_counting_shard, PartResult::Refused { code: ErrorCode::WrongShard });
     assert_eq!(call(&mut host, web()).map(|changed| changed.revision), Ok(Revision(1)));
     let twin = CreateUser { user: User { hash: TokenHash([2; 32]), ..web().user }, ..web() };
     assert_eq!(call(&mut host, twin), Err(ErrorCode::Refused));

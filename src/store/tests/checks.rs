@@ -10,7 +10,7 @@ use crate::store::checkpoint::CheckpointConfig;
 use crate::store::command;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId, Revision};
@@ -110,7 +110,7 @@ impl ClusterHost {
         NODES.map(|offset| (self.preferred_leader() + offset) % 3)
     }
 
-    fn reply_to(&mut self, node: usize, body: PartBody) -> PartAnswer {
+    fn reply_to(&mut self, node: usize, body: PartBody) -> PartResult {
         self.ask_shard(node, SHARD, body);
         self.next_reply()
     }
@@ -125,13 +125,13 @@ impl ClusterHost {
             encoded.extend(rest);
         }
         let reply = self.reply_to(self.leader(SHARD).expect("there is a leader"), body);
-        assert!(matches!(reply, PartAnswer::Incremented { .. }), "{reply:?}");
+        assert!(matches!(reply, PartResult::Incremented { .. }), "{reply:?}");
     }
 
     fn is_read(&mut self, node: usize, reading: ReadConsistency) -> bool {
         let mut keys = PackedKeys::default();
         keys.push(b"0");
-        matches!(self.reply_to(node, PartBody::Get { keys, reading }), PartAnswer::Counts { .. })
+        matches!(self.reply_to(node, PartBody::Get { keys, reading }), PartResult::Counts { .. })
     }
 
     /// Forges a replica, and runs until it is quarantined and another one leads.
@@ -224,7 +224,7 @@ fn lose_the_leader_while_one_lags(cluster: &mut ClusterHost) -> [usize; 3] {
 fn a_quarantined_replica_with_the_longest_log_hands_it_over() {
     let mut cluster = start(|config| config);
     let [_, forged, lagging] = lose_the_leader_while_one_lags(&mut cluster);
-    assert!(matches!(cluster.reply_to(forged, increments(&[("0", 1)], None)), PartAnswer::Redirect { .. }));
+    assert!(matches!(cluster.reply_to(forged, increments(&[("0", 1)], None)), PartResult::Redirect { .. }));
     cluster.run_until(|cluster| cluster.leader(SHARD) == Some(lagging));
     cluster.count_in(PartScope::DEFAULT);
 }
@@ -315,7 +315,7 @@ fn a_pass_takes_its_time_and_goes_on_when_its_table_ends_or_all_nodes_restart() 
     let [leader, ..] = cluster.preferred_roles();
     assert_eq!(
         cluster.reply_to(leader, PartBody::LearnNamespaces(only_namespace_two())),
-        PartAnswer::NamespacesLearned
+        PartResult::NamespacesLearned
     );
     // No life is as long as a pass.
     for _ in 0..8 {

@@ -5,7 +5,7 @@ use super::store::{increments, refusals};
 use crate::mutant;
 use crate::raft::{Entry, Message, Timing};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartRequest, Ticket};
+use crate::store::part::{PartRequest, PartResult, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{AppendNumber, EntryId, Index};
 use crate::types::limits::MAINTENANCE_MICROS;
@@ -53,7 +53,7 @@ fn a_truncated_proposal_that_is_committed_after_all_is_answered() {
     assert_eq!(replica.replies, [], "truncation proves nothing");
     let commit = entries[1].index;
     replica.hear(2, previous.term.0 + 2, Message::Append { number: AppendNumber(1), previous, commit, entries });
-    let is_counted = replica.replies.iter().map(|reply| matches!(reply.body, PartAnswer::Incremented { .. }));
+    let is_counted = replica.replies.iter().map(|reply| matches!(reply.body, PartResult::Incremented { .. }));
     assert!(is_counted.eq([true, true]), "{:?}", replica.replies);
 }
 
@@ -62,7 +62,7 @@ fn proposals_that_a_committed_entry_rules_out_are_redirected_whole() {
     let mut deposed = Deposed::new();
     deposed.overwrite(deposed.entries[0].index);
     let returned = deposed.replica.replies.into_iter().map(|reply| match reply.body {
-        PartAnswer::Redirect { leader: Some(LEADER), body, .. } => *body,
+        PartResult::Redirect { leader: Some(LEADER), body, .. } => *body,
         other => panic!("{other:?}"),
     });
     assert!(returned.eq(KEYS.map(|key| increments(&[(key, 1)], None))));

@@ -7,7 +7,7 @@ use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::command::{self, CaseListsWriter, Original};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::clock::WallClock;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::limits::CLOCK_HOLD_MICROS;
@@ -57,7 +57,7 @@ fn random_case(prng: &mut Prng) -> Case {
     Case::new(guards[prng.below(4) as usize], counts[prng.below(5) as usize], deadlines[prng.below(4) as usize])
 }
 
-fn answer(subject: &mut Subject, body: PartBody) -> PartAnswer {
+fn answer(subject: &mut Subject, body: PartBody) -> PartResult {
     subject.ask(body);
     subject.settle().pop().expect("an answer").body
 }
@@ -85,7 +85,7 @@ fn restarts_after_fuzzy_checkpoints() {
         let mut again = open(subject.dir.clone(), subject.now, u64::MAX, 0);
         assert_eq!(state(&again), state(&subject), "seed {seed}");
         for (body, first) in answers {
-            assert!(matches!(first, PartAnswer::Incremented { .. }), "seed {seed}: {first:?}");
+            assert!(matches!(first, PartResult::Incremented { .. }), "seed {seed}: {first:?}");
             assert_eq!(answer(&mut again, body), first, "seed {seed}: a retry gets the first answer");
         }
     }

@@ -6,7 +6,7 @@ use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::command::{begin_part, push_increment};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::{Latencies, StoreConfig};
 use crate::types::clock::WallClock;
@@ -89,14 +89,14 @@ impl ClusterHost {
         self.sent.iter().filter_map(heartbeat).count()
     }
 
-    fn ask(&mut self, position: usize, body: PartBody) -> Option<PartAnswer> {
+    fn ask(&mut self, position: usize, body: PartBody) -> Option<PartResult> {
         self.replies.clear();
         self.ask_shard(position, SHARD, body);
         self.settle();
         self.replies.pop().map(|reply| reply.body)
     }
 
-    fn increment(&mut self) -> Option<PartAnswer> {
+    fn increment(&mut self) -> Option<PartResult> {
         let mut encoded = Vec::new();
         begin_part(&mut encoded, Update::Add, 1, None);
         push_increment(&mut encoded, b"key", 1);
@@ -108,7 +108,7 @@ impl ClusterHost {
         let mut keys = PackedKeys::default();
         keys.push(b"key");
         match self.ask(position, PartBody::Get { keys, reading }) {
-            Some(PartAnswer::Counts { age_micros, .. }) => age_micros,
+            Some(PartResult::Counts { age_micros, .. }) => age_micros,
             other => panic!("{other:?}"),
         }
     }
@@ -189,7 +189,7 @@ fn a_request_wakes_a_group_and_changes_no_leader() {
         cluster.advance(5 * SECOND + 140 * MILLI);
         assert!(cluster.member(before.0).is_idle());
         match request {
-            0 => assert!(matches!(cluster.increment(), Some(PartAnswer::Incremented { .. }))),
+            0 => assert!(matches!(cluster.increment(), Some(PartResult::Incremented { .. }))),
             1 => assert_eq!(cluster.read(follower, ReadConsistency::Linearizable), 0),
             // It has no round trip that would renew the contact.
             _ => assert!(cluster.read(before.0, ReadConsistency::Local) < SECOND),
@@ -249,9 +249,9 @@ fn a_transfer_ends_when_the_process_of_the_successor_does() {
     let store = &mut cluster.hosts[leader].store;
     let position = store.position_of(SHARD).expect("it leads");
     store.replicas[position].group.transfer(now, to).expect("a voter");
-    assert!(matches!(cluster.increment(), Some(PartAnswer::Redirect { .. })));
+    assert!(matches!(cluster.increment(), Some(PartResult::Redirect { .. })));
     cluster.input(leader, Input::PeerDown(location(successor).node));
-    assert!(matches!(cluster.increment(), Some(PartAnswer::Incremented { .. })));
+    assert!(matches!(cluster.increment(), Some(PartResult::Incremented { .. })));
 }
 
 #[test]

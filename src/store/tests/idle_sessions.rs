@@ -3,7 +3,7 @@
 use super::store::{SHARD, increments, stamp};
 use crate::sessions::registry::Registered;
 use crate::sim::host::ClusterHost;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::{SessionLimits, StoreConfig};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
@@ -33,7 +33,7 @@ fn cluster(level: FormatLevel) -> ClusterHost {
     cluster
 }
 
-fn ask(cluster: &mut ClusterHost, shard: ShardId, body: PartBody) -> PartAnswer {
+fn ask(cluster: &mut ClusterHost, shard: ShardId, body: PartBody) -> PartResult {
     cluster.ask_shard(cluster.leader(shard).expect("a leader"), shard, body);
     cluster.next_reply()
 }
@@ -41,7 +41,7 @@ fn ask(cluster: &mut ClusterHost, shard: ShardId, body: PartBody) -> PartAnswer 
 fn open(cluster: &mut ClusterHost, name: &str) -> Session {
     let body = PartBody::OpenSession { name: name.into(), opening: OpeningId(0), tracks_input: false };
     match ask(cluster, ShardId::META, body) {
-        PartAnswer::Registered(Registered::Opened { session, epoch, .. }) => (session, epoch),
+        PartResult::Registered(Registered::Opened { session, epoch, .. }) => (session, epoch),
         other => panic!("{other:?}"),
     }
 }
@@ -49,8 +49,8 @@ fn open(cluster: &mut ClusterHost, name: &str) -> Session {
 /// Adds 1 to a key `times` times in one batch, and returns the count.
 fn add(cluster: &mut ClusterHost, session: Session, sequence: u64, times: usize) -> Result<i64, ErrorCode> {
     match ask(cluster, SHARD, increments(&vec![("a", 1); times], Some(stamp(session, sequence, sequence - 1)))) {
-        PartAnswer::Incremented { values, .. } => Ok(values[times - 1]),
-        PartAnswer::Refused { code } => Err(code),
+        PartResult::Incremented { values, .. } => Ok(values[times - 1]),
+        PartResult::Refused { code } => Err(code),
         other => panic!("{other:?}"),
     }
 }

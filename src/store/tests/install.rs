@@ -15,7 +15,7 @@ use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartRequest, PartResult, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::Placement;
 use crate::types::consistency::ReadConsistency;
@@ -401,7 +401,7 @@ fn read_between_a_checkpoint_and_its_last_entry() {
     let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
     let body = PartBody::Get { keys, reading: ReadConsistency::Local };
     follower.step(Input::Part(PartRequest { ticket, shard: SHARD, body }));
-    assert!(!follower.replies.iter().any(|reply| matches!(reply.body, PartAnswer::Counts { .. })));
+    assert!(!follower.replies.iter().any(|reply| matches!(reply.body, PartResult::Counts { .. })));
 }
 
 #[test]

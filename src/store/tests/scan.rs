@@ -7,7 +7,7 @@ use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
 use crate::store::counting::scans::ABANDONED;
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
 use crate::types::limits::{
@@ -37,11 +37,11 @@ impl Reader {
         subject.ask(PartBody::Scan(ScanRequest { shard: SHARD, scan: self.scan, piece, cursor: self.cursor }));
         subject.store.step(subject.now, Input::RunLongReads);
         match subject.settle().pop().expect("an answer").body {
-            PartAnswer::Scanned(reply) => {
+            PartResult::Scanned(reply) => {
                 self.cursor = reply.cursor;
                 Ok(reply)
             }
-            PartAnswer::Refused { code } => Err(code),
+            PartResult::Refused { code } => Err(code),
             other => panic!("{other:?}"),
         }
     }
@@ -60,7 +60,7 @@ fn count_all(subject: &mut Subject) {
     for names in names.chunks(200) {
         let items: Vec<(&str, i64)> = names.iter().map(|name| (&name[..], 1)).collect();
         subject.increment(&items);
-        assert!(matches!(subject.settle()[..], [PartReply { body: PartAnswer::Incremented { .. }, .. }]));
+        assert!(matches!(subject.settle()[..], [PartReply { body: PartResult::Incremented { .. }, .. }]));
     }
 }
 
@@ -180,6 +180,6 @@ fn scans_end_on_restart_and_late_copies_begin_new_ones() {
         subject.store.step(subject.now, Input::Part(PartRequest { ticket, shard, body }));
         subject.store.step(subject.now, Input::RunLongReads);
         let answer = subject.settle().pop().expect("an answer").body;
-        assert_eq!(answer, PartAnswer::Refused { code: ErrorCode::WrongShard });
+        assert_eq!(answer, PartResult::Refused { code: ErrorCode::WrongShard });
     }
 }

@@ -5,7 +5,7 @@ use crate::mutant;
 use crate::sessions::registry::Registered;
 use crate::sim::host::MemoryDir;
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::{SessionLimits, StoreConfig};
 use crate::types::error::ErrorCode;
@@ -35,7 +35,7 @@ fn wait_until_told(subject: &mut Subject) {
 
 fn close(subject: &mut Subject, (session, epoch): (SessionId, SessionEpoch), progress: u64) {
     let body = PartBody::CloseSession { session, epoch, progress: Sequence(progress), input: None };
-    assert_eq!(subject.meta(body), PartAnswer::Registered(Registered::Closed));
+    assert_eq!(subject.meta(body), PartResult::Registered(Registered::Closed));
 }
 
 /// Sessions that the counting shard remembers, and open sessions.
@@ -50,7 +50,7 @@ fn a_closed_session_gives_its_place_back_and_its_late_copies_are_refused() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     let (first, second, third) = (subject.session(b""), subject.session(b""), subject.session(b""));
     for session in [first, second, third] {
-        assert!(matches!(subject.stamped(stamp(session, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+        assert!(matches!(subject.stamped(stamp(session, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     }
     close(&mut subject, second, 1);
     assert_eq!(kept(&subject), (3, 2));
@@ -61,7 +61,7 @@ fn a_closed_session_gives_its_place_back_and_its_late_copies_are_refused() {
         assert_eq!(subject.refused(stamp(second, 2, 0), &[("a", 1)]), ErrorCode::SessionExpired);
         subject = Subject::open_at(subject.now, subject.dir, newest());
     }
-    assert!(matches!(subject.stamped(stamp(first, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(first, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     assert_eq!(subject.count("a"), Some(3));
 }
 
@@ -111,13 +111,13 @@ fn the_oldest_sessions_make_room_and_names_stay() {
         subject.session(b"");
     }
     let open = || PartBody::OpenSession { name: Vec::new(), opening: OpeningId(0), tracks_input: false };
-    assert_eq!(subject.meta(open()), PartAnswer::Refused { code: ErrorCode::Overloaded }, "nobody is old enough");
+    assert_eq!(subject.meta(open()), PartResult::Refused { code: ErrorCode::Overloaded }, "nobody is old enough");
     subject.pass(ROOM.evictable_micros);
     assert_eq!(kept(&subject).1, 4, "places are free before anybody asks");
-    assert!(matches!(subject.meta(open()), PartAnswer::Registered(_)));
+    assert!(matches!(subject.meta(open()), PartResult::Registered(_)));
     wait_until_told(&mut subject);
     assert_eq!(subject.refused(stamp(first, 1, 0), &[("a", 1)]), ErrorCode::SessionExpired);
-    assert!(matches!(subject.stamped(stamp(named, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(named, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
 }
 
 /// Shards may move there. They would remember every session for ever.
@@ -163,22 +163,22 @@ fn names_are_listed_and_forgotten() {
     let mut subject = Subject::open(MemoryDir::default(), newest());
     let open = || PartBody::OpenSession { name: b"job".to_vec(), opening: OpeningId(0), tracks_input: true };
     let opened = subject.meta(open());
-    let PartAnswer::Registered(Registered::Opened { session, epoch, input: Some(_), .. }) = opened else {
+    let PartResult::Registered(Registered::Opened { session, epoch, input: Some(_), .. }) = opened else {
         panic!("{opened:?}")
     };
     let input = Some(InputProgress { digest: 7, is_complete: true });
     subject.meta(PartBody::CloseSession { session, epoch, progress: Sequence(3), input });
     let complete = Registered::Complete { progress: Sequence(3), digest: 7 };
-    assert_eq!(subject.meta(open()), PartAnswer::Registered(complete));
+    assert_eq!(subject.meta(open()), PartResult::Registered(complete));
     let listed = subject.meta(PartBody::ListSessions { after: Vec::new(), limit: 9 });
-    let PartAnswer::Sessions(list) = listed else { panic!("{listed:?}") };
+    let PartResult::Sessions(list) = listed else { panic!("{listed:?}") };
     assert_eq!((list.names.len(), list.names[0].state, list.open, list.last), (1, NamedState::Complete, 0, true));
     let forget = |version| PartBody::ForgetSession { name: b"job".to_vec(), version };
     let answer = subject.meta(forget(NameVersion(0)));
-    let PartAnswer::Registered(Registered::NameVersion(version)) = answer else { panic!("{answer:?}") };
-    assert_eq!(subject.meta(forget(version)), PartAnswer::Registered(Registered::Forgotten { was_known: true }));
-    assert_eq!(subject.meta(forget(version)), PartAnswer::Registered(Registered::Forgotten { was_known: false }));
-    assert!(matches!(subject.meta(open()), PartAnswer::Registered(Registered::Opened { .. })));
+    let PartResult::Registered(Registered::NameVersion(version)) = answer else { panic!("{answer:?}") };
+    assert_eq!(subject.meta(forget(version)), PartResult::Registered(Registered::Forgotten { was_known: true }));
+    assert_eq!(subject.meta(forget(version)), PartResult::Registered(Registered::Forgotten { was_known: false }));
+    assert!(matches!(subject.meta(open()), PartResult::Registered(Registered::Opened { .. })));
 }
 
 /// Taking over a session makes a deduplication window, as an increment does.
@@ -192,9 +192,9 @@ fn a_shard_that_remembers_too_many_sessions_accepts_no_other() {
         subject.settle().pop().expect("an answer").body
     };
     for session in [sessions[0], sessions[1], sessions[0]] {
-        assert!(matches!(attach(session), PartAnswer::Attached { .. }));
+        assert!(matches!(attach(session), PartResult::Attached { .. }));
     }
-    assert_eq!(attach(sessions[2]), PartAnswer::Refused { code: ErrorCode::Overloaded });
+    assert_eq!(attach(sessions[2]), PartResult::Refused { code: ErrorCode::Overloaded });
     assert_eq!(subject.refused(stamp(sessions[2], 1, 0), &[("a", 1)]), ErrorCode::Overloaded);
 }
 
@@ -206,13 +206,13 @@ fn full_memory_accepts_sessions_up_to_a_limit() {
     let mut subject = Subject::open(subject.dir, full);
     let first = subject.session(b"");
     assert_eq!(subject.refused(stamp(first, 1, 0), &[("new", 1)]), ErrorCode::MemoryFull);
-    assert!(matches!(subject.stamped(stamp(first, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(first, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     let mut sessions = vec![first];
     let refused = loop {
         let session = subject.session(b"");
         match subject.stamped(stamp(session, 1, 0), &[("a", 1)]) {
-            PartAnswer::Incremented { .. } => sessions.push(session),
-            PartAnswer::Refused { code: ErrorCode::MemoryFull } => break session,
+            PartResult::Incremented { .. } => sessions.push(session),
+            PartResult::Refused { code: ErrorCode::MemoryFull } => break session,
             other => panic!("{other:?}"),
         }
     };
@@ -220,11 +220,11 @@ fn full_memory_accepts_sessions_up_to_a_limit() {
     subject.ask(PartBody::Attach { session: refused.0, epoch: refused.1 });
     assert_eq!(refusals(&subject.settle()), [ErrorCode::MemoryFull]);
     for &session in &sessions {
-        assert!(matches!(subject.stamped(stamp(session, 2, 1), &[("a", 1)]), PartAnswer::Incremented { .. }));
+        assert!(matches!(subject.stamped(stamp(session, 2, 1), &[("a", 1)]), PartResult::Incremented { .. }));
     }
     sessions[1..].iter().for_each(|&session| close(&mut subject, session, 2));
     wait_until_told(&mut subject);
-    assert!(matches!(subject.stamped(stamp(refused, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(refused, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     assert_eq!(subject.count("a"), Some(2 + 2 * sessions.len() as i64));
 }
 
@@ -244,9 +244,9 @@ fn below_level_1_nothing_new_is_written() {
     subject.stamped(stamp(session, 1, 0), &[("a", 1)]);
     close(&mut subject, session, 1);
     let tracking = PartBody::OpenSession { name: b"job".to_vec(), opening: OpeningId(0), tracks_input: true };
-    assert!(matches!(subject.meta(tracking), PartAnswer::Registered(Registered::Opened { input: None, .. })));
+    assert!(matches!(subject.meta(tracking), PartResult::Registered(Registered::Opened { input: None, .. })));
     let forget = PartBody::ForgetSession { name: b"job".to_vec(), version: NameVersion(0) };
-    assert_eq!(subject.meta(forget), PartAnswer::Refused { code: ErrorCode::Unsupported });
+    assert_eq!(subject.meta(forget), PartResult::Refused { code: ErrorCode::Unsupported });
     wait_until_told(&mut subject);
     assert_eq!(kept(&subject), (1, 2), "closed ones keep their places until they expire");
 }
@@ -262,7 +262,7 @@ fn keys_can_be_deleted_when_memory_is_full() {
     for _ in 0..2 {
         subject.ask(updates(Update::Delete, &[("a", 0), ("c", 0)], Some(stamp)));
         match subject.settle().pop().expect("an answer").body {
-            PartAnswer::Incremented { refused, values, .. } => {
+            PartResult::Incremented { refused, values, .. } => {
                 assert_eq!((refused, values), (vec![1], vec![5, 0]));
             }
             other => panic!("{other:?}"),

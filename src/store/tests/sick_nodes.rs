@@ -7,7 +7,7 @@ use super::store::{SHARD, increments};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::StoreConfig;
 use crate::store::input::Input;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::store::peer::Lane;
 use crate::types::clock::WallClock;
 use crate::types::ids::{FormatLevel, Micros, ShardId};
@@ -36,7 +36,7 @@ fn send_increment(cluster: &mut ClusterHost) {
 fn count(cluster: &mut ClusterHost) -> i64 {
     send_increment(cluster);
     match cluster.next_reply() {
-        PartAnswer::Incremented { values, .. } => values[0],
+        PartResult::Incremented { values, .. } => values[0],
         other => panic!("{other:?}"),
     }
 }

@@ -10,7 +10,7 @@ use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::sim::host::{MemoryDir, StoreHost, store_config};
 use crate::store::command::{self, Original};
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::{OpenError, Store, StoreConfig};
 use crate::types::cluster::NodeDescription;
 use crate::types::consistency::ReadConsistency;
@@ -70,14 +70,14 @@ impl Subject {
     }
 
     /// Sends a request of a session, with a digest of its content.
-    pub(super) fn stamped(&mut self, stamp: RequestSeq, items: &[(&str, i64)]) -> PartAnswer {
+    pub(super) fn stamped(&mut self, stamp: RequestSeq, items: &[(&str, i64)]) -> PartResult {
         self.ask(increments(items, Some(stamp)));
         self.settle().pop().expect("an answer").body
     }
 
     pub(super) fn refused(&mut self, stamp: RequestSeq, items: &[(&str, i64)]) -> ErrorCode {
         match self.stamped(stamp, items) {
-            PartAnswer::Refused { code } => code,
+            PartResult::Refused { code } => code,
             other => panic!("{other:?}"),
         }
     }
@@ -85,12 +85,12 @@ impl Subject {
     fn resolve(&mut self, stamp: RequestSeq) -> RequestOutcome {
         self.ask(PartBody::Resolve(stamp));
         match self.settle().pop().expect("an answer").body {
-            PartAnswer::Resolved(fate) => fate,
+            PartResult::Resolved(fate) => fate,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(super) fn meta(&mut self, body: PartBody) -> PartAnswer {
+    pub(super) fn meta(&mut self, body: PartBody) -> PartResult {
         self.ask_shard(ShardId::META, body);
         self.settle().pop().expect("an answer").body
     }
@@ -98,7 +98,7 @@ impl Subject {
     /// Opens a session.
     pub(super) fn session(&mut self, name: &[u8]) -> (SessionId, SessionEpoch) {
         match self.meta(PartBody::OpenSession { name: name.to_vec(), opening: OpeningId(0), tracks_input: false }) {
-            PartAnswer::Registered(Registered::Opened { session, epoch, .. }) => (session, epoch),
+            PartResult::Registered(Registered::Opened { session, epoch, .. }) => (session, epoch),
             other => panic!("{other:?}"),
         }
     }
@@ -123,7 +123,7 @@ impl Subject {
         keys.push(key.as_bytes());
         self.ask(PartBody::Get { keys, reading: ReadConsistency::Linearizable });
         match self.settle().pop().expect("an answer").body {
-            PartAnswer::Counts { counts, .. } => counts[0],
+            PartResult::Counts { counts, .. } => counts[0],
             other => panic!("{other:?}"),
         }
     }
@@ -164,7 +164,7 @@ pub(super) fn stamp((session, epoch): (SessionId, SessionEpoch), sequence: u64, 
 
 pub(super) fn refusals(replies: &[PartReply]) -> Vec<ErrorCode> {
     let code = |reply: &PartReply| match reply.body {
-        PartAnswer::Refused { code } => Some(code),
+        PartResult::Refused { code } => Some(code),
         _ => None,
     };
     replies.iter().filter_map(code).collect()
@@ -198,10 +198,10 @@ fn nothing_is_answered_or_visible_before_it_is_durable() {
     keys.push(b"a");
     subject.ask(PartBody::Get { keys, reading: ReadConsistency::Linearizable });
     let early = subject.store.take_output().replies;
-    assert!(matches!(&early[0].body, PartAnswer::Counts { counts, .. } if counts[0].is_none()));
+    assert!(matches!(&early[0].body, PartResult::Counts { counts, .. } if counts[0].is_none()));
     subject.perform(output.disk);
     let replies = subject.store.take_output().replies;
-    assert!(matches!(&replies[0].body, PartAnswer::Incremented { values, .. } if *values == [5]));
+    assert!(matches!(&replies[0].body, PartResult::Incremented { values, .. } if *values == [5]));
     assert_eq!(subject.count("a"), Some(5));
 }
 
@@ -214,7 +214,7 @@ fn parts_of_one_turn_share_an_entry_and_keep_their_places() {
     let parts: Vec<_> = replies
         .iter()
         .map(|reply| match &reply.body {
-            PartAnswer::Incremented { index, first_position, refused, values, .. } => {
+            PartResult::Incremented { index, first_position, refused, values, .. } => {
                 (*index, *first_position, refused.clone(), values.clone())
             }
             other => panic!("{other:?}"),
@@ -372,7 +372,7 @@ fn a_retry_is_answered_with_the_original_result_also_after_a_restart() {
     let session = subject.session(b"");
     let items = [("a", 5), ("b", i64::MAX), ("b", 1)];
     let original = subject.stamped(stamp(session, 1, 0), &items);
-    assert!(matches!(&original, PartAnswer::Incremented { refused, values, .. }
+    assert!(matches!(&original, PartResult::Incremented { refused, values, .. }
         if *refused == [2] && *values == [5, i64::MAX, 0]));
     subject.stamped(stamp(session, 2, 0), &[("a", 10)]);
     assert_eq!(subject.stamped(stamp(session, 1, 0), &items), original);
@@ -390,13 +390,13 @@ fn copies_in_one_entry_count_once() {
     }
     subject.ask(PartBody::Resolve(stamp(session, 1, 0)));
     subject.ask(increments(&[("a", 1)], Some(stamp(session, 2, 1))));
-    let answers: Vec<PartAnswer> = subject.settle().into_iter().map(|reply| reply.body).collect();
+    let answers: Vec<PartResult> = subject.settle().into_iter().map(|reply| reply.body).collect();
     // The last part of the entry says that the client has had the answer, so the copies before it need none.
-    let forgotten = PartAnswer::Refused { code: ErrorCode::Forgotten };
-    assert!(matches!(&answers[0], PartAnswer::Incremented { first_position: 0, values, .. } if *values == [1]));
+    let forgotten = PartResult::Refused { code: ErrorCode::Forgotten };
+    assert!(matches!(&answers[0], PartResult::Incremented { first_position: 0, values, .. } if *values == [1]));
     assert_eq!(answers[1..3], [forgotten.clone(), forgotten]);
-    assert_eq!(answers[3], PartAnswer::Resolved(RequestOutcome::Forgotten));
-    assert!(matches!(&answers[4], PartAnswer::Incremented { first_position: 3, values, .. } if *values == [2]));
+    assert_eq!(answers[3], PartResult::Resolved(RequestOutcome::Forgotten));
+    assert!(matches!(&answers[4], PartResult::Incremented { first_position: 3, values, .. } if *values == [2]));
     assert_eq!(subject.count("a"), Some(2));
 }
 
@@ -430,7 +430,7 @@ fn sessions_expire_by_age_and_their_late_copies_are_refused() {
     assert_eq!(subject.refused(stamp(old, 2, 0), &[("a", 1)]), ErrorCode::SessionExpired);
     let mut subject = subject.restart();
     assert_eq!(subject.refused(stamp(old, 2, 0), &[("a", 1)]), ErrorCode::SessionExpired);
-    assert!(matches!(subject.stamped(stamp(young, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(young, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     assert_eq!(subject.count("a"), Some(2));
 }
 
@@ -442,7 +442,7 @@ fn sessions_do_not_age_while_the_node_is_down() {
     subject.stamped(stamp(session, 1, 0), &[("a", 1)]);
     let mut subject = subject.restart_after(100 * AGE);
     subject.pass(AGE - 1);
-    assert!(matches!(subject.stamped(stamp(session, 1, 0), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(session, 1, 0), &[("a", 1)]), PartResult::Incremented { .. }));
     subject.pass(1 + SLACK);
     assert_eq!(subject.refused(stamp(session, 1, 0), &[("a", 1)]), ErrorCode::SessionExpired);
 }
@@ -473,17 +473,17 @@ fn a_new_holder_of_a_named_session_continues_where_the_last_one_stopped() {
     let attached = subject.settle().pop().expect("an answer").body;
     assert!(matches!(
         attached,
-        PartAnswer::Attached { attachment: Attachment { floor: Sequence(4), reached: Sequence(5), .. }, .. }
+        PartResult::Attached { attachment: Attachment { floor: Sequence(4), reached: Sequence(5), .. }, .. }
     ));
     assert_eq!(subject.refused(stamp(first, 6, 4), &[("a", 1)]), ErrorCode::SessionTaken);
-    assert!(matches!(subject.stamped(stamp(second, 5, 4), &[("a", 1)]), PartAnswer::Incremented { .. }));
+    assert!(matches!(subject.stamped(stamp(second, 5, 4), &[("a", 1)]), PartResult::Incremented { .. }));
     assert_eq!(subject.count("a"), Some(1));
     let (session, epoch) = second;
     let closed = subject.meta(PartBody::CloseSession { session, epoch, progress: Sequence(5), input: None });
-    assert_eq!(closed, PartAnswer::Registered(Registered::Closed));
+    assert_eq!(closed, PartResult::Registered(Registered::Closed));
     let opened =
         subject.meta(PartBody::OpenSession { name: b"job".to_vec(), opening: OpeningId(0), tracks_input: false });
-    assert!(matches!(opened, PartAnswer::Registered(Registered::Opened { progress: Sequence(5), resumed: false, .. })));
+    assert!(matches!(opened, PartResult::Registered(Registered::Opened { progress: Sequence(5), resumed: false, .. })));
 }
 
 /// S3: an entry of another epoch of the shard applies nothing and uses up no request number.
@@ -531,7 +531,7 @@ fn tops_take_turns_with_everything_else() {
         subject.store.step(subject.now, Input::RunLongReads);
         let output = subject.store.take_output();
         assert_eq!((output.replies.len(), subject.store.has_reads_waiting()), (1, left > 0));
-        assert!(matches!(&output.replies[0].body, PartAnswer::Top { counts, .. } if *counts == [7, 5]));
+        assert!(matches!(&output.replies[0].body, PartResult::Top { counts, .. } if *counts == [7, 5]));
         assert_eq!(output.disk.is_empty(), left < 2, "the increment does not wait for the reads");
     }
     assert!(!subject.store.is_quiet(), "the write is still under way");
@@ -549,7 +549,7 @@ fn parts_that_come_during_a_log_write_become_one_entry() {
     }
     subject.perform(write);
     let index = |reply: PartReply| match reply.body {
-        PartAnswer::Incremented { index, .. } => index,
+        PartResult::Incremented { index, .. } => index,
         other => panic!("{other:?}"),
     };
     let indexes: Vec<_> = subject.settle().into_iter().map(index).collect();

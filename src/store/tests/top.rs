@@ -5,7 +5,7 @@ use crate::sim::host::MemoryDir;
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::input::Input;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::FormatLevel;
 use crate::types::prng::mix;
@@ -45,7 +45,7 @@ fn assert_top(subject: &mut Subject, expected: &[String]) -> u64 {
         subject.step(Input::RunLongReads);
     }
     let scanned = subject.store.top_scanned_keys() - before;
-    let PartAnswer::Top { keys, .. } = subject.settle().pop().expect("an answer").body else { panic!("no TopK") };
+    let PartResult::Top { keys, .. } = subject.settle().pop().expect("an answer").body else { panic!("no TopK") };
     assert!(keys.iter().eq(expected.iter().map(String::as_bytes)));
     scanned
 }

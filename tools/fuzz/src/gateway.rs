@@ -21,7 +21,7 @@ use dkc::peer_wire::{self, PeerFrame};
 use dkc::sim::host::{MemoryDir, StoreHost, Turn, gateway_config, location, store_config};
 use dkc::store::StoreConfig;
 use dkc::store::input::Input;
-use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest};
+use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{FormatLevel, Micros};
 use dkc::types::limits::{LEADER_WAIT_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
@@ -165,7 +165,7 @@ impl Node {
     fn part_is_refused(&mut self, which: usize, code: ErrorCode) {
         if !self.parts.is_empty() {
             let PartRequest { ticket, shard, .. } = self.parts.remove(which % self.parts.len());
-            self.answers.push(PartReply { ticket, shard, body: PartAnswer::Refused { code } });
+            self.answers.push(PartReply { ticket, shard, body: PartResult::Refused { code } });
         }
     }
 
@@ -188,14 +188,14 @@ impl Node {
         }
         let answer = self.answers.remove(which % self.answers.len());
         // The planted fault: one kind of refusal is lost.
-        if self.fault.is_planted() && answer.body == (PartAnswer::Refused { code: ErrorCode::DiskFull }) {
+        if self.fault.is_planted() && answer.body == (PartResult::Refused { code: ErrorCode::DiskFull }) {
             return;
         }
-        if !matches!(answer.body, PartAnswer::Status(_)) {
+        if !matches!(answer.body, PartResult::Status(_)) {
             let sent = through_the_wire(answer.ticket.origin, |encoder, out| encoder.reply(out, &answer));
             assert_eq!(sent, PeerFrame::Reply(answer.clone()));
         }
-        self.gateway.answer(answer);
+        self.gateway.on_reply(answer);
         self.take_output();
     }
 

@@ -10,7 +10,7 @@ use dkc::raft::heartbeats::Beat;
 use dkc::raft::{self, Entry, Envelope};
 use dkc::sessions::token::SessionSecret;
 use dkc::store::command::{self, BoundsFrom, ExpiredPeriods, Original};
-use dkc::store::part::{PartAnswer, PartBody, PartReply, PartRequest, Ticket};
+use dkc::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use dkc::store::peer::PeerMessage;
 use dkc::store::peer::starts::Start;
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeStatus};
@@ -88,7 +88,7 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
     let part = |body| PartRequest { ticket, shard, body };
     let get = PartBody::Get { keys: keys(&["a", "bc"]), reading: ReadConsistency::Local };
     let elsewhere =
-        PartAnswer::Redirect { leader: Some(place(2)), members: vec![place(1)], body: Box::new(get.clone()) };
+        PartResult::Redirect { leader: Some(place(2)), members: vec![place(1)], body: Box::new(get.clone()) };
     let join = ClusterChange::Join { invitation: 5, replaces: None, description: description() };
     let node = NodeStatus { number: NodeNumber(1), description: description(), ..NodeStatus::default() };
     let cluster = ClusterStatus { nodes: vec![node; 2], problems: vec!["no room".into()], ..ClusterStatus::default() };
@@ -126,7 +126,7 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
         }),
         frame("change-cluster", &|encoder, out| encoder.part(out, &part(PartBody::ChangeCluster(join.clone())))),
         frame("cluster", &|encoder, out| {
-            encoder.reply(out, &PartReply { ticket, shard, body: PartAnswer::Cluster(Box::new(cluster.clone())) });
+            encoder.reply(out, &PartReply { ticket, shard, body: PartResult::Cluster(Box::new(cluster.clone())) });
         }),
     ]
 }

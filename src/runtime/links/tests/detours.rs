@@ -1,7 +1,7 @@
 //! Detours, on real sockets. Node 1 is the origin, node 2 the destination, and further nodes are relays.
 
 use super::*;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::detours::RELAY_LEVEL;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
@@ -82,7 +82,7 @@ impl Cluster {
         received
     }
 
-    fn next_reply(&mut self) -> PartAnswer {
+    fn next_reply(&mut self) -> PartResult {
         self.run_until(|cluster| {
             cluster.peers[0].arrived.drain(..).find_map(|event| match event {
                 LinkEvent::Reply(reply) => Some(reply.body),
@@ -92,7 +92,7 @@ impl Cluster {
     }
 
     fn reply(&mut self, PartRequest { ticket, shard, .. }: &PartRequest) {
-        self.peers[1].links.reply(&PartReply { ticket: *ticket, shard: *shard, body: PartAnswer::NamespacesLearned });
+        self.peers[1].links.reply(&PartReply { ticket: *ticket, shard: *shard, body: PartResult::NamespacesLearned });
     }
 }
 
@@ -108,7 +108,7 @@ fn a_large_part_and_its_reply_take_the_detour() {
     (0..2_000).for_each(|key| keys.push(format!("{key:0500}").as_bytes()));
     let part = cluster.send_part(PartBody::Get { keys, reading: ReadConsistency::Local });
     cluster.reply(&part);
-    assert_eq!(cluster.next_reply(), PartAnswer::NamespacesLearned);
+    assert_eq!(cluster.next_reply(), PartResult::NamespacesLearned);
     assert_eq!(cluster.peers[0].links.detours(), 1);
     assert!(cluster.peers[2].arrived.is_empty(), "the relay's own store sees nothing of it");
 }
@@ -121,7 +121,7 @@ fn the_way_back_to_the_direct_path_loses_no_part() {
     cluster.set_address(&cluster.peers[1].links.description.clone());
     cluster.run_until(|cluster| cluster.peers[0].links.draining.keys().next().copied());
     cluster.reply(&part);
-    assert_eq!(cluster.next_reply(), PartAnswer::NamespacesLearned);
+    assert_eq!(cluster.next_reply(), PartResult::NamespacesLearned);
     cluster.run_until(|cluster| cluster.path().filter(|path| *path == Path::Direct));
     cluster.run_until(|cluster| cluster.peers[2].links.relayed.is_empty().then_some(()));
 }
@@ -132,7 +132,7 @@ fn a_relay_that_hangs_is_replaced_and_its_parts_are_unknown() {
     let Path::Via(first) = cluster.run_until(|cluster| cluster.path()) else { panic!("the link is broken") };
     cluster.send_part(change());
     cluster.hung = Some(first.node);
-    assert_eq!(cluster.next_reply(), PartAnswer::Refused { code: ErrorCode::Unknown });
+    assert_eq!(cluster.next_reply(), PartResult::Refused { code: ErrorCode::Unknown });
     assert!(matches!(cluster.run_until(|cluster| cluster.path()), Path::Via(second) if second != first));
 }
 

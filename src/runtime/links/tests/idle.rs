@@ -66,7 +66,7 @@ fn an_idle_link_is_closed_without_a_failure_once_its_parts_are_answered() {
     assert!(is_open(&from, &to), "a part waits for its reply");
 
     let PartRequest { ticket, shard, .. } = part(&from);
-    to.links.reply(&PartReply { ticket, shard, body: PartAnswer::Refused { code: ErrorCode::Overloaded } });
+    to.links.reply(&PartReply { ticket, shard, body: PartResult::Refused { code: ErrorCode::Overloaded } });
     run_until(now, &mut from, &mut to, |from, _| from.links.remote_parts.is_empty());
     now = now.plus(LINK_IDLE_MICROS_MAX - 1);
     from.links.send(now, to.at, &heartbeat());

@@ -36,14 +36,14 @@ fn a_session_that_waits_is_woken_by_its_answer_and_not_by_sending() {
     clients.flush(now, false, &mut gateway);
     assert_eq!(inbox.next_deferred(), None);
     let (_, PartRequest { ticket, shard, .. }) = output.parts.remove(0);
-    let body = PartAnswer::Counts {
+    let body = PartResult::Counts {
         index: Index(1),
         age_micros: 0,
         counts: vec![Some(7)],
         deadlines: Vec::new(),
         time: UnixMillis(0),
     };
-    gateway.answer(PartReply { ticket, shard, body });
+    gateway.on_reply(PartReply { ticket, shard, body });
     clients.queue(now, &gateway.take_output());
     clients.flush(now, false, &mut gateway);
     assert_eq!(inbox.next_deferred(), Some(Source::Connection(id)));

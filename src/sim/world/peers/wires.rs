@@ -62,7 +62,7 @@ impl Content {
             },
             Content::Peer(PeerMessage::Heartbeats { beats, .. }, _) => beats.len() * ITEM_BYTES,
             Content::Peer(PeerMessage::Control(ControlMessage::LargeProbe), _) => LARGE_PROBE_BYTES,
-            Content::Part(part) if let PartBody::Increment { encoded, .. } = part.body.question() => encoded.len(),
+            Content::Part(part) if let PartBody::Increment { encoded, .. } = part.body.unscoped() => encoded.len(),
             Content::Reply(reply) => reply.bytes(),
             _ => 0,
         }

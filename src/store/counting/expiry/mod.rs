@@ -37,7 +37,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::backups::keys_in_range;
 use crate::store::counting::tables::{TableKey, key_of};
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::store::part::{PartAnswer, PartBody, PartReply, Ticket};
+use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::store::replica::Replica;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -163,7 +163,7 @@ impl ConfirmedRead {
         let body = match outcome {
             ReadOutcome::Ready | ReadOutcome::SkipsSweep => return Some(self),
             ReadOutcome::Postponed => replica.postpone(self.body.within(self.scope)),
-            ReadOutcome::Refused(code) => PartAnswer::Refused { code },
+            ReadOutcome::Refused(code) => PartResult::Refused { code },
         };
         replies.push(PartReply { ticket: self.ticket, shard: replica.shard, body });
         None
@@ -184,7 +184,7 @@ impl ConfirmedRead {
         }
         let seed = time.cluster.map().routing_seed;
         let mut body = replica.get(seed, self.scope, &keys, replica.age_micros(time.now, reading));
-        if let PartAnswer::Counts { counts, deadlines, time: read_at, .. } = &mut body {
+        if let PartResult::Counts { counts, deadlines, time: read_at, .. } = &mut body {
             for (count, deadline) in counts.iter_mut().zip(deadlines.iter_mut()) {
                 if deadline.zip(noted).is_some_and(|(deadline, noted)| deadline <= noted) {
                     (*count, *deadline) = (None, None);

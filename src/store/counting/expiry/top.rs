@@ -8,7 +8,7 @@ use super::ConfirmedRead;
 use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::counting::CountingShard;
-use crate::store::part::{PartAnswer, PartBody, PartReply};
+use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::types::ids::KeyHash;
 use crate::types::keys::PackedKeys;
 
@@ -18,7 +18,7 @@ impl Store {
         &mut self,
         position: usize,
         mut read: ConfirmedRead,
-        mut answer: PartAnswer,
+        mut answer: PartResult,
     ) {
         let replica = &mut self.replicas[position];
         let shard = replica.shard;
@@ -35,10 +35,10 @@ impl Store {
 
 impl CountingShard {
     /// Removes the keys from an answer that are due at the time of its read. Returns those that reach the floor.
-    fn omit_due_keys(&mut self, routing_seed: u64, read: &ConfirmedRead, answer: &mut PartAnswer) -> PackedKeys {
+    fn omit_due_keys(&mut self, routing_seed: u64, read: &ConfirmedRead, answer: &mut PartResult) -> PackedKeys {
         let mut awaited = PackedKeys::default();
         let PartBody::TopK { floor: Some(floor), .. } = read.body else { return awaited };
-        let PartAnswer::Top { keys, counts, exhausted, highest_due, .. } = answer else { return awaited };
+        let PartResult::Top { keys, counts, exhausted, highest_due, .. } = answer else { return awaited };
         // A read has a time if its table has deadlines.
         let Some((counters, time)) = self.counters_of(read.scope).zip(read.time) else { return awaited };
         if !counters.may_have_due(time) {

@@ -7,7 +7,7 @@ use crate::store::meta::controller::Controller;
 use crate::store::meta::controller::drain::DrainCheck;
 use crate::store::meta::controller::progress::count_replicas;
 use crate::store::meta::controller::warnings::count_under_replicated;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription, NodeState, NodeStatus, since};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NodeId, NodeNumber};
@@ -17,7 +17,7 @@ use crate::types::operator::{ClusterPlan, limit_problems};
 const LAST_SEEN_POLLS: u64 = 5;
 
 /// The reply that makes the gateway repeat the request.
-const NOT_YET: PartAnswer = PartAnswer::Refused { code: ErrorCode::Unavailable };
+const NOT_YET: PartResult = PartResult::Refused { code: ErrorCode::Unavailable };
 
 impl Controller {
     /// Why a change must not be proposed, by what only the controller knows. `is_changing` says whether another change is
@@ -28,7 +28,7 @@ impl Controller {
         (state, map): (&ClusterState, &FoundingMap),
         change: &ClusterChange,
         is_changing: bool,
-    ) -> Option<PartAnswer> {
+    ) -> Option<PartResult> {
         match change {
             // It was admitted, and the reply was lost.
             ClusterChange::Join { description, .. } if state.find(description.node).is_some() => None,
@@ -39,14 +39,14 @@ impl Controller {
             ClusterChange::Drain { node, micros: 1.. } => match self.check_drain(now, state, map, *node) {
                 DrainCheck::Safe => None,
                 DrainCheck::Pending => Some(NOT_YET),
-                DrainCheck::Unsafe(why) => Some(PartAnswer::ChangeRefused(why)),
+                DrainCheck::Unsafe(why) => Some(PartResult::ChangeRefused(why)),
             },
             ClusterChange::Decommission(number) => {
-                self.removal_blocker(now, state, *number).map(PartAnswer::ChangeRefused)
+                self.removal_blocker(now, state, *number).map(PartResult::ChangeRefused)
             }
             ClusterChange::SetMinShards(shards) if *shards as usize > shards_max(map) => {
                 let (founding, max) = (map.shards.len(), shards_max(map));
-                Some(PartAnswer::ChangeRefused(format!(
+                Some(PartResult::ChangeRefused(format!(
                     "splits double the {founding} shards that this cluster was created with, so it can have at most {max}"
                 )))
             }
@@ -61,19 +61,19 @@ impl Controller {
         state: &ClusterState,
         map: &FoundingMap,
         replaced: NodeNumber,
-    ) -> Option<PartAnswer> {
+    ) -> Option<PartResult> {
         let node = state.node(replaced).filter(|node| node.state != NodeState::Removed)?;
         let heard = self.heard(node.description.node);
         let last_seen_max = (LAST_SEEN_POLLS * self.poll_micros).min(state.settings().dead_after_micros);
         if since(now, heard.unwrap_or(self.since)) >= last_seen_max {
-            return self.why_irreplaceable(now, state, map, replaced).map(PartAnswer::ChangeRefused);
+            return self.why_irreplaceable(now, state, map, replaced).map(PartResult::ChangeRefused);
         }
         // A new controller does not know yet.
         if heard.is_none() {
             return Some(NOT_YET);
         }
         let seconds = last_seen_max.div_ceil(1_000_000);
-        Some(PartAnswer::ChangeRefused(format!(
+        Some(PartResult::ChangeRefused(format!(
             "node {replaced} was seen in the last {seconds} seconds; if it still runs, stop it. Then wait for {seconds} \
              seconds, and run this command again"
         )))

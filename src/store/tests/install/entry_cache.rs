@@ -8,7 +8,7 @@ use crate::sim::host::{ClusterHost, location};
 use crate::store::StoreConfig;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::store::tests::store::increments;
 use crate::types::ids::{FormatLevel, KeyHash, ShardId};
 
@@ -44,7 +44,7 @@ fn count(cluster: &mut ClusterHost, keys: Range<usize>) {
         cluster.run_until(|cluster| cluster.leader(shard).is_some());
         cluster.ask_shard(cluster.leader(shard).expect("elected"), shard, increments(&[(&key, 1)], None));
         let reply = cluster.next_reply();
-        assert!(matches!(reply, PartAnswer::Incremented { .. }), "{reply:?}");
+        assert!(matches!(reply, PartResult::Incremented { .. }), "{reply:?}");
     }
     cluster.advance(600_000);
 }

@@ -9,7 +9,7 @@ use crate::sim::host::{ClusterHost, location};
 use crate::store::StoreConfig;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
-use crate::store::part::{PartAnswer, PartBody};
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::tests::store::increments;
 use crate::types::consistency::ReadConsistency;
@@ -95,7 +95,7 @@ impl ClusterHost {
             let (leader, body) = (self.await_leader(shard), self.increments(shard));
             self.ask_shard(leader, shard, body);
             let reply = self.next_reply();
-            assert!(matches!(reply, PartAnswer::Incremented { .. }), "{reply:?}");
+            assert!(matches!(reply, PartResult::Incremented { .. }), "{reply:?}");
         }
     }
 
@@ -111,7 +111,7 @@ impl ClusterHost {
             let expected = vec![Some(count); keys.len()];
             self.ask_shard(node, shard, PartBody::Get { keys, reading: ReadConsistency::Local });
             let reply = self.next_reply();
-            assert!(matches!(&reply, PartAnswer::Counts { counts, .. } if *counts == expected), "{shard}: {reply:?}");
+            assert!(matches!(&reply, PartResult::Counts { counts, .. } if *counts == expected), "{shard}: {reply:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::raft::{Envelope, Group, Message, Timing};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent;
-use crate::store::part::PartAnswer;
+use crate::store::part::PartResult;
 use crate::store::peer::PeerMessage;
 use crate::types::cluster::{NodeDescription, Placement};
 use crate::types::ids::{FormatLevel, Micros, Revision, ShardId, Term};
@@ -44,7 +44,7 @@ fn all_replicas_split_and_waiting_parts_go_back() {
     for replicas in [1, 3] {
         let mut cluster = ClusterHost::with_parent(replicas);
         let (leader, body) = (cluster.await_leader(PARENT), cluster.increments(PARENT));
-        let returned = PartAnswer::Split { body: Box::new(body.clone()) };
+        let returned = PartResult::Split { body: Box::new(body.clone()) };
         cluster.order(PARENT);
         cluster.ask_shard(leader, PARENT, body.clone());
         assert_eq!(cluster.next_reply(), returned);
@@ -119,7 +119,7 @@ fn a_new_leader_commits_the_split_entry_and_counts_nothing_behind_it() {
         cluster.ask_shard(successor, PARENT, body.clone());
         cluster.step();
         cluster.heal();
-        assert_eq!(cluster.next_reply(), PartAnswer::Split { body: Box::new(body) });
+        assert_eq!(cluster.next_reply(), PartResult::Split { body: Box::new(body) });
         cluster.down.clear();
         (0..3).for_each(|node| cluster.assert_counts(node, &CHILDREN, 1));
     };
