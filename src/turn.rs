@@ -14,7 +14,7 @@
 //! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest
 //! waits for the next turn.
 
-use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, Timing};
+use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, GatewayTiming};
 use crate::mutant::mutant;
 use crate::store::Store;
 use crate::store::budget::Job;
@@ -121,7 +121,7 @@ impl Core {
             // Use the fsync time of small writes. That of large writes would make the throttle admit still larger ones.
             let sync_micros = self.store.latencies().base_sync_micros();
             let round_trip_micros = timing.round_trip_micros;
-            self.gateway.set_timing(Timing { round_trip_micros, sync_micros, election_micros });
+            self.gateway.set_timing(GatewayTiming { round_trip_micros, sync_micros, election_micros });
         }
         self.gateway.set_clock(self.store.clock());
     }

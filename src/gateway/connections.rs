@@ -18,7 +18,7 @@ const MAP_NOTICE_MICROS_MIN: u64 = 1_000_000;
 
 /// Everything about a request except its content. It stays with the request until the reply.
 #[derive(Clone, Copy)]
-pub(crate) struct Envelope {
+pub(crate) struct ReplyContext {
     pub(crate) connection: ConnectionId,
     pub(crate) id: u64,
     pub(crate) payload_bytes: usize,
@@ -31,11 +31,11 @@ pub(crate) struct Envelope {
     pub(crate) info: RequestInfo,
 }
 
-impl Envelope {
+impl ReplyContext {
     #[inline]
-    pub(crate) fn new(now: Micros, connection: ConnectionId, id: u64, kind: u8, payload_bytes: usize) -> Envelope {
+    pub(crate) fn new(now: Micros, connection: ConnectionId, id: u64, kind: u8, payload_bytes: usize) -> ReplyContext {
         let info = RequestInfo::new(kind, 0, now);
-        Envelope { connection, id, payload_bytes, charged_bytes: 0, is_framed: true, is_read: false, info }
+        ReplyContext { connection, id, payload_bytes, charged_bytes: 0, is_framed: true, is_read: false, info }
     }
 }
 
@@ -95,14 +95,19 @@ impl Connections {
 
     /// Begins a reply. `map_changes` is `Routes::changes`.
     #[inline]
-    pub(crate) fn responder<'a>(&'a mut self, now: Micros, map_changes: u64, envelope: &'a Envelope) -> Responder<'a> {
-        Responder { connections: self, envelope, now, map_changes, close: false }
+    pub(crate) fn responder<'a>(
+        &'a mut self,
+        now: Micros,
+        map_changes: u64,
+        context: &'a ReplyContext,
+    ) -> Responder<'a> {
+        Responder { connections: self, context, now, map_changes, close: false }
     }
 }
 
 /// Writes the reply to one request.
 pub(crate) struct Responder<'a> {
-    pub(crate) envelope: &'a Envelope,
+    pub(crate) context: &'a ReplyContext,
     connections: &'a mut Connections,
     now: Micros,
     map_changes: u64,
@@ -119,34 +124,34 @@ impl Responder<'_> {
     /// The request's connection, unless it has ended.
     #[inline]
     pub(crate) fn connection(&mut self) -> Option<&mut ConnectionState> {
-        self.connections.get_mut(self.envelope.connection)
+        self.connections.get_mut(self.context.connection)
     }
 
     /// Begins the reply to another request.
-    pub(crate) fn for_request<'a>(&'a mut self, envelope: &'a Envelope) -> Responder<'a> {
-        self.connections.responder(self.now, self.map_changes, envelope)
+    pub(crate) fn for_request<'a>(&'a mut self, context: &'a ReplyContext) -> Responder<'a> {
+        self.connections.responder(self.now, self.map_changes, context)
     }
 
     /// Encodes the reply, after a notice if the client's map is outdated. `encode` gets the request's id.
     pub(crate) fn send(&mut self, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) {
         let Connections { states, encoder, bytes, frames, .. } = &mut *self.connections;
-        let state = states.get_mut(&self.envelope.connection);
+        let state = states.get_mut(&self.context.connection);
         if state.is_some_and(|state| state.take_map_notice(self.now, self.map_changes)) {
             let start = bytes.len();
             encoder.map_changed(bytes);
-            let notice = frame(self.envelope, start..bytes.len());
+            let notice = frame(self.context, start..bytes.len());
             frames.push(ReplyFrame { answers: false, asked: RequestInfo::default(), released: 0, ..notice });
         }
         let start = bytes.len();
-        encode(encoder, bytes, self.envelope.id);
-        frames.push(ReplyFrame { close: self.close, ..frame(self.envelope, start..bytes.len()) });
+        encode(encoder, bytes, self.context.id);
+        frames.push(ReplyFrame { close: self.close, ..frame(self.context, start..bytes.len()) });
     }
 
     #[inline]
     pub(crate) fn send_unencoded(&mut self, reply: Unencoded) {
         let Connections { unencoded, frames, .. } = &mut *self.connections;
-        frames.push(ReplyFrame { unencoded: Some(unencoded.len() as u32), ..frame(self.envelope, 0..0) });
-        unencoded.push((self.envelope.id, reply));
+        frames.push(ReplyFrame { unencoded: Some(unencoded.len() as u32), ..frame(self.context, 0..0) });
+        unencoded.push((self.context.id, reply));
     }
 
     pub(crate) fn error(&mut self, code: ErrorCode, text: &str) {
@@ -162,8 +167,8 @@ impl Responder<'_> {
 }
 
 #[inline]
-fn frame(envelope: &Envelope, range: Range<usize>) -> ReplyFrame {
-    let Envelope { connection, info: asked, charged_bytes: released, .. } = *envelope;
+fn frame(context: &ReplyContext, range: Range<usize>) -> ReplyFrame {
+    let ReplyContext { connection, info: asked, charged_bytes: released, .. } = *context;
     ReplyFrame { connection, range, unencoded: None, answers: true, asked, refused: None, released, close: false }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::access::audit::{AuditEvent, is_audited};
 use super::access::rights::Denial;
-use super::connections::Envelope;
+use super::connections::ReplyContext;
 use super::in_flight::parked::{Parked, Queue, Unparked};
 use super::in_flight::{OVERLOADED, Pending};
 use super::neighbours::GatewayMessage;
@@ -39,8 +39,8 @@ struct TurnCost {
 impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
-        let envelope = Envelope::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
-        self.handle(envelope, frame.payload, decode_request(frame.kind, frame.payload))
+        let context = ReplyContext::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
+        self.handle(context, frame.payload, decode_request(frame.kind, frame.payload))
     }
 
     /// Handles increments that were translated from another protocol. Unless they are refused as a whole, their reply
@@ -53,8 +53,8 @@ impl Gateway {
         request: Result<IncrementRequest<'_>, PayloadError>,
     ) -> Admission {
         let bytes = request.as_ref().map_or(0, IncrementRequest::bytes);
-        let envelope = Envelope::new(now, connection, id, FrameKind::Increment as u8, bytes);
-        self.handle(Envelope { is_framed: false, ..envelope }, &[], request.map(Request::Increment))
+        let context = ReplyContext::new(now, connection, id, FrameKind::Increment as u8, bytes);
+        self.handle(ReplyContext { is_framed: false, ..context }, &[], request.map(Request::Increment))
     }
 
     /// Handles a frame that was translated from another protocol. The reply to a read of counts or a TopK is not
@@ -63,8 +63,8 @@ impl Gateway {
         let Frame { request_id: id, kind, payload } = frame;
         let request = decode_request(kind, payload);
         let is_framed = !matches!(request, Ok(Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. }));
-        let envelope = Envelope { is_framed, ..Envelope::new(now, connection, id, kind, payload.len()) };
-        let admission = self.handle(envelope, payload, request);
+        let context = ReplyContext { is_framed, ..ReplyContext::new(now, connection, id, kind, payload.len()) };
+        let admission = self.handle(context, payload, request);
         if kind == FrameKind::Hello as u8
             && let Some(state) = self.connections.get_mut(connection)
         {
@@ -82,25 +82,25 @@ impl Gateway {
         id: u64,
         request: NamespacesRequest,
     ) -> Admission {
-        let envelope = Envelope::new(now, connection, id, FrameKind::Namespaces as u8, 0);
-        self.handle(Envelope { is_framed: false, ..envelope }, &[], Ok(Request::Namespaces(request)))
+        let context = ReplyContext::new(now, connection, id, FrameKind::Namespaces as u8, 0);
+        self.handle(ReplyContext { is_framed: false, ..context }, &[], Ok(Request::Namespaces(request)))
     }
 
     /// Replies to bytes that are not a valid frame.
     pub fn frame_error(&mut self, connection: ConnectionId, request_id: Option<u64>, code: ErrorCode, text: &str) {
         if let Some(id) = request_id {
-            self.reply_to(&Envelope::new(Micros(0), connection, id, 0, 0)).frame_error(code, text);
+            self.reply_to(&ReplyContext::new(Micros(0), connection, id, 0, 0)).frame_error(code, text);
         }
     }
 
     /// Dispatches a request, and tells the runtime its cost. `payload` is that of its frame, if it came in one.
     fn handle(
         &mut self,
-        mut envelope: Envelope,
+        mut context: ReplyContext,
         payload: &[u8],
         request: Result<Request<'_>, PayloadError>,
     ) -> Admission {
-        let info = envelope.info;
+        let info = context.info;
         self.now = self.now.max(info.since);
 
         // The request's effect is measured as the difference from this state.
@@ -108,14 +108,14 @@ impl Gateway {
         let charged_bytes = self.in_flight.charged_bytes();
 
         let TurnCost { reply_bytes, is_long } = match request {
-            Ok(Request::Hello(hello)) => TurnCost { reply_bytes: self.hello(&envelope, &hello, None), is_long: false },
+            Ok(Request::Hello(hello)) => TurnCost { reply_bytes: self.hello(&context, &hello, None), is_long: false },
             Ok(Request::Login(hello, token)) => {
-                TurnCost { reply_bytes: self.hello(&envelope, &hello, Some(token)), is_long: false }
+                TurnCost { reply_bytes: self.hello(&context, &hello, Some(token)), is_long: false }
             }
-            Ok(request) => self.dispatch(&mut envelope, payload, request),
+            Ok(request) => self.dispatch(&mut context, payload, request),
             Err(PayloadError { code, text }) => {
                 let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
-                self.reply_to(&envelope).closing(close).error(code, &text);
+                self.reply_to(&context).closing(close).error(code, &text);
                 TurnCost { reply_bytes: 0, is_long: false }
             }
         };
@@ -128,13 +128,13 @@ impl Gateway {
         // A request that has started and ended already is counted, because its reply releases it.
         let released: usize = at_once.iter().map(|frame| frame.released).sum();
         let in_flight_bytes = self.in_flight.charged_bytes() + released - charged_bytes;
-        Admission { bytes: envelope.payload_bytes + reply_bytes, in_flight_bytes, close, is_long }
+        Admission { bytes: context.payload_bytes + reply_bytes, in_flight_bytes, close, is_long }
     }
 
     /// Starts, parks or refuses a request.
-    fn dispatch(&mut self, envelope: &mut Envelope, payload: &[u8], request: Request<'_>) -> TurnCost {
+    fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> TurnCost {
         // A request reserves memory for its largest reply in advance, so that it never has to be refused halfway.
-        let Envelope { connection, payload_bytes, .. } = *envelope;
+        let ReplyContext { connection, payload_bytes, .. } = *context;
         let spec = request.spec();
         let shard_bytes = spec.shard_bytes * self.router.routes.map().shards().len();
         let bytes = payload_bytes + spec.reply_bytes + shard_bytes;
@@ -145,18 +145,18 @@ impl Gateway {
         // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
         let is_top = matches!(request, Request::TopK { .. } | Request::TopRecent { .. });
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
-        if !self.check_admission(envelope, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
+        if !self.check_admission(context, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
             return not_started;
         }
 
-        envelope.is_read = spec.is_read;
-        envelope.info.keys = keys_of(&request);
+        context.is_read = spec.is_read;
+        context.info.keys = keys_of(&request);
 
         // Writes over the throttle's window wait here, so that the queues of the shards stay short.
         let throttle = self.in_flight.throttle();
         let is_throttled = writes_keys(&request) && !throttle.may_start(connection, payload_bytes);
         if is_throttled && !throttle.may_queue(connection) {
-            self.reply_to(envelope).error(ErrorCode::Overloaded, OVERLOADED);
+            self.reply_to(context).error(ErrorCode::Overloaded, OVERLOADED);
             return not_started;
         }
 
@@ -170,27 +170,33 @@ impl Gateway {
             Queue::Throttle
         } else {
             let audit = is_audited(&spec).then(|| self.access.audit_event(&self.view, connection, &request));
-            let has_started = self.start(envelope.info.since, envelope, request, bytes, audit);
+            let has_started = self.start(context.info.since, context, request, bytes, audit);
             return if has_started { TurnCost { reply_bytes: this_turn, is_long } } else { not_started };
         };
 
         // The runtime reuses the buffer of the frame, so a parked request needs its own copy.
-        envelope.charged_bytes = bytes;
-        self.in_flight.park(queue, Parked::new(self.connections.encoder(), *envelope, payload, &request));
+        context.charged_bytes = bytes;
+        self.in_flight.park(queue, Parked::new(self.connections.encoder(), *context, payload, &request));
         not_started
     }
 
     /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns
     /// false if it has refused the request.
     #[inline]
-    fn check_admission(&mut self, envelope: &Envelope, request: &Request<'_>, spec: &Spec<'_>, bytes: usize) -> bool {
-        let connection = envelope.connection;
+    fn check_admission(
+        &mut self,
+        context: &ReplyContext,
+        request: &Request<'_>,
+        spec: &Spec<'_>,
+        bytes: usize,
+    ) -> bool {
+        let connection = context.connection;
         let caller = self.access.caller(self.now, &self.view, connection);
 
         // A login implies `Hello`, which saves a lookup.
         if !caller.is_logged_in() && self.connections.get(connection).is_none() {
             let text = "the first frame of a connection must be Hello";
-            self.reply_to(envelope).closing(true).error(ErrorCode::Malformed, text);
+            self.reply_to(context).closing(true).error(ErrorCode::Malformed, text);
             return false;
         }
 
@@ -201,7 +207,7 @@ impl Gateway {
                 let event = self.access.audit_event(&self.view, connection, request);
                 self.access.audit_outcome(self.now, *event, Some(code));
             }
-            self.reply_to(envelope).closing(code == ErrorCode::Unauthenticated).error(code, &text);
+            self.reply_to(context).closing(code == ErrorCode::Unauthenticated).error(code, &text);
             return false;
         }
 
@@ -218,7 +224,7 @@ impl Gateway {
             } else if !self.in_flight.has_room(bytes) {
                 (ErrorCode::Overloaded, OVERLOADED)
             } else if matches!(request, Request::OpenSession { .. })
-                && self.connections.get_mut(connection).is_some_and(|state| !state.begin_opening(envelope.info.since))
+                && self.connections.get_mut(connection).is_some_and(|state| !state.begin_opening(context.info.since))
             {
                 let text = "this connection has opened too many sessions within two minutes; open one and number all \
                         requests in it, or close those that are not needed any more";
@@ -226,7 +232,7 @@ impl Gateway {
             } else {
                 return true;
             };
-        self.reply_to(envelope).error(code, text);
+        self.reply_to(context).error(code, text);
         false
     }
 
@@ -235,7 +241,7 @@ impl Gateway {
     fn start(
         &mut self,
         now: Micros,
-        envelope: &Envelope,
+        context: &ReplyContext,
         request: Request<'_>,
         bytes: usize,
         audit: Option<Box<AuditEvent>>,
@@ -244,14 +250,14 @@ impl Gateway {
         let (scope, bounds) = match self.view.namespaces.counters_of(&request, || self.view.unix_time(self.now)) {
             Ok(counters) => counters,
             Err((code, text)) => {
-                self.reply_to(envelope).error(code, text);
+                self.reply_to(context).error(code, text);
                 return false;
             }
         };
 
         // Each part carries the ticket, by which its answer finds the request.
         let ticket = self.in_flight.open(now);
-        let window_bytes = if writes_keys(&request) { envelope.payload_bytes } else { 0 };
+        let window_bytes = if writes_keys(&request) { context.payload_bytes } else { 0 };
         let mut sender = self.router.sender(self.now, ticket);
         let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
         let mut parts = sender.sent();
@@ -278,9 +284,9 @@ impl Gateway {
         }
 
         // The request stays in its slot until its last part is answered, or it times out.
-        let envelope = Envelope { charged_bytes: bytes, ..*envelope };
+        let context = ReplyContext { charged_bytes: bytes, ..*context };
         let pending =
-            Pending { envelope, state, audit, started: now, parts_outstanding: parts, redirects: BTreeMap::new() };
+            Pending { context, state, audit, started: now, parts_outstanding: parts, redirects: BTreeMap::new() };
         self.in_flight.insert(ticket, pending, window_bytes);
 
         // A stalled shard must not fill the throttle's window. The parts have not left yet, so they can still be
@@ -306,9 +312,9 @@ impl Gateway {
         let ticket = self.in_flight.open(self.now);
         let member = Member { ticket, k, asker: Asker::Gateway(first) };
         self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
-        let envelope = Envelope::new(since, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
+        let context = ReplyContext::new(since, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
         let pending = Pending {
-            envelope: Envelope { is_read: true, is_framed: !is_translated, ..envelope },
+            context: ReplyContext { is_read: true, is_framed: !is_translated, ..context },
             state: RequestState::AwaitsRound { kind, k, wants_parts: false },
             audit: None,
             started: self.now,
@@ -335,9 +341,9 @@ impl Gateway {
 
     /// Starts or refuses a request that has left its queue.
     pub(super) fn resume(&mut self, Unparked { parked, refusal }: Unparked) {
-        let envelope = parked.envelope;
+        let context = parked.context;
         if let Some((code, text)) = refusal {
-            return self.reply_to(&envelope).error(code, text);
+            return self.reply_to(&context).error(code, text);
         }
 
         // A parked request is kept encoded. The clock may have been lost while it waited.
@@ -345,18 +351,18 @@ impl Gateway {
             Ok(request) if self.view.clock.is_none() && self.view.namespaces.needs_time(&request) => {
                 self.in_flight.park(Queue::Clock, parked);
             }
-            Ok(request) => _ = self.start(self.now, &envelope, request, envelope.charged_bytes, None),
-            Err(error) => self.reply_to(&envelope).error(error.code, &error.text),
+            Ok(request) => _ = self.start(self.now, &context, request, context.charged_bytes, None),
+            Err(error) => self.reply_to(&context).error(error.code, &error.text),
         }
     }
 
     /// Replies to a `Hello`. Returns the size of the reply: the map of a large cluster is large, and every client
     /// fetches it when it has changed.
-    fn hello(&mut self, envelope: &Envelope, hello: &Hello<'_>, token: Option<Token>) -> usize {
+    fn hello(&mut self, context: &ReplyContext, hello: &Hello<'_>, token: Option<Token>) -> usize {
         let before = self.connections.reply_bytes();
-        match self.welcome(envelope.connection, hello, token) {
-            Ok(welcome) => self.reply_to(envelope).send(|encoder, out, id| encoder.welcome(out, id, &welcome)),
-            Err(Denial { code, text }) => self.reply_to(envelope).closing(true).error(code, &text),
+        match self.welcome(context.connection, hello, token) {
+            Ok(welcome) => self.reply_to(context).send(|encoder, out, id| encoder.welcome(out, id, &welcome)),
+            Err(Denial { code, text }) => self.reply_to(context).closing(true).error(code, &text),
         }
         self.connections.reply_bytes() - before
     }

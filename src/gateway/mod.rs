@@ -69,7 +69,7 @@ use access::AccessControl;
 pub use access::login::ClientOrigin;
 use access::login::{Identity, Login};
 pub use access::{audit, login};
-use connections::{Connections, Envelope, Responder};
+use connections::{Connections, ReplyContext, Responder};
 use in_flight::InFlight;
 pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
@@ -78,9 +78,9 @@ use requests::scan::ScanTracker;
 use routing::Router;
 use routing::routes::Routes;
 use timers::{Timers, earlier};
-pub use timing::Timing;
+pub use timing::GatewayTiming;
 use top::rounds::TopRounds;
-use view::ClusterView;
+use view::GatewayView;
 pub use wait::Wait;
 
 /// Configuration of a gateway.
@@ -135,8 +135,8 @@ pub struct Gateway {
     pub zone_reads: Option<Vec<(Ticket, String)>>,
     started: Micros,
     now: Micros,
-    timing: Timing,
-    view: ClusterView,
+    timing: GatewayTiming,
+    view: GatewayView,
     access: AccessControl,
     connections: Connections,
     in_flight: InFlight,
@@ -159,7 +159,7 @@ impl Gateway {
             zone_reads: None,
             started: now,
             now,
-            timing: Timing::default(),
+            timing: GatewayTiming::default(),
             access: AccessControl::default(),
             connections: Connections::new(),
             in_flight: InFlight::new(here, config.first_generation),
@@ -168,7 +168,7 @@ impl Gateway {
             top_rounds: TopRounds::new(config.top_margin),
             scans: ScanTracker::default(),
             spare_output: GatewayOutput::default(),
-            view: ClusterView::new(config),
+            view: GatewayView::new(config),
         }
     }
 
@@ -222,7 +222,7 @@ impl Gateway {
 
     /// Sets the measured latencies. The gateway's waits follow them.
     #[inline]
-    pub fn set_timing(&mut self, timing: Timing) {
+    pub fn set_timing(&mut self, timing: GatewayTiming) {
         self.timing = timing;
         self.router.routes.transit_micros = self.timing.transit_micros();
     }
@@ -278,7 +278,7 @@ impl Gateway {
         }
         // An admin may drop its own user, and has to learn whether that has reached all nodes.
         for pending in self.in_flight.iter_mut().filter(|pending| matches!(pending.state, RequestState::Users(_))) {
-            revoked.remove(&pending.envelope.connection);
+            revoked.remove(&pending.context.connection);
         }
         let text = "the user of this connection was dropped";
         for connection in revoked {
@@ -407,7 +407,7 @@ impl Gateway {
     }
 
     #[inline]
-    fn reply_to<'a>(&'a mut self, envelope: &'a Envelope) -> Responder<'a> {
-        self.connections.responder(self.now, self.router.routes.changes, envelope)
+    fn reply_to<'a>(&'a mut self, context: &'a ReplyContext) -> Responder<'a> {
+        self.connections.responder(self.now, self.router.routes.changes, context)
     }
 }

@@ -34,7 +34,7 @@ impl Gateway {
             PartResult::Counts { .. } | PartResult::Top { .. } => routes.read_answered(reply.shard),
             // A follower may have answered it.
             PartResult::Called(_) | PartResult::CallRefused { .. }
-                if self.in_flight.get(reply.ticket).is_none_or(|pending| pending.envelope.is_read) =>
+                if self.in_flight.get(reply.ticket).is_none_or(|pending| pending.context.is_read) =>
             {
                 routes.read_answered(reply.shard);
             }
@@ -112,7 +112,7 @@ impl Gateway {
         pending.state.merge(ticket.part as usize, shard, answer);
         pending.parts_outstanding -= 1;
         if pending.parts_outstanding == 0 {
-            pending.envelope.info.last_shard = shard.0 as u16;
+            pending.context.info.last_shard = shard.0 as u16;
             self.continue_or_finish(ticket);
         }
     }
@@ -128,7 +128,7 @@ impl Gateway {
             RequestState::Namespaces(change) => change.next_step(sender),
             RequestState::Users(change) => change.next_step(sender, &self.view.state, &mut self.timers),
             RequestState::SessionList(list) => {
-                list.next_step(sender, &self.access.caller(self.now, &self.view, pending.envelope.connection))
+                list.next_step(sender, &self.access.caller(self.now, &self.view, pending.context.connection))
             }
             _ => false,
         };
@@ -156,20 +156,20 @@ impl Gateway {
 
     /// Frees the slot of a request, and sends its reply.
     fn finish(&mut self, ticket: Ticket) {
-        let Some(Pending { envelope, state, audit, .. }) = self.close(ticket) else { return };
-        let to = &mut self.connections.responder(self.now, self.router.routes.changes, &envelope);
+        let Some(Pending { context, state, audit, .. }) = self.close(ticket) else { return };
+        let to = &mut self.connections.responder(self.now, self.router.routes.changes, &context);
         let has_clock = self.view.clock.is_some();
 
         // A request that was refused as a whole gets an error. Otherwise its own type makes the reply.
         if let Some(code) = state.refusal() {
-            to.error(code, envelope.info.wait.refusal_text(code, has_clock));
+            to.error(code, context.info.wait.refusal_text(code, has_clock));
         } else {
-            let caller = || self.access.caller(self.now, &self.view, envelope.connection);
+            let caller = || self.access.caller(self.now, &self.view, context.connection);
             match state {
                 RequestState::Increment(increment) => increment.reply(to, &self.view),
                 RequestState::Get(get) => get.reply(to),
                 RequestState::TopK(round) => {
-                    let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.envelope);
+                    let close = |member| Some(self.in_flight.close(self.now, self.timing, member)?.context);
                     round.reply(to, &mut self.router.neighbours, has_clock, close);
                 }
                 RequestState::AwaitsRound { .. } | RequestState::AwaitsZone(_) => unreachable!("it has a refusal"),
@@ -214,20 +214,20 @@ impl Gateway {
             return self.continue_or_finish(ticket);
         }
 
-        let Some(Pending { mut envelope, audit, .. }) = self.close(ticket) else { return };
+        let Some(Pending { mut context, audit, .. }) = self.close(ticket) else { return };
 
         // The gateway that has passed a round began to wait earlier, so it has timed out already.
-        if envelope.connection == ConnectionId::PASSED_ROUND {
+        if context.connection == ConnectionId::PASSED_ROUND {
             return;
         }
 
         // A read has changed nothing, so it is safe to repeat.
-        let (code, text) = match envelope.is_read {
+        let (code, text) = match context.is_read {
             true => (ErrorCode::Unavailable, "a shard did not answer in time; try again"),
             false => (ErrorCode::Unknown, ErrorCode::Unknown.advice()),
         };
-        envelope.info.wait = Wait::Timeout;
-        self.reply_to(&envelope).error(code, text);
+        context.info.wait = Wait::Timeout;
+        self.reply_to(&context).error(code, text);
         if let Some(event) = audit {
             self.access.audit_outcome(self.now, *event, Some(code));
         }
@@ -236,11 +236,11 @@ impl Gateway {
     /// Releases everything that a request holds.
     #[inline]
     fn close(&mut self, ticket: Ticket) -> Option<Pending> {
-        let Pending { envelope, state, .. } = self.in_flight.get(ticket)?;
+        let Pending { context, state, .. } = self.in_flight.get(ticket)?;
 
         // Sessions that are being opened, and running rounds, have limits of their own.
-        if envelope.info.kind == FrameKind::OpenSession as u8
-            && let Some(connection) = self.connections.get_mut(envelope.connection)
+        if context.info.kind == FrameKind::OpenSession as u8
+            && let Some(connection) = self.connections.get_mut(context.connection)
         {
             connection.opening -= 1;
         }

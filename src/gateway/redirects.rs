@@ -49,21 +49,21 @@ impl Gateway {
         *redirects += 1;
         let redirects = *redirects;
         if !known || redirects > REDIRECTS_AT_ONCE {
-            pending.envelope.info.wait = Wait::Leader;
+            pending.context.info.wait = Wait::Leader;
         }
-        let is_translated = match pending.envelope.connection {
-            ConnectionId::PASSED_ROUND => !pending.envelope.is_framed,
+        let is_translated = match pending.context.connection {
+            ConnectionId::PASSED_ROUND => !pending.context.is_framed,
             connection => self.connections.get(connection).is_some_and(|state| state.is_translated),
         };
         let until = match is_translated {
             // The timeout of a Redis command is fixed, and runs from its arrival. After it, a write would be `UNKNOWN`.
-            true => pending.envelope.info.since.plus(LEADER_WAIT_MICROS_MAX),
+            true => pending.context.info.since.plus(LEADER_WAIT_MICROS_MAX),
             false => pending.started.plus(self.timing.leader_wait_micros()),
         };
         if until <= now {
             // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
             if known && part.shard != ShardId::META && self.view.clock.is_none() {
-                pending.envelope.info.wait = Wait::Clock;
+                pending.context.info.wait = Wait::Clock;
             }
             return self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::Unavailable });
         }

@@ -12,7 +12,7 @@ const LEADER_WAIT_MICROS_CEILING: u64 = REQUEST_WAIT_MICROS_MAX / 5 * 4;
 
 /// The latencies that the gateway's store has measured.
 #[derive(Clone, Copy, Debug)]
-pub struct Timing {
+pub struct GatewayTiming {
     /// The round trip to the farthest peer.
     pub round_trip_micros: u64,
     /// The duration of a log write with its fsync.
@@ -21,13 +21,13 @@ pub struct Timing {
     pub election_micros: u64,
 }
 
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing { round_trip_micros: 0, sync_micros: 0, election_micros: RAFT_ELECTION_MICROS }
+impl Default for GatewayTiming {
+    fn default() -> GatewayTiming {
+        GatewayTiming { round_trip_micros: 0, sync_micros: 0, election_micros: RAFT_ELECTION_MICROS }
     }
 }
 
-impl Timing {
+impl GatewayTiming {
     /// The share of a write's latency that is no queueing delay: a round trip to the leader, one to its followers, and two slow syncs.
     #[inline]
     pub(super) fn transit_micros(self) -> u64 {

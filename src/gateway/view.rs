@@ -14,7 +14,7 @@ use crate::types::location::StoreAddress;
 use crate::types::user::{LoginError, Token};
 
 /// Configuration, nodes, users, namespaces and time.
-pub(crate) struct ClusterView {
+pub(crate) struct GatewayView {
     pub(crate) config: GatewayConfig,
     /// Empty below format level 1.
     pub(crate) state: Arc<ClusterState>,
@@ -23,9 +23,9 @@ pub(crate) struct ClusterView {
     pub(crate) clock: Option<WallClock>,
 }
 
-impl ClusterView {
-    pub(crate) fn new(config: GatewayConfig) -> ClusterView {
-        ClusterView { config, state: Arc::default(), namespaces: KnownNamespaces::default(), clock: None }
+impl GatewayView {
+    pub(crate) fn new(config: GatewayConfig) -> GatewayView {
+        GatewayView { config, state: Arc::default(), namespaces: KnownNamespaces::default(), clock: None }
     }
 
     /// Adopts a cluster state if it is newer, and then returns the previous state.
@@ -39,7 +39,7 @@ impl ClusterView {
     /// Takes the client addresses of other nodes from the state. Returns whether they have changed. The addresses of this
     /// node stay as configured, because the state may have older ones.
     pub(crate) fn update_addresses(&mut self) -> bool {
-        let ClusterView { config, state, .. } = self;
+        let GatewayView { config, state, .. } = self;
         let own = config.addresses.iter().filter(|address| address.node == config.node);
         let others = present(state).filter(|node| node.description.node != config.node);
         let mut addresses: Vec<StoreAddress> = own.cloned().collect();

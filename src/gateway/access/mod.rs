@@ -20,7 +20,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::ConnectionId;
-use super::view::ClusterView;
+use super::view::GatewayView;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
@@ -83,7 +83,7 @@ impl AccessControl {
 
     /// The rights of a connection.
     #[inline]
-    pub(crate) fn caller<'a>(&'a self, now: Micros, view: &'a ClusterView, connection: ConnectionId) -> Caller<'a> {
+    pub(crate) fn caller<'a>(&'a self, now: Micros, view: &'a GatewayView, connection: ConnectionId) -> Caller<'a> {
         Caller { now, view, connection, login: self.login_of(connection), origins: &self.origins }
     }
 
@@ -117,7 +117,7 @@ impl AccessControl {
     #[cold]
     pub(crate) fn audit_event(
         &self,
-        view: &ClusterView,
+        view: &GatewayView,
         connection: ConnectionId,
         request: &Request<'_>,
     ) -> Box<AuditEvent> {

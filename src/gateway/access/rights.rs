@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::admission;
 use super::login::{ClientOrigin, Identity, Login};
 use crate::gateway::ConnectionId;
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
@@ -51,7 +51,7 @@ impl From<LoginError> for Denial {
 /// A connection with its login.
 pub(crate) struct Caller<'a> {
     pub(super) now: Micros,
-    pub(super) view: &'a ClusterView,
+    pub(super) view: &'a GatewayView,
     pub(super) connection: ConnectionId,
     pub(super) login: &'a Login,
     pub(super) origins: &'a BTreeMap<ConnectionId, ClientOrigin>,

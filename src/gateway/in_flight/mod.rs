@@ -13,10 +13,10 @@ pub(crate) mod throttle;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::access::audit::AuditEvent;
-use super::connections::Envelope;
+use super::connections::ReplyContext;
 use super::requests::RequestState;
 use super::timers::earlier;
-use super::timing::Timing;
+use super::timing::GatewayTiming;
 use super::wait::Wait;
 use crate::mutant::mutant;
 use crate::store::part::Ticket;
@@ -34,7 +34,7 @@ const DEADLINES_SLACK: usize = 1_024;
 
 /// A request that waits for answers to its parts.
 pub(crate) struct Pending {
-    pub(crate) envelope: Envelope,
+    pub(crate) context: ReplyContext,
     pub(crate) state: RequestState,
     /// The event for the audit log, without the outcome.
     pub(crate) audit: Option<Box<AuditEvent>>,
@@ -137,7 +137,7 @@ impl InFlight {
     #[inline]
     pub(crate) fn insert(&mut self, ticket: Ticket, pending: Pending, window_bytes: usize) {
         self.requests += 1;
-        self.charged_bytes += pending.envelope.charged_bytes;
+        self.charged_bytes += pending.context.charged_bytes;
         self.throttle.acquire(window_bytes);
         let slot = &mut self.slots[ticket.slot as usize];
         slot.window_bytes = window_bytes;
@@ -160,16 +160,16 @@ impl InFlight {
     }
 
     /// Removes a request, if it still waits, and releases its slot and bytes.
-    pub(crate) fn close(&mut self, now: Micros, timing: Timing, ticket: Ticket) -> Option<Pending> {
+    pub(crate) fn close(&mut self, now: Micros, timing: GatewayTiming, ticket: Ticket) -> Option<Pending> {
         let slot = self.slots.get_mut(ticket.slot as usize).filter(|slot| slot.generation == ticket.generation)?;
-        let Pending { envelope, state, started, .. } = slot.pending.as_ref()?;
+        let Pending { context, state, started, .. } = slot.pending.as_ref()?;
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(ticket.slot);
         self.requests -= 1;
-        self.charged_bytes -= envelope.charged_bytes;
+        self.charged_bytes -= context.charged_bytes;
         if let RequestState::Increment(write) = state {
             // A refusal, or a wait for a leader or the clock, says nothing about the queues.
-            if write.refusal().is_none() && !matches!(envelope.info.wait, Wait::Leader | Wait::Clock) {
+            if write.refusal().is_none() && !matches!(context.info.wait, Wait::Leader | Wait::Clock) {
                 self.throttle.measured(slot.window_bytes, now.0.saturating_sub(started.0), timing.transit_micros());
             }
         }

@@ -3,8 +3,8 @@
 
 use super::{InFlight, OVERLOADED};
 use crate::cluster::ShardMap;
-use crate::gateway::connections::Envelope;
-use crate::gateway::timing::Timing;
+use crate::gateway::connections::ReplyContext;
+use crate::gateway::timing::GatewayTiming;
 use crate::gateway::wait::Wait;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
@@ -35,7 +35,7 @@ pub(crate) enum Queue {
 
 /// A request that waits.
 pub(crate) struct Parked {
-    pub(crate) envelope: Envelope,
+    pub(crate) context: ReplyContext,
     /// Its kind and payload as a frame.
     frame: (u8, Vec<u8>),
 }
@@ -50,9 +50,9 @@ pub(crate) struct Unparked {
 impl Parked {
     /// Copies a request. `payload` is that of its frame, if it came in one.
     #[cold]
-    pub(crate) fn new(encoder: &mut Encoder, envelope: Envelope, payload: &[u8], request: &Request<'_>) -> Parked {
+    pub(crate) fn new(encoder: &mut Encoder, context: ReplyContext, payload: &[u8], request: &Request<'_>) -> Parked {
         let frame = match request {
-            Request::Increment(increment) if !envelope.is_framed => {
+            Request::Increment(increment) if !context.is_framed => {
                 assert!(increment.events.is_none(), "events come in a frame");
                 let (mut keys, mut encoded) = (PackedKeys::default(), Vec::new());
                 increment.keys.iter().for_each(|key| keys.push(key));
@@ -64,11 +64,11 @@ impl Parked {
                 }
                 // A request that is too large for a frame is refused when it is decoded.
                 let frame = Frame::parse(&encoded, REQUEST_BYTES_MAX).ok().flatten();
-                frame.map_or((envelope.info.kind, Vec::new()), |frame| (frame.kind, frame.payload.to_vec()))
+                frame.map_or((context.info.kind, Vec::new()), |frame| (frame.kind, frame.payload.to_vec()))
             }
-            _ => (envelope.info.kind, payload.to_vec()),
+            _ => (context.info.kind, payload.to_vec()),
         };
-        Parked { envelope, frame }
+        Parked { context, frame }
     }
 
     pub(crate) fn decode(&self) -> Result<Request<'_>, PayloadError> {
@@ -76,7 +76,7 @@ impl Parked {
     }
 
     fn reply_bytes(&self) -> usize {
-        self.envelope.charged_bytes - self.envelope.payload_bytes
+        self.context.charged_bytes - self.context.payload_bytes
     }
 }
 
@@ -98,10 +98,10 @@ impl InFlight {
     #[cold]
     pub(crate) fn park(&mut self, queue: Queue, mut parked: Parked) {
         self.requests += 1;
-        self.charged_bytes += parked.envelope.charged_bytes;
+        self.charged_bytes += parked.context.charged_bytes;
         match queue {
             Queue::Clock => {
-                parked.envelope.info.wait = Wait::Clock;
+                parked.context.info.wait = Wait::Clock;
                 self.awaiting_clock.push_back(parked);
             }
             Queue::Memory => {
@@ -114,12 +114,12 @@ impl InFlight {
 
     fn unpark(&mut self, parked: Parked, refusal: Option<(ErrorCode, &'static str)>) -> Unparked {
         self.requests -= 1;
-        self.charged_bytes -= parked.envelope.charged_bytes;
+        self.charged_bytes -= parked.context.charged_bytes;
         Unparked { parked, refusal }
     }
 
     pub(super) fn clock_deadline(&self, has_clock: bool) -> Option<Micros> {
-        let since = self.awaiting_clock.front()?.envelope.info.since;
+        let since = self.awaiting_clock.front()?.context.info.since;
         Some(if has_clock { since } else { since.plus(LEADER_WAIT_MICROS_MAX) })
     }
 
@@ -127,7 +127,7 @@ impl InFlight {
     pub(crate) fn unpark_for_clock(&mut self, now: Micros, has_clock: bool) -> Option<Unparked> {
         while self.clock_deadline(has_clock)? <= now {
             let parked = self.awaiting_clock.pop_front()?;
-            let Envelope { connection, payload_bytes, is_read, .. } = parked.envelope;
+            let ReplyContext { connection, payload_bytes, is_read, .. } = parked.context;
             if !has_clock || is_read || self.throttle.may_start(connection, payload_bytes) {
                 return Some(self.unpark(parked, (!has_clock).then_some((ErrorCode::Unavailable, NO_CLUSTER_TIME))));
             }
@@ -137,7 +137,7 @@ impl InFlight {
     }
 
     pub(super) fn memory_deadline(&self) -> Option<Micros> {
-        self.awaiting_memory.front().map(|top| top.envelope.info.since.plus(TOP_QUEUE_MICROS_MAX))
+        self.awaiting_memory.front().map(|top| top.context.info.since.plus(TOP_QUEUE_MICROS_MAX))
     }
 
     /// The oldest TopK, if there is memory for it now, or if it has waited too long.
@@ -155,7 +155,7 @@ impl InFlight {
     }
 
     /// Removes the writes that have waited too long, and looks for shards that hold up the queue.
-    pub(crate) fn expire_writes(&mut self, now: Micros, timing: Timing, map: &ShardMap) -> Vec<Unparked> {
+    pub(crate) fn expire_writes(&mut self, now: Micros, timing: GatewayTiming, map: &ShardMap) -> Vec<Unparked> {
         let Some(expired) = self.throttle.check(now) else { return Vec::new() };
         self.find_stalled_shards(now, timing, map);
         expired.into_iter().map(|write| self.unpark(write, Some((ErrorCode::Overloaded, OVERLOADED)))).collect()

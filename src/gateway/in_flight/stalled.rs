@@ -10,7 +10,7 @@ use super::InFlight;
 use super::throttle::is_small;
 use crate::cluster::ShardMap;
 use crate::gateway::requests::RequestState;
-use crate::gateway::timing::Timing;
+use crate::gateway::timing::GatewayTiming;
 use crate::store::part::PartRequest;
 use crate::types::ids::{Micros, ShardId};
 
@@ -39,7 +39,7 @@ impl InFlight {
         self.stalled.remove(&shard);
     }
 
-    pub(super) fn find_stalled_shards(&mut self, now: Micros, timing: Timing, map: &ShardMap) {
+    pub(super) fn find_stalled_shards(&mut self, now: Micros, timing: GatewayTiming, map: &ShardMap) {
         let stall_micros = STALL_MICROS + timing.transit_micros();
         for (number, slot) in (0..).zip(&mut self.slots) {
             if let Some(pending) = &slot.pending

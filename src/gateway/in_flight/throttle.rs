@@ -77,7 +77,7 @@ impl Throttle {
     }
 
     pub(crate) fn push(&mut self, write: Parked) {
-        let (connection, bytes) = (write.envelope.connection, write.envelope.payload_bytes);
+        let (connection, bytes) = (write.context.connection, write.context.payload_bytes);
         let queue = self.queues.entry(connection).or_default();
         if queue.is_empty() {
             self.schedule.insert((self.virtual_time + bytes as u64, connection));
@@ -95,12 +95,12 @@ impl Throttle {
         let queue = self.queues.get_mut(&connection)?;
         let write = queue.pop_front()?;
         if let Some(next) = queue.front() {
-            self.schedule.insert((due + next.envelope.payload_bytes as u64, connection));
+            self.schedule.insert((due + next.context.payload_bytes as u64, connection));
         } else {
             self.queues.remove(&connection);
         }
         self.virtual_time = due;
-        self.queued_bytes -= write.envelope.payload_bytes;
+        self.queued_bytes -= write.context.payload_bytes;
         Some(write)
     }
 
@@ -112,9 +112,8 @@ impl Throttle {
         self.check_at = now.plus(CHECK_MICROS);
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
-            while let Some(write) = queue.pop_front_if(|write| write.envelope.info.since.plus(QUEUE_MICROS_MAX) <= now)
-            {
-                self.queued_bytes -= write.envelope.payload_bytes;
+            while let Some(write) = queue.pop_front_if(|write| write.context.info.since.plus(QUEUE_MICROS_MAX) <= now) {
+                self.queued_bytes -= write.context.payload_bytes;
                 expired.push(write);
             }
             !queue.is_empty()

@@ -9,7 +9,7 @@ use crate::gateway::output::Unencoded;
 use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
 use crate::gateway::routing::split::SplitPart;
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
@@ -25,7 +25,7 @@ pub(crate) struct PendingGet {
 impl PendingGet {
     pub(crate) fn start(
         sender: &mut PartSender<'_>,
-        view: &ClusterView,
+        view: &GatewayView,
         request: &GetRequest<'_>,
         scope: PartScope,
     ) -> Self {
@@ -96,7 +96,7 @@ impl PendingGet {
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>) {
         self.ends.sort(&mut self.reply.parts);
-        match to.envelope.is_framed {
+        match to.context.is_framed {
             true => to.send(|encoder, out, id| encoder.get_reply(out, id, &self.reply)),
             false => to.send_unencoded(Unencoded::Read(Arc::new(Reply::Get(self.reply)))),
         }

@@ -8,7 +8,7 @@ use crate::gateway::output::Unencoded;
 use crate::gateway::routing::PartSender;
 use crate::gateway::routing::key_order::{KeyParts, PartEnds};
 use crate::gateway::routing::split::SplitPart;
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::store::command;
 use crate::store::command::{BoundsFrom, CaseListsWriter, Original};
@@ -47,7 +47,7 @@ enum Values {
 impl PendingIncrement {
     pub(crate) fn start(
         sender: &mut PartSender<'_>,
-        view: &ClusterView,
+        view: &GatewayView,
         request: &IncrementRequest<'_>,
         scope: PartScope,
         bounds: Bounds,
@@ -245,7 +245,7 @@ impl PendingIncrement {
     }
 
     #[inline]
-    pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &ClusterView) {
+    pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
         // Of a calendar period, a shard knows only the first slot. The gateway has the calendar.
         if let Some(end) = self.reply.limit.as_mut().and_then(|limit| limit.resets_at.as_mut()) {
             *end = view.namespaces.period_end(self.namespace, *end);
@@ -254,7 +254,7 @@ impl PendingIncrement {
         // Parts that a shard's split has added are last in the list. The reply needs them in the order of their
         // positions.
         self.ends.sort(&mut self.reply.parts);
-        match to.envelope.is_framed {
+        match to.context.is_framed {
             true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),
             false => to.send_unencoded(Unencoded::Increment(self.reply)),
         }
@@ -271,7 +271,7 @@ impl PendingIncrement {
 }
 
 /// The update of each key, and whose bounds apply. `bounds` are the namespace's, as far as this node knows.
-fn update_of(view: &ClusterView, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
+fn update_of(view: &GatewayView, request: &IncrementRequest<'_>, bounds: Bounds) -> (Update, BoundsFrom) {
     let update = request.update;
 
     // The shard adds the namespace's bound on the side where the request names none.

@@ -30,7 +30,7 @@ use super::routing::PartSender;
 use super::routing::key_order::KeyParts;
 use super::top::kind::{RoundKind, window_start};
 use super::top::round::TopRound;
-use super::view::ClusterView;
+use super::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, ShardId};
@@ -85,7 +85,7 @@ impl RequestState {
     #[inline]
     pub(crate) fn start(
         sender: &mut PartSender<'_>,
-        view: &ClusterView,
+        view: &GatewayView,
         request: Request<'_>,
         scope: PartScope,
         bounds: Bounds,

@@ -99,7 +99,7 @@ impl PendingNamespaces {
             to.error(ErrorCode::Refused, &why);
             return None;
         }
-        let all = self.all.as_ref().filter(|_| to.envelope.is_framed).into_iter().flat_map(Namespaces::all);
+        let all = self.all.as_ref().filter(|_| to.context.is_framed).into_iter().flat_map(Namespaces::all);
         let listed: Vec<_> = all.filter(|namespace| caller.may(Right::Read, Some(&namespace.name))).cloned().collect();
         to.send(|encoder, out, id| encoder.namespaces_reply(out, id, &listed));
         self.all

@@ -46,7 +46,7 @@ impl PendingScan {
         let mut reply = self.reply.expect("without a refusal there is an answer");
         let scan = ScanRequest { shard: reply.shard, scan: self.scan, piece: ABANDONED, cursor: reply.cursor };
         match to.connection() {
-            Some(_) => tracker.track(to.envelope.connection, self.location, scan, reply.last),
+            Some(_) => tracker.track(to.context.connection, self.location, scan, reply.last),
             None => tracker.cancel(router, self.location, scan),
         }
         keep_prefix(&mut reply, &self.prefix);

@@ -8,7 +8,7 @@ use crate::gateway::GatewayConfig;
 use crate::gateway::access::rights::Caller;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
@@ -180,7 +180,7 @@ pub(crate) struct PendingResolve {
 impl PendingResolve {
     pub(crate) fn start(
         sender: &mut PartSender<'_>,
-        view: &ClusterView,
+        view: &GatewayView,
         stamp: &SessionStamp,
         keys: Option<&Keys<'_>>,
     ) -> Self {

@@ -6,7 +6,7 @@
 use super::RequestState;
 use super::calls::PendingCall;
 use crate::gateway::routing::PartSender;
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::types::calendar::UtcOffsets;
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::calendars::{CreateCalendar, SetZone};
@@ -29,7 +29,7 @@ impl ZoneCall {
     pub(crate) fn send(
         &self,
         sender: &mut PartSender<'_>,
-        view: &ClusterView,
+        view: &GatewayView,
         read: Option<UtcOffsets>,
     ) -> RequestState {
         let call = match (*self.0).clone() {

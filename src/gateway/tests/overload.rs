@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::gateway::Timing;
+use crate::gateway::GatewayTiming;
 use crate::gateway::in_flight::stalled::{GRACE_BYTES, STALL_MICROS};
 use crate::gateway::in_flight::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
 
@@ -34,7 +34,7 @@ impl Bottleneck {
     fn new(bytes_per_second: u64, round_trip_micros: u64, sync_micros: u64) -> Bottleneck {
         let mut subject = Subject::greeted(2);
         subject.gateway.connections.open(LIGHT);
-        subject.gateway.set_timing(Timing {
+        subject.gateway.set_timing(GatewayTiming {
             round_trip_micros,
             sync_micros,
             election_micros: 400_000 + 2 * round_trip_micros,
@@ -194,7 +194,11 @@ fn a_shard_that_hangs_holds_up_the_others_only_once() {
 fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients() {
     for (is_redis, seconds) in [(false, 5), (true, 2)] {
         let mut subject = Subject::greeted(1);
-        subject.gateway.set_timing(Timing { round_trip_micros: 300_000, sync_micros: 0, election_micros: SECOND });
+        subject.gateway.set_timing(GatewayTiming {
+            round_trip_micros: 300_000,
+            sync_micros: 0,
+            election_micros: SECOND,
+        });
         subject.gateway.connections.open(CLIENT).is_translated = is_redis;
         subject.increment(1, &keys(1));
         while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use super::kind::RoundKind;
 use super::merge::{ShardTop, TopKMerge};
 use super::passed::{PassedRound, RoundResult};
-use crate::gateway::connections::{Envelope, Responder};
+use crate::gateway::connections::{ReplyContext, Responder};
 use crate::gateway::neighbours::{GatewayMessage, Neighbours};
 use crate::gateway::output::Unencoded;
 use crate::gateway::requests::refusals::Refusals;
 use crate::gateway::routing::{PartSender, Router, SECOND_ROUND_PART};
-use crate::gateway::view::ClusterView;
+use crate::gateway::view::GatewayView;
 use crate::gateway::wait::Wait;
 use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartResult, Ticket};
@@ -58,20 +58,20 @@ pub(crate) struct TopRound {
 
 impl TopRound {
     /// Sends the parts of a round, or passes it to the store that runs its kind. Returns the round, and the number of
-    /// answers that it waits for. `envelope` is that of the newest request.
+    /// answers that it waits for. `context` is that of the newest request.
     pub(super) fn start(
         now: Micros,
         router: &mut Router,
         kind: RoundKind,
         newest: Member,
-        envelope: &Envelope,
+        context: &ReplyContext,
         others: Vec<Member>,
         margin: usize,
     ) -> (TopRound, usize) {
         let k = others.iter().fold(newest.k, |k, other| k.max(other.k));
         if let Some(runner) = router.neighbours.round_runner(kind.hash()) {
-            let is_translated = !envelope.is_framed;
-            let passed = PassedRound { ticket: newest.ticket, kind, k, since: envelope.info.since, is_translated };
+            let is_translated = !context.is_framed;
+            let passed = PassedRound { ticket: newest.ticket, kind, k, since: context.info.since, is_translated };
             router.neighbours.send(runner, GatewayMessage::Round(passed));
             let source = Source::Runner(RoundResult::refused(ErrorCode::Unavailable));
             return (TopRound { kind, k, source, newest, others }, 1);
@@ -110,7 +110,7 @@ impl TopRound {
 
     /// Reads the whole `k` from a shard that may have more. It reads one shard after another, because each may send as
     /// many bytes as were reserved for the whole request.
-    pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>, view: &ClusterView) -> bool {
+    pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>, view: &GatewayView) -> bool {
         let Source::Shards { tops, refused } = &mut self.source else { return false };
         if refused.is_any() {
             return false;
@@ -133,7 +133,7 @@ impl TopRound {
         to: &mut Responder<'_>,
         neighbours: &mut Neighbours,
         has_clock: bool,
-        mut close: impl FnMut(Ticket) -> Option<Envelope>,
+        mut close: impl FnMut(Ticket) -> Option<ReplyContext>,
     ) {
         // The lists of the shards are merged once, for the highest `k`.
         let TopRound { kind, source, newest, others, .. } = self;
@@ -141,13 +141,13 @@ impl TopRound {
             Source::Runner(result) => result,
             Source::Shards { tops, refused } => {
                 let top = refused.code.map_or_else(|| Ok(Arc::new(tops.merge())), Err);
-                RoundResult { top, wait: to.envelope.info.wait, last_shard: to.envelope.info.last_shard }
+                RoundResult { top, wait: to.context.info.wait, last_shard: to.context.info.last_shard }
             }
         };
 
-        let envelopes = others.into_iter().filter_map(|member| Some((member, close(member.ticket)?)));
+        let contexts = others.into_iter().filter_map(|member| Some((member, close(member.ticket)?)));
         let mut replies = BTreeMap::new();
-        for (Member { k, asker, .. }, mut envelope) in envelopes.chain([(newest, *to.envelope)]) {
+        for (Member { k, asker, .. }, mut context) in contexts.chain([(newest, *to.context)]) {
             let wants_parts = match asker {
                 Asker::Client { wants_parts } => wants_parts,
                 Asker::Gateway(ticket) => {
@@ -157,11 +157,11 @@ impl TopRound {
             };
 
             // The slow log shows what the round has waited for.
-            envelope.info.last_shard = result.last_shard;
+            context.info.last_shard = result.last_shard;
             if matches!(result.wait, Wait::Leader | Wait::Clock) {
-                envelope.info.wait = result.wait;
+                context.info.wait = result.wait;
             }
-            let mut to = to.for_request(&envelope);
+            let mut to = to.for_request(&context);
             let top = match &result.top {
                 Ok(top) => top,
                 Err(code) => {
@@ -176,7 +176,7 @@ impl TopRound {
                 Arc::new(Reply::TopK(TopKReply { period, ..top.first(k as usize, wants_parts) }))
             });
             match &**reply {
-                Reply::TopK(top) if envelope.is_framed => to.send(|encoder, out, id| encoder.top_k_reply(out, id, top)),
+                Reply::TopK(top) if context.is_framed => to.send(|encoder, out, id| encoder.top_k_reply(out, id, top)),
                 _ => to.send_unencoded(Unencoded::Read(Arc::clone(reply))),
             }
         }

@@ -162,7 +162,7 @@ impl TopRounds {
         // The newest request times out last, so the round lives in its slot.
         rounds.running += 1;
         let pending = in_flight.get(newest.ticket).expect("it was retained");
-        let (round, answers) = TopRound::start(now, router, kind, newest, &pending.envelope, others, self.margin);
+        let (round, answers) = TopRound::start(now, router, kind, newest, &pending.context, others, self.margin);
         self.run_here += u64::from(!round.is_passed());
         pending.state = RequestState::TopK(Box::new(round));
         pending.parts_outstanding = answers;
