@@ -11,7 +11,7 @@ use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::PeerMessage;
-use crate::store::peer::admission::RefusalKind;
+use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;

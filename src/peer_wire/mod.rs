@@ -30,7 +30,7 @@ use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::PeerMessage;
-use crate::store::peer::admission::RefusalKind;
+use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -57,7 +57,7 @@ use crate::wire::payload::{
 };
 use flatbuffers::Vector;
 
-pub use crate::store::peer::admission::{PEER_VERSION, PeerHello, PeerWelcome};
+pub use crate::store::peer::handshake::{PEER_VERSION, PeerHello, PeerWelcome};
 pub use encode::Encoder;
 
 /// How versions without `PeerRefusal.kind` end the text of [`RefusalKind::Duplicate`].

@@ -357,7 +357,7 @@ fn invalid_increment_parts_are_refused() {
 
 #[test]
 fn refusals_are_understood_between_this_version_and_released_ones() {
-    use crate::store::peer::admission::Refusal;
+    use crate::store::peer::handshake::Refusal;
     use crate::wire::client::{self, Reply, decode_reply};
     let payload = |bytes: &[u8]| bytes[crate::types::limits::FRAME_HEADER_BYTES..].to_vec();
     let (error, duplicate) = (FrameKind::Error as u8, Refusal::Duplicate(HERE).to_string());

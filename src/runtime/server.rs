@@ -13,11 +13,11 @@
 //! A new node asks the cluster to admit it when its ports are bound (`join.rs`). A node that was removed from the cluster
 //! writes that down, ends with code 0, and never serves again.
 
-mod admission;
 pub mod checks;
 pub(crate) mod descriptors;
 pub(crate) mod first_start;
 mod join;
+mod join_request;
 mod network_wait;
 mod own_address;
 mod ports;
@@ -62,14 +62,14 @@ use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
 use crate::store::output::Broadcast;
-use crate::store::peer::admission::PeerHello;
+use crate::store::peer::handshake::PeerHello;
 use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
 use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
-use admission::pause_until_signal;
 use checks::BackEnds;
 use descriptors::{ClientShare, ClusterShape};
+use join_request::pause_until_signal;
 use network_wait::NetworkWait;
 use own_address::own_addresses;
 use ports::{Ports, advertised_addresses, bind_admin, bound_addresses, first_address};

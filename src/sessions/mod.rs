@@ -47,8 +47,8 @@
 //! close. So a later run can compare its input before it sends anything. Other input under the same name is refused,
 //! and never counted in part.
 
-pub mod admission;
 pub mod ended;
+pub mod join;
 #[cfg(test)]
 mod late_copies_tests;
 pub mod registry;

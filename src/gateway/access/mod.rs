@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `rights` | whether a connection may send a request, by the request's row in `wire::spec` |
 //! | `login` | whose token it is |
-//! | `admission` | whether a new node may join |
+//! | `join` | whether a new node may join |
 //! | `audit` | what goes into the audit log |
 //!
 //! A node decides by its own copy of the cluster state, so it needs no quorum for that. A request that was admitted before
 //! its user was dropped runs to its end.
 
-pub(crate) mod admission;
 pub mod audit;
+pub(crate) mod join;
 pub mod login;
 pub(crate) mod rights;
 

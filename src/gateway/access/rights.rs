@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::admission;
+use super::join;
 use super::login::{ClientOrigin, Identity, Login};
 use crate::gateway::ConnectionId;
 use crate::gateway::view::GatewayView;
@@ -222,7 +222,7 @@ impl Caller<'_> {
     fn check_admission(&self, call: &Admit) -> Result<(), Denial> {
         let now = self.view.clock.map(|clock| clock.seconds(self.now));
         let is_encrypted = self.origins.get(&self.connection).is_some_and(|origin| origin.is_encrypted);
-        admission::check(&self.view.config.operator_secrets, now, is_encrypted, call)
+        join::check(&self.view.config.operator_secrets, now, is_encrypted, call)
             .map_err(|error| Denial::new(error.code(), error.to_string()))
     }
 }

@@ -3,7 +3,7 @@
 
 use super::refusals::error_of;
 use crate::gateway::GatewayConfig;
-use crate::gateway::access::admission;
+use crate::gateway::access::join;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
@@ -74,7 +74,7 @@ impl PendingCluster {
             }
             PartResult::ClusterChanged { node, state } => match self.kind {
                 ClusterRequest::Admit(purpose) => {
-                    let secrets = admission::grant(&config.session_secret, &config.operator_secrets, purpose);
+                    let secrets = join::grant(&config.session_secret, &config.operator_secrets, purpose);
                     let reply = Admitted { number: node, state, secrets }.encode();
                     to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
                 }

@@ -12,7 +12,7 @@
 //! ready, the others can still be downgraded.
 //!
 //! An operator can name lost nodes. The level then rises although they are unreachable. Should one return with its old
-//! program, the other nodes refuse it in the handshake (`store/peer/admission/`). A named node that replies is treated
+//! program, the other nodes refuse it in the handshake (`store/peer/handshake/`). A named node that replies is treated
 //! like any other. Links open only when they are needed, so the first attempt to ask a node may fail although it runs. It
 //! is asked again and again, and counts as lost only after [`LOST_AFTER_MICROS`].
 //!

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::gateway::ClientOrigin;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::ids::{NodeNumber, UnixSeconds};
 use crate::types::limits::CLUSTER_PROBLEMS_MAX;

@@ -24,7 +24,7 @@ use crate::runtime::config::audit;
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::net::Security;
 use crate::sessions::token::SessionSecret;
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::user::{Right, Token};
 

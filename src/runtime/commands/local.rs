@@ -34,7 +34,7 @@ use crate::runtime::server::descriptors::{ClusterShape, DESCRIPTORS_MAX};
 use crate::runtime::server::first_start;
 use crate::runtime::server::serve_error::ServeError;
 use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout, stores_line};
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::tls::check_name;
 
 /// Where TLS and logins are required.

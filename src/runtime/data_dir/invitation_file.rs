@@ -19,7 +19,7 @@ use crate::runtime::data_dir::cluster_file::ClusterContent;
 use crate::runtime::data_dir::node::{Node, NodeError, random_id};
 use crate::runtime::data_dir::sealed_secrets::SealedSecrets;
 use crate::runtime::os::clock::unix_seconds;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, UnixSeconds};

@@ -19,7 +19,7 @@ use crate::node_file::checksum::{hex, strip_checksum};
 use crate::runtime::data_dir::checksummed_file::{FileError, failed, replace, sync};
 use crate::runtime::data_dir::node::{Node, NodeError, random_id, random_proof};
 use crate::runtime::os::durable_directory::create_directory;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::types::ids::{NodeId, NodeNumber, UnixSeconds};
 use crate::types::operator::JoinProof;
 

@@ -1,4 +1,4 @@
-//! Runs the rules that admit peers (`store/peer/admission/`), and tells the main thread what follows from them.
+//! Runs the rules that admit peers (`store/peer/handshake/`), and tells the main thread what follows from them.
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -6,7 +6,7 @@ use std::sync::mpsc::Sender;
 use super::peer_identities::PeerIdentities;
 use crate::runtime::net::Security;
 use crate::runtime::reactor::lifecycle::ServerEvent;
-use crate::store::peer::admission::{Handshake, KnownPeers, Refusal, RefusalKind, TlsChoice};
+use crate::store::peer::handshake::{Handshake, KnownPeers, Refusal, RefusalKind, TlsChoice};
 use crate::tls::Connector;
 
 /// What this store needs for handshakes with other stores.

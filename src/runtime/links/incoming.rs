@@ -8,7 +8,7 @@ use crate::cluster::control::ControlMessage;
 use crate::peer_wire::{Encoder, PeerFrame, PeerHello, decode};
 use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::store::peer::PeerMessage;
-use crate::store::peer::admission::{KnownPeers, Refusal};
+use crate::store::peer::handshake::{KnownPeers, Refusal};
 use crate::store::peer::starts::Start;
 use crate::tls::is_tls;
 use crate::types::ids::{FormatLevel, Micros};

@@ -29,9 +29,9 @@
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
 //!   forgotten its votes and what it acknowledged, so it is refused for ever. Both also say what
 //!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends.
-//!   A copy that runs beside the original is refused (`probes.rs`). The engine has these rules (`store/peer/admission/`).
+//!   A copy that runs beside the original is refused (`probes.rs`). The engine has these rules (`store/peer/handshake/`).
 //! - **TLS.** A secure peer port takes only mutual TLS, and its node dials only TLS. An open one takes both
-//!   (`store/peer/admission/encryption.rs`).
+//!   (`store/peer/handshake/encryption.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
 //!   knows, if the welcome names an older one: the other node may have been off while a third one moved. A node that has joined may be unknown to one
@@ -79,8 +79,8 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest};
-use crate::store::peer::admission::{RefusalKind, TlsChoice};
 use crate::store::peer::detours::{Detours, Path};
+use crate::store::peer::handshake::{RefusalKind, TlsChoice};
 use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{Lsn, Micros, StoreId};

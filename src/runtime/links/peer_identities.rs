@@ -4,7 +4,7 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::cluster::state::ClusterState;
-use crate::store::peer::admission::KnownPeers;
+use crate::store::peer::handshake::KnownPeers;
 use crate::store::peer::starts::KnownStarts;
 use crate::types::ids::NodeId;
 

@@ -1,4 +1,4 @@
-//! Probes: connections that show who runs at the known address of a store (`store/peer/admission/` says why).
+//! Probes: connections that show who runs at the known address of a store (`store/peer/handshake/` says why).
 //!
 //! Nothing after the hello of a held connection is read. But it is welcomed, so two stores can probe each other at the
 //! same time. Probes use the connection for checkpoints, so that no request is disturbed.

@@ -17,7 +17,7 @@ use crate::runtime::links::*;
 use crate::runtime::net::{Listener, Security};
 use crate::runtime::os::clock::Clock;
 use crate::store::part::{PartResult, Ticket};
-use crate::store::peer::admission::{Handshake, PortSecurity};
+use crate::store::peer::handshake::{Handshake, PortSecurity};
 use crate::store::peer::starts::{KnownStarts, StartHistory};
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::error::ErrorCode;

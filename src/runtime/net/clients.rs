@@ -21,7 +21,7 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::places::{ClientPlaces, Place};
 use crate::runtime::reactor::source::{LingeringId, Source};
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::tls::is_tls;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};

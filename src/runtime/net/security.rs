@@ -10,7 +10,7 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use crate::runtime::os::clock::unix_seconds;
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::tls::{NodeTls, PublicCertificate, check_name};
 use crate::types::ids::UnixSeconds;
 use crate::types::status::PortsStatus;

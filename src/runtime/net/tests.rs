@@ -22,7 +22,7 @@ use crate::runtime::reactor::places::ClientPlaces;
 use crate::runtime::reactor::source::Source;
 use crate::sessions::token::SessionSecret;
 use crate::store::part::{PartReply, PartRequest, PartResult};
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, StoreId, UnixMillis};

@@ -10,9 +10,9 @@
 
 use std::path::Path;
 
-use super::admission::{Admission, Applicant, Pause, Request};
 use super::descriptors::ClusterShape;
 use super::first_start;
+use super::join_request::{Admission, Applicant, Pause, Request};
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen, resolve};

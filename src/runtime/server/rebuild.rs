@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::admission::{Applicant, Pause, Request};
+use super::join_request::{Applicant, Pause, Request};
 use super::serve_error::ServeError;
 use crate::cluster::rebuild::Step;
 use crate::cluster::state::ClusterState;
@@ -17,7 +17,7 @@ use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::data_dir::rebuild_file::{self, REPLACED, RebuildFile};
 use crate::runtime::os::clock::unix_seconds;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, NodeNumber, UnixSeconds};
 use crate::types::operator::{Invitation, InvitationPurpose};

@@ -13,7 +13,7 @@ use crate::runtime::admin::access::port_security;
 use crate::runtime::admin::console::{self, reachable};
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::cluster::NodeState;
 use crate::types::disk_io::DiskIo;
 use crate::types::limits::CLIENT_PORT_DEFAULT;

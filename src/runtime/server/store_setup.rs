@@ -27,7 +27,7 @@ use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::places::ClientPlaces;
 use crate::sessions::secrets::Secrets;
-use crate::store::peer::admission::{Handshake, PeerHello, PortSecurity};
+use crate::store::peer::handshake::{Handshake, PeerHello, PortSecurity};
 use crate::store::peer::starts::StartHistory;
 use crate::store::{Store, StoreConfig};
 use crate::turn::Core;

@@ -1,4 +1,4 @@
-//! Handshakes between stores, with the rules of the server (`store::peer::admission`). The laws:
+//! Handshakes between stores, with the rules of the server (`store::peer::handshake`). The laws:
 //!
 //! - A node with its own disks is refused only while the other node does not know it, or after it was removed.
 //! - A node that knows of a removal does not admit the removed node.
@@ -16,7 +16,7 @@ use super::{CLUSTER, World};
 use crate::cluster::control::ControlMessage;
 use crate::store::input::Input;
 use crate::store::peer::PeerMessage;
-use crate::store::peer::admission::{Handshake, KnownPeers, PeerHello, Refusal};
+use crate::store::peer::handshake::{Handshake, KnownPeers, PeerHello, Refusal};
 use crate::store::peer::starts::{KnownStarts, Start, StartHistory};
 use crate::types::ids::{Lsn, NodeId};
 use crate::types::location::StoreLocation;

@@ -1,7 +1,7 @@
 //! Messages between stores of different nodes. Parts of requests use the same links, but are no messages of this kind.
 
-pub mod admission;
 pub mod detours;
+pub mod handshake;
 pub(super) mod leaders;
 pub(super) mod outbox;
 pub mod starts;

@@ -1,4 +1,4 @@
-//! The call with which a new node joins the cluster. `gateway/access/admission/` has its rules.
+//! The call with which a new node joins the cluster. `gateway/access/join/` has its rules.
 
 use std::fmt;
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use dkc::peer_wire::{self, PeerFrame, PeerHello};
-use dkc::store::peer::admission::RefusalKind;
+use dkc::store::peer::handshake::RefusalKind;
 use dkc::tls::{NodeTls, TlsError};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::ClusterId;

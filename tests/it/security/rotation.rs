@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use dkc::client::blocking::{Client, Connection};
 use dkc::client::{ClientError, Credentials};
 use dkc::runtime::data_dir::node::Node;
-use dkc::sessions::admission::identity_of;
+use dkc::sessions::join::identity_of;
 use dkc::tls::{NodeTls, TlsError};
 use dkc::types::cluster::{NodeDescription, NodeState};
 use dkc::types::error::ErrorCode;

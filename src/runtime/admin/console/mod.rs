@@ -34,7 +34,7 @@ use crate::gateway::login::Identity;
 use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::escape::escape;
 use crate::types::ids::{FormatLevel, NamespaceId, NodeId};
 use crate::types::user::{OPERATOR, Right, Token};

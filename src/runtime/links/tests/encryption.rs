@@ -2,7 +2,7 @@
 
 use super::detours::Cluster;
 use super::*;
-use crate::store::peer::admission::PortSecurity::{Open, Secure};
+use crate::store::peer::handshake::PortSecurity::{Open, Secure};
 use crate::tls::NodeTls;
 
 fn with_port(mut peer: Peer, port: PortSecurity) -> Peer {

@@ -6,7 +6,7 @@ use super::{Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_ch
 use crate::gateway::{ConnectionId, Gateway};
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::reactor::source::Source;
-use crate::store::peer::admission::PortSecurity;
+use crate::store::peer::handshake::PortSecurity;
 use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::BEFORE_LOGIN_BYTES_MAX;

@@ -19,7 +19,7 @@
 //! A node that is invited during a rotation gets the secrets from the operator, and sends the same request.
 
 use crate::mutant::mutant;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::sessions::token::SessionSecret;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;

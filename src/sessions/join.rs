@@ -29,7 +29,7 @@ pub fn identity_of(proof: JoinProof) -> (NodeId, u64) {
 
 #[cfg(test)]
 mod tests {
-    use crate::sessions::admission::*;
+    use crate::sessions::join::*;
 
     /// Nodes of different versions must agree on it.
     #[test]

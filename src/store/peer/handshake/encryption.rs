@@ -63,7 +63,7 @@ impl TlsChoice {
 #[cfg(test)]
 mod tests {
     use crate::mutant::assert_caught;
-    use crate::store::peer::admission::encryption::*;
+    use crate::store::peer::handshake::encryption::*;
 
     /// A node's peer port; `None` for a version without TLS.
     type Program = Option<PortSecurity>;

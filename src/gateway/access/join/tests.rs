@@ -4,7 +4,7 @@
 use super::{AdmissionError, check, grant};
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
-use crate::sessions::admission::identity_of;
+use crate::sessions::join::identity_of;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::types::cluster::{ClusterChange, NodeDescription};

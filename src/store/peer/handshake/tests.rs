@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
-use crate::store::peer::admission::*;
+use crate::store::peer::handshake::*;
 use crate::store::peer::starts::KnownStarts;
 use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::ids::{Lsn, NodeId, NodeNumber, Revision, StoreId};
