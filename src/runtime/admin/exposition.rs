@@ -144,7 +144,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         report.clock_offset_micros.unwrap_or(0) as f64 / 1e6
     }),
     ("dkc_relayed_peers", "Stores of other nodes that the store reaches only through a third node.", |report| {
-        report.metrics.detours as f64
+        report.metrics.relayed_peers as f64
     }),
     ("dkc_elections_won_total", "Times that a replica on this node became leader.", |report| {
         report.metrics.leaderships as f64

@@ -15,7 +15,7 @@ use crate::types::limits::LINK_HANDSHAKE_MICROS_MAX;
 
 /// How many addresses of a host name a store tries.
 const LINK_ADDRESSES_MAX: usize = 4;
-/// How long the first attempt after a broken connection may take. If it fails, a detour is tried, so it is short.
+/// How long the first attempt after a broken connection may take. If it fails, a relay path is tried, so it is short.
 const RECONNECT_MICROS_MAX: u64 = 500_000;
 
 /// Tries the addresses one after another.

@@ -8,7 +8,7 @@ use super::outgoing::Outgoing;
 use super::{Links, link_to};
 use crate::runtime::reactor::source::{Purpose, Route};
 use crate::store::peer::Lane;
-use crate::store::peer::detours::Path;
+use crate::store::peer::relay_paths::Path;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
 

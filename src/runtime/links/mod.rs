@@ -22,7 +22,7 @@
 //! - **Failover without waiting.** A link that breaks is connected again at once, unless it breaks again and again. If
 //!   the connection is then refused, nobody listens there any more: the process has ended, and is not only slow or cut
 //!   off. So its followers need not wait for the election timeout.
-//! - **Detours.** If a store cannot be reached, the connection goes through a store of a third node (`detour.rs`,
+//! - **Relays.** If a store cannot be reached, the connection goes through a store of a third node (`via_relay.rs`,
 //!   `relay.rs`). So one broken link between two nodes stops nothing.
 //! - **Format levels.** Both sides say which format level their program knows. A message of a higher level is not sent,
 //!   and counts as lost.
@@ -39,7 +39,6 @@
 //!   node that was removed are closed. When it connects again, it is told, and its process ends.
 
 mod descriptors;
-mod detour;
 mod dialler;
 mod former_leaders;
 mod handshake;
@@ -55,6 +54,7 @@ mod relay;
 pub(crate) mod starts_file;
 mod timers;
 mod transport;
+mod via_relay;
 
 pub use descriptors::LinkShape;
 pub use handshake::Greeter;
@@ -79,8 +79,8 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{LinkId, Purpose, Route, Source};
 use crate::store::part::{PartBody, PartReply, PartRequest};
-use crate::store::peer::detours::{Detours, Path};
 use crate::store::peer::handshake::{RefusalKind, TlsChoice};
+use crate::store::peer::relay_paths::{Path, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, RemoteParts, deferred, unknown_there, unsent};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{Lsn, Micros, StoreId};
@@ -130,8 +130,8 @@ pub struct Links {
     last_id: u64,
     /// The cluster state, as far as this store knows.
     nodes: Arc<ClusterState>,
-    detours: Detours,
-    /// The stores whose detours are no longer needed, and until when at most these wait for replies.
+    relay_paths: RelayPaths,
+    /// The stores whose relay paths are no longer needed, and until when at most these wait for replies.
     draining: BTreeMap<StoreLocation, Micros>,
     /// The connections that this store relays for others, and the buffer that all of them read into.
     relayed: BTreeMap<LinkId, RelayedLink>,
@@ -172,7 +172,7 @@ impl Links {
             timing: Timing::default(),
             description,
             nodes: greeter.identities.cluster(),
-            detours: Detours::new(hello.from),
+            relay_paths: RelayPaths::new(hello.from),
             draining: BTreeMap::new(),
             relayed: BTreeMap::new(),
             relay_buffer: Decoder::new(0),
@@ -250,7 +250,7 @@ impl Links {
         }
         let lane = message.lane();
         let route = self.route(now, to, lane);
-        let way = (route, self.detours.path(to));
+        let way = (route, self.relay_paths.path(to));
         let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else { return };
         if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
             self.encoder.message_with_durable(queue, message, self.durable);
@@ -269,7 +269,7 @@ impl Links {
             return Err(unsent(part));
         }
         let route = Route { to, purpose: Purpose::Messages };
-        let way = (route, self.detours.path(to));
+        let way = (route, self.relay_paths.path(to));
         let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else {
             return Err(unsent(part));
         };
@@ -416,7 +416,7 @@ impl Links {
                     tracing::warn!(node, store, why, "another store refuses connections from this store");
                     self.greeter.notify(ServerEvent::PeerRefuses);
                 }
-                // The wrong store may have answered, so a detour may help.
+                // The wrong store may have answered, so a relay path may help.
                 self.reconnect(now, route);
                 return self.end_probe(now, route, None);
             }
@@ -476,7 +476,7 @@ impl Links {
 
     /// Begins to connect a link on its present path.
     fn dial(&mut self, now: Micros, route: Route) {
-        let path = if route.purpose == Purpose::DirectTrial { Path::Direct } else { self.detours.path(route.to) };
+        let path = if route.purpose == Purpose::DirectTrial { Path::Direct } else { self.relay_paths.path(route.to) };
         if let Some(link) = self.outgoing.get_mut(&route) {
             link.dial(now, (route, path), &self.addresses, &self.inbox);
         }
@@ -535,7 +535,7 @@ impl Links {
             }
             let route = Route { to: from, purpose: Purpose::Messages };
             if !was_known && self.outgoing.get_mut(&route).is_some_and(|link| link.note_hello(now, start)) {
-                self.detours.note_direct(from);
+                self.relay_paths.note_direct(from);
                 self.watch(route);
             }
             if is_held {
@@ -628,7 +628,7 @@ impl Links {
             self.advance_probes(now);
         }
         if !self.draining.is_empty() {
-            self.end_drained_detours(now);
+            self.end_drained_relay_paths(now);
         }
         for route in std::mem::take(&mut self.dirty_outgoing) {
             let Some(link) = self.outgoing.get_mut(&route) else { continue };

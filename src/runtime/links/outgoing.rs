@@ -21,8 +21,8 @@ use crate::runtime::net::{BufferedSocket, Received, TurnBudget};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::ServerEvent;
 use crate::runtime::reactor::source::{Purpose, Route, Source};
-use crate::store::peer::detours::{Path, RELAY_LEVEL};
 use crate::store::peer::handshake::{PeerWelcome, PortSecurity, RefusalKind, TlsChoice};
+use crate::store::peer::relay_paths::{Path, RELAY_LEVEL};
 use crate::store::peer::starts::Start;
 use crate::tls::TlsError;
 use crate::types::ids::{FormatLevel, Micros, Revision};
@@ -194,7 +194,7 @@ impl Outgoing {
     }
 
     /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a store.
-    /// Programs up to the level of splits accept three, and a detour needs the third to try the direct path.
+    /// Programs up to the level of splits accept three, and a relay path needs the third to try the direct path.
     pub(super) fn needs_control_connection(&self, now: Micros) -> bool {
         let has_room = match self.path() {
             Path::Direct => self.level >= RELAY_LEVEL,

@@ -1,4 +1,4 @@
-//! The relay: connects two stores of other nodes that cannot reach each other (`store/peer/detours.rs`).
+//! The relay: connects two stores of other nodes that cannot reach each other (`store/peer/relay_paths.rs`).
 //!
 //! ```text
 //! origin ── PeerRelay ──► relay ── PeerHello ──► destination       the same content

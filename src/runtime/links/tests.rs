@@ -1,10 +1,10 @@
 //! Tests of the links between stores, on real sockets.
 
-mod detours;
 mod encryption;
 mod former_leaders;
 mod idle;
 mod lanes;
+mod relay_paths;
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -79,7 +79,7 @@ impl Links {
             if link.may_dial(now) {
                 self.dial(now, route);
             } else if link.is_open() {
-                self.check_detour(now, route);
+                self.check_relay_path(now, route);
             } else if link.is_dialling() {
                 self.visit_outgoing(now, route, &mut TurnBudget::of_a_turn());
             } else {

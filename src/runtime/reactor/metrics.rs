@@ -174,7 +174,7 @@ pub struct Metrics {
     /// How many more bytes of memory the counters would use without compression.
     pub compression_saved_bytes: u64,
     /// How many stores are reached only through a relay now.
-    pub detours: u64,
+    pub relayed_peers: u64,
     /// Elections that replicas here have started because a quorum had no leader.
     pub timeout_elections: u64,
     /// The present election timeout.

@@ -8,7 +8,7 @@ use super::World;
 use crate::gateway::ConnectionId;
 use crate::raft::Group;
 use crate::sim::workload::{ClientRequest, CountersAsked};
-use crate::store::peer::detours::RELAY_LEVEL;
+use crate::store::peer::relay_paths::RELAY_LEVEL;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeState};
 use crate::types::ids::{NodeId, ShardId};
 use crate::types::update::Update;

@@ -1,9 +1,9 @@
 //! Messages between stores of different nodes. Parts of requests use the same links, but are no messages of this kind.
 
-pub mod detours;
 pub mod handshake;
 pub(super) mod leaders;
 pub(super) mod outbox;
+pub mod relay_paths;
 pub mod starts;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! TLS between nodes, on real sockets.
 
-use super::detours::Cluster;
+use super::relay_paths::Cluster;
 use super::*;
 use crate::store::peer::handshake::PortSecurity::{Open, Secure};
 use crate::tls::NodeTls;

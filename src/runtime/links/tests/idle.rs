@@ -79,7 +79,7 @@ fn an_idle_link_is_closed_without_a_failure_once_its_parts_are_answered() {
     assert!(from.links.outgoing.is_empty());
     run_until(now, &mut from, &mut to, |_, to| to.links.incoming.is_empty());
     assert!(to.links.incoming_by_store.is_empty() && from.links.timers.is_empty() && from.arrived.is_empty());
-    assert_eq!(from.links.detours.path(to.at), Path::Direct);
+    assert_eq!(from.links.relay_paths.path(to.at), Path::Direct);
 
     to.arrived.clear();
     send_first_part(now, &mut from, &mut to);

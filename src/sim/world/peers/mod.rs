@@ -1,7 +1,7 @@
 //! The network between nodes. Raft messages may be lost, delayed, repeated and reordered. A connection delivers parts
 //! of requests, and their answers, at most once. Partitions cut one direction or both, between groups of nodes or on a
-//! single link. Connections take the paths that the product's own logic chooses (`store/peer/detours.rs`). This module
-//! also checks that all replicas apply the same committed entries.
+//! single link. Connections take the paths that the product's own logic chooses (`store/peer/relay_paths.rs`). This
+//! module also checks that all replicas apply the same committed entries.
 
 pub(super) mod pings;
 pub(super) mod stalls;
@@ -19,7 +19,7 @@ use crate::sim::sabotage::Sabotage;
 use crate::store::input::Input;
 use crate::store::output::ReplicaEvent as StoreEvent;
 use crate::store::part::{PartReply, PartRequest};
-use crate::store::peer::detours::{Detours, Path, RELAY_LEVEL};
+use crate::store::peer::relay_paths::{Path, RELAY_LEVEL, RelayPaths};
 use crate::store::peer::{Lane, PeerMessage, unknown_there, unsent};
 use crate::types::cluster::Placement;
 use crate::types::ids::{Index, Micros, NodeId, ReplicaId, Revision, ShardId, StoreId, Term};
@@ -50,7 +50,7 @@ pub(super) struct Peers {
     /// A node that gets no entries of the meta shard, and no cluster state.
     pub(super) lagging: Option<NodeId>,
     /// The paths of each store's connections.
-    detours: BTreeMap<StoreLocation, Detours>,
+    relay_paths: BTreeMap<StoreLocation, RelayPaths>,
     /// Of a hundred messages.
     lost: u64,
     repeated: u64,
@@ -78,7 +78,7 @@ impl Peers {
             prng: Prng::new(prng.bits()),
             cut: BTreeSet::new(),
             lagging: None,
-            detours: BTreeMap::new(),
+            relay_paths: BTreeMap::new(),
             lost,
             repeated,
             leaders: BTreeMap::new(),
@@ -132,7 +132,7 @@ impl Peers {
 
     /// The path of one store's connection to another.
     fn path(&self, from: StoreLocation, to: StoreLocation) -> Path {
-        self.detours.get(&from).map_or(Path::Direct, |detours| detours.path(to))
+        self.relay_paths.get(&from).map_or(Path::Direct, |relay_paths| relay_paths.path(to))
     }
 
     /// Nothing gets from one node to another any more, nor back unless `one_way`.
@@ -239,7 +239,7 @@ impl World {
         self.runs(to) && !self.is_cut(from, to, path) && !self.is_cut(to, from, path)
     }
 
-    /// A store has something to send, and may notice that its path has failed, or that it needs its detour no more.
+    /// A store has something to send, and may notice that its path has failed, or that it needs its relay path no more.
     /// Returns whether it knows that it has no connection.
     fn choose_path(&mut self, from: StoreLocation, to: StoreLocation) -> bool {
         let path = self.peers.path(from, to);
@@ -250,17 +250,17 @@ impl World {
         let is_direct_back = works && self.can_connect(from, to, Path::Direct);
         let Some(process) = &self.nodes[self.site(from) / self.stores].process else { return false };
         let was_connected = process.connected.contains(&(from.store, to));
-        let detours = self.peers.detours.entry(from).or_insert_with(|| Detours::new(from));
+        let relay_paths = self.peers.relay_paths.entry(from).or_insert_with(|| RelayPaths::new(from));
         match is_direct_back {
-            true => detours.note_direct(to),
-            false => detours.note_failure(
+            true => relay_paths.note_direct(to),
+            false => relay_paths.note_failure(
                 self.now,
                 to,
                 if works { Path::Direct } else { path },
                 process.peers.known.cluster(),
             ),
         }
-        let next = detours.path(to);
+        let next = relay_paths.path(to);
         if works {
             return false;
         }
@@ -466,7 +466,7 @@ impl World {
     /// A node has crashed: its connections break, and new ones may be refused.
     pub(super) fn node_crashed(&mut self, dead: NodeId) {
         self.peers.ended.retain(|(place, _), _| place.node != dead);
-        self.peers.detours.retain(|store, _| store.node != dead);
+        self.peers.relay_paths.retain(|store, _| store.node != dead);
         let others: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|id| *id != dead).collect();
         for other in others {
             self.connection_breaks(dead, other);

@@ -1,8 +1,8 @@
-//! Detours, on real sockets. Node 1 is the origin, node 2 the destination, and further nodes are relays.
+//! Relay paths, on real sockets. Node 1 is the origin, node 2 the destination, and further nodes are relays.
 
 use super::*;
 use crate::store::part::{PartBody, PartResult};
-use crate::store::peer::detours::RELAY_LEVEL;
+use crate::store::peer::relay_paths::RELAY_LEVEL;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -101,7 +101,7 @@ fn change() -> PartBody {
 }
 
 #[test]
-fn a_large_part_and_its_reply_take_the_detour() {
+fn a_large_part_and_its_reply_take_the_relay_path() {
     let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
     assert_eq!(cluster.run_until(|cluster| cluster.path()), Path::Via(cluster.peers[2].at));
     let mut keys = PackedKeys::default();
@@ -109,7 +109,7 @@ fn a_large_part_and_its_reply_take_the_detour() {
     let part = cluster.send_part(PartBody::Get { keys, reading: ReadConsistency::Local });
     cluster.reply(&part);
     assert_eq!(cluster.next_reply(), PartResult::NamespacesLearned);
-    assert_eq!(cluster.peers[0].links.detours(), 1);
+    assert_eq!(cluster.peers[0].links.relayed_peers(), 1);
     assert!(cluster.peers[2].arrived.is_empty(), "the relay's own store sees nothing of it");
 }
 
@@ -147,7 +147,7 @@ fn an_old_data_directory_is_noticed_through_a_relay() {
 }
 
 #[test]
-fn a_detour_with_a_snapshot_opens_no_more_connections_than_the_other_program_accepts() {
+fn a_relay_path_with_a_snapshot_opens_no_more_connections_than_the_other_program_accepts() {
     for (level, accepted) in [(FormatLevel::SPLITS, 3), (FormatLevel::NEWEST, LINKS_OF_STORE_MAX)] {
         let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
         cluster.peers[1].links.greeter.handshake.here.level = level;
@@ -155,10 +155,10 @@ fn a_detour_with_a_snapshot_opens_no_more_connections_than_the_other_program_acc
         let (now, to) = (cluster.now, cluster.peers[1].at);
         let links = &mut cluster.peers[0].links;
         for lane in [Lane::Data, Lane::Control, Lane::Snapshots] {
-            let way = (links.route(now, to, lane), links.detours.path(to));
+            let way = (links.route(now, to, lane), links.relay_paths.path(to));
             link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, way);
         }
-        links.check_detour(now, Route { to, purpose: Purpose::Messages });
+        links.check_relay_path(now, Route { to, purpose: Purpose::Messages });
         assert_eq!(links.outgoing.keys().filter(|route| route.to == to).count(), accepted);
     }
 }

@@ -1,8 +1,8 @@
-//! Connections that go through a relay, as their origin sees them. `store/peer/detours.rs` chooses the paths.
+//! Connections that go through a relay, as their origin sees them. `store/peer/relay_paths.rs` chooses the paths.
 //!
 //! - The main connection decides the path, and the connections of the other lanes follow it.
 //! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the connection.
-//! - With each ping a direct connection is tried. Once one opens, the detour takes no new parts,
+//! - With each ping a direct connection is tried. Once one opens, the relay path takes no new parts,
 //!   and is closed when those under way are answered. So the way back loses no request.
 
 use std::io::ErrorKind;
@@ -10,14 +10,14 @@ use std::io::ErrorKind;
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
 use crate::runtime::reactor::source::{Purpose, Route};
-use crate::store::peer::detours::Path;
+use crate::store::peer::relay_paths::Path;
 use crate::types::ids::Micros;
 use crate::types::location::StoreLocation;
 
 impl Links {
     /// The number of stores that this store reaches only through a relay.
     #[must_use]
-    pub fn detours(&self) -> usize {
+    pub fn relayed_peers(&self) -> usize {
         let for_messages = self.outgoing.iter().filter(|(route, _)| route.purpose == Purpose::Messages);
         for_messages.filter(|(_, link)| link.is_open() && link.path() != Path::Direct).count()
     }
@@ -26,13 +26,13 @@ impl Links {
     pub(super) fn path_failed(&mut self, now: Micros, route: Route) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         let path = link.path();
-        // Not when the detour opens: a node that has just started is often reached through a relay first.
+        // Not when the relay path opens: a node that has just started is often reached through a relay first.
         if route.purpose == Purpose::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
             let (node, store, address) = (route.to.node.0, route.to.store.0, self.addresses.address(route.to));
             tracing::warn!(node, store, address, "another store is reachable only through a relay; check the network");
         }
         if matches!(route.purpose, Purpose::Messages | Purpose::DirectTrial) {
-            self.detours.note_failure(now, route.to, path, &self.nodes);
+            self.relay_paths.note_failure(now, route.to, path, &self.nodes);
         }
         if route.purpose == Purpose::Messages && path != Path::Direct {
             self.outgoing.remove(&Route { purpose: Purpose::DirectTrial, ..route });
@@ -46,20 +46,20 @@ impl Links {
         let (node, store) = (route.to.node.0, route.to.store.0);
         match (route.purpose, path) {
             (Purpose::Control | Purpose::Checkpoints, _) => {}
-            (Purpose::Messages, Path::Direct) => self.detours.note_direct(route.to),
+            (Purpose::Messages, Path::Direct) => self.relay_paths.note_direct(route.to),
             (Purpose::Messages, Path::Via(_)) => self.watch(route),
             (Purpose::DirectTrial, _) => {
                 tracing::info!(node, store, "another store is directly reachable again");
                 self.outgoing.remove(&route);
-                self.detours.note_direct(route.to);
+                self.relay_paths.note_direct(route.to);
                 let until = *self.draining.entry(route.to).or_insert(now.plus(self.timing.quorum_micros()));
                 self.schedule_tick(until);
             }
         }
     }
 
-    /// It is time to ping through a detour, and to try the direct path.
-    pub(super) fn check_detour(&mut self, now: Micros, route: Route) {
+    /// It is time to ping through a relay path, and to try the direct path.
+    pub(super) fn check_relay_path(&mut self, now: Micros, route: Route) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         if !link.keep_alive(now, &mut self.encoder) {
             return self.reconnect(now, route);
@@ -71,8 +71,8 @@ impl Links {
         }
     }
 
-    /// Replaces detours that are no longer needed by direct connections, once their parts are answered.
-    pub(super) fn end_drained_detours(&mut self, now: Micros) {
+    /// Replaces relay paths that are no longer needed by direct connections, once their parts are answered.
+    pub(super) fn end_drained_relay_paths(&mut self, now: Micros) {
         let is_drained = |to: &StoreLocation, until: &mut Micros| *until <= now || !self.remote_parts.waits_for(*to);
         let drained: Vec<StoreLocation> = self.draining.extract_if(.., is_drained).map(|(to, _)| to).collect();
         for to in drained {

@@ -1,8 +1,8 @@
 //! Which path a store's connections to another store take.
 //!
 //! Two nodes may be unable to reach each other while both reach a third one. Then they connect through a *relay*: a
-//! store of the third node, which copies bytes in both directions. Everything between the two stores takes this detour,
-//! including their handshake, so no other part of the program knows about it.
+//! store of the third node, which copies bytes in both directions. Everything between the two stores takes this relay
+//! path, including their handshake, so no other part of the program knows about it.
 //!
 //! ```text
 //! direct ── fails ──► through the next relay ── fails ──► direct ── fails ──► ...
@@ -39,7 +39,7 @@ pub enum Path {
 
 /// The paths from one store to the stores of other nodes.
 #[derive(Debug)]
-pub struct Detours {
+pub struct RelayPaths {
     here: StoreLocation,
     /// The stores whose last direct connection has failed.
     unreachable: BTreeMap<StoreLocation, Unreachable>,
@@ -54,11 +54,11 @@ struct Unreachable {
     last_relay: Option<NodeId>,
 }
 
-impl Detours {
+impl RelayPaths {
     /// All paths are direct.
     #[must_use]
-    pub fn new(here: StoreLocation) -> Detours {
-        Detours { here, unreachable: BTreeMap::new() }
+    pub fn new(here: StoreLocation) -> RelayPaths {
+        RelayPaths { here, unreachable: BTreeMap::new() }
     }
 
     /// The path for the next connection to a store.
@@ -84,7 +84,7 @@ impl Detours {
         }
     }
 
-    /// The store can be reached directly, so its detour ends.
+    /// The store can be reached directly, so its relay path ends.
     pub fn note_direct(&mut self, to: StoreLocation) {
         self.unreachable.remove(&to);
     }
@@ -118,7 +118,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use crate::cluster::state::ClusterCommand;
-    use crate::store::peer::detours::*;
+    use crate::store::peer::relay_paths::*;
     use crate::types::cluster::NodeDescription;
 
     const NOW: Micros = Micros(1);
@@ -136,46 +136,46 @@ mod tests {
     }
 
     /// Lets the present path to node 2 fail, and returns the next one.
-    fn fail(detours: &mut Detours, now: Micros, nodes: &ClusterState) -> Path {
-        detours.note_failure(now, at(2), detours.path(at(2)), nodes);
-        detours.path(at(2))
+    fn fail(relay_paths: &mut RelayPaths, now: Micros, nodes: &ClusterState) -> Path {
+        relay_paths.note_failure(now, at(2), relay_paths.path(at(2)), nodes);
+        relay_paths.path(at(2))
     }
 
     #[test]
     fn every_other_node_is_tried_in_turn_with_a_direct_attempt_between() {
-        let (mut detours, nodes) = (Detours::new(at(1)), cluster(5, RELAY_LEVEL));
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(5, RELAY_LEVEL));
         for _ in 0..2 {
             let mut relays = BTreeSet::new();
             for _ in 0..3 {
-                let Path::Via(relay) = fail(&mut detours, NOW, &nodes) else { panic!("there are relays") };
+                let Path::Via(relay) = fail(&mut relay_paths, NOW, &nodes) else { panic!("there are relays") };
                 relays.insert(relay);
-                assert_eq!(fail(&mut detours, NOW, &nodes), Path::Direct);
+                assert_eq!(fail(&mut relay_paths, NOW, &nodes), Path::Direct);
             }
             assert_eq!(relays, BTreeSet::from([at(3), at(4), at(5)]));
         }
     }
 
     #[test]
-    fn a_detour_lasts_until_a_direct_connection_opens() {
-        let (mut detours, nodes) = (Detours::new(at(1)), cluster(4, RELAY_LEVEL));
-        let detour = fail(&mut detours, NOW, &nodes);
-        detours.note_failure(NOW, at(2), Path::Direct, &nodes);
-        assert_eq!(detours.path(at(2)), detour);
-        detours.note_direct(at(2));
-        detours.note_failure(NOW, at(2), detour, &nodes);
-        assert_eq!(detours.path(at(2)), Path::Direct);
+    fn a_relay_path_lasts_until_a_direct_connection_opens() {
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(4, RELAY_LEVEL));
+        let relayed = fail(&mut relay_paths, NOW, &nodes);
+        relay_paths.note_failure(NOW, at(2), Path::Direct, &nodes);
+        assert_eq!(relay_paths.path(at(2)), relayed);
+        relay_paths.note_direct(at(2));
+        relay_paths.note_failure(NOW, at(2), relayed, &nodes);
+        assert_eq!(relay_paths.path(at(2)), Path::Direct);
     }
 
     #[test]
     fn an_unreachable_node_is_no_relay_for_a_while() {
-        let (mut detours, nodes) = (Detours::new(at(1)), cluster(3, RELAY_LEVEL));
-        detours.note_failure(NOW, at(3), Path::Direct, &nodes);
-        assert_eq!(fail(&mut detours, NOW, &nodes), Path::Direct);
-        assert_eq!(fail(&mut detours, NOW.plus(RELAY_AVOID_MICROS), &nodes), Path::Via(at(3)));
+        let (mut relay_paths, nodes) = (RelayPaths::new(at(1)), cluster(3, RELAY_LEVEL));
+        relay_paths.note_failure(NOW, at(3), Path::Direct, &nodes);
+        assert_eq!(fail(&mut relay_paths, NOW, &nodes), Path::Direct);
+        assert_eq!(fail(&mut relay_paths, NOW.plus(RELAY_AVOID_MICROS), &nodes), Path::Via(at(3)));
     }
 
     #[test]
-    fn there_are_no_detours_before_the_upgrade_is_finalized() {
-        assert_eq!(fail(&mut Detours::new(at(1)), NOW, &cluster(3, FormatLevel::TIMES)), Path::Direct);
+    fn there_are_no_relay_paths_before_the_upgrade_is_finalized() {
+        assert_eq!(fail(&mut RelayPaths::new(at(1)), NOW, &cluster(3, FormatLevel::TIMES)), Path::Direct);
     }
 }
