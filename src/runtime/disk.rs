@@ -290,8 +290,8 @@ impl Disk {
     }
 
     /// Sleeps until the kernel has finished something, or for this time.
-    pub fn wait(&mut self, patience: Duration) {
-        self.back_end.wait(patience);
+    pub fn wait(&mut self, timeout: Duration) {
+        self.back_end.wait(timeout);
     }
 
     /// Lets new completions end the waits of `epoll`.

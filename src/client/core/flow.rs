@@ -241,10 +241,10 @@ impl Client {
             pending.deadline
         } else {
             let others = pending.unanswered.len() as u32 - 1;
-            let patience = pending.answer_timeout(others);
+            let timeout = pending.answer_timeout(others);
             let hedge_delay =
                 self.hedging.hedge_delay_micros().saturating_mul(1 << others.min(CLIENT_RETRY_DOUBLINGS_MAX));
-            now.plus(if pending.may_be_hedged() { patience.min(hedge_delay) } else { patience })
+            now.plus(if pending.may_be_hedged() { timeout.min(hedge_delay) } else { timeout })
         };
         pending.attempts = pending.attempts.saturating_add(1);
         self.set_timer(id, wake);
@@ -326,14 +326,14 @@ impl Client {
         let Some(pending) = self.operations.get(&id) else { return };
         let Some(last) = pending.unanswered.last() else { return self.queue_to_send(id) };
         // If answers usually take this long, more attempts would only add load.
-        let patience =
+        let timeout =
             pending.answer_timeout(pending.unanswered.len() as u32 - 1).max(self.hedging.hedge_delay_micros());
         // A bulk transfer may wait behind others, so only the time without progress on its link counts.
         let (since, bulk_bytes) = match self.links.get(last.link).filter(|_| pending.is_bulk()) {
             Some(link) => (last.sent.max(link.last_progress), pending.transfer_bytes()),
             None => (last.sent, 0),
         };
-        let in_full = since.plus(patience);
+        let in_full = since.plus(timeout);
         if pending.is_bulk() {
             let may_hedge = pending.may_be_hedged() && self.hedging.can_afford(bulk_bytes);
             let late_at = if may_hedge { since.plus(self.hedging.hedge_delay_micros()) } else { in_full };

@@ -361,8 +361,8 @@ impl Layout {
         let votes = |store: &usize| voters.iter().any(|voter| voter.store == *store);
         // If a shard only drops replicas, nothing was copied for it, so another choice costs nothing.
         let shrinks = wanted.len() < voters.len() && wanted.iter().all(votes);
-        let patience = if shrinks { ANSWER_MICROS_MAX } else { TARGET_UNREACHABLE_MICROS_MAX };
-        let is_lost = |store| self.silent_micros(members, store) >= patience.min(self.dead_after_of(store));
+        let timeout = if shrinks { ANSWER_MICROS_MAX } else { TARGET_UNREACHABLE_MICROS_MAX };
+        let is_lost = |store| self.silent_micros(members, store) >= timeout.min(self.dead_after_of(store));
         let lost = awaited(&wanted, &voters, is_lost);
         let can_change = is_stable && !voters.is_empty();
         if can_change && !lost.is_empty() {

@@ -69,10 +69,10 @@ impl BackEnd {
     }
 
     /// Sleeps until there is a completion, for this time at most.
-    pub(super) fn wait(&mut self, patience: Duration) {
+    pub(super) fn wait(&mut self, timeout: Duration) {
         match &mut self.0 {
-            Kind::Ring(ring) => ring.wait(patience),
-            Kind::Threads(threads) => threads.wait(patience),
+            Kind::Ring(ring) => ring.wait(timeout),
+            Kind::Threads(threads) => threads.wait(timeout),
         }
     }
 

@@ -129,10 +129,10 @@ impl Ring {
         !self.ring.completion().is_empty()
     }
 
-    pub(super) fn wait(&self, patience: Duration) {
-        let timeout = types::Timespec::from(patience);
+    pub(super) fn wait(&self, timeout: Duration) {
+        let timespec = types::Timespec::from(timeout);
         // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
-        let _ = self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timeout));
+        let _ = self.ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&timespec));
     }
 
     /// Readable as long as there are completions.

@@ -73,8 +73,8 @@ impl Threads {
         self.peeked.is_some()
     }
 
-    pub(super) fn wait(&mut self, patience: Duration) {
-        self.peeked = self.peeked.or_else(|| self.completions.recv_timeout(patience).ok());
+    pub(super) fn wait(&mut self, timeout: Duration) {
+        self.peeked = self.peeked.or_else(|| self.completions.recv_timeout(timeout).ok());
     }
 
     /// Written to after the completions of each submission, and never read.

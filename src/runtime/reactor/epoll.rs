@@ -105,15 +105,15 @@ impl Epoll {
     }
 
     /// Waits until something is ready or the time is over, and reports the sources of the sockets that are ready.
-    pub fn wait(&self, patience: Duration, mut tell: impl FnMut(Source)) {
+    pub fn wait(&self, timeout: Duration, mut tell: impl FnMut(Source)) {
         const ENDED: epoll::EventFlags =
             epoll::EventFlags::RDHUP.union(epoll::EventFlags::HUP).union(epoll::EventFlags::ERR);
-        let timeout = Timespec { tv_sec: patience.as_secs() as i64, tv_nsec: i64::from(patience.subsec_nanos()) };
+        let timespec = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: i64::from(timeout.subsec_nanos()) };
         let mut events = self.events.borrow_mut();
         events.clear();
         self.calls.waits.update(|calls| calls + 1);
         // An error, such as an interruption, is treated like a timeout: the caller checks everything again.
-        let _ = epoll_wait(&self.epoll, &mut events, Some(&timeout));
+        let _ = epoll_wait(&self.epoll, &mut events, Some(&timespec));
         let sockets = self.sockets.borrow();
         for event in events.iter() {
             let (id, flags) = (event.data.u64(), event.flags);
@@ -200,9 +200,9 @@ mod tests {
 
     const SOURCE: Source = Source::Connection(ConnectionId(7));
 
-    fn ready(epoll: &Epoll, patience: u64) -> usize {
+    fn ready(epoll: &Epoll, timeout: u64) -> usize {
         let mut told = 0;
-        epoll.wait(Duration::from_secs(patience), |source| {
+        epoll.wait(Duration::from_secs(timeout), |source| {
             assert_eq!(source, SOURCE);
             told += 1;
         });

@@ -41,8 +41,8 @@ impl Inbox {
     }
 
     /// Sleeps until something is ready or the time is over, and queues the sources that are ready.
-    pub fn wait(&self, patience: Duration) {
-        self.epoll.wait(patience, |source| self.wake(source));
+    pub fn wait(&self, timeout: Duration) {
+        self.epoll.wait(timeout, |source| self.wake(source));
     }
 
     /// Queues a source.
