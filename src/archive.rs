@@ -261,8 +261,8 @@ pub struct TablePiece {
     pub is_gone: u8,
 }
 
-/// A slice of the sketch of recent rises (`counters::recent`), as of B. The open slice comes first, then the minutes, hours
-/// and days, each with the oldest first. From format level 3 on.
+/// A slice of the sketch of recent rises (`counters::trending`), as of B. The open slice comes first, then the minutes,
+/// hours and days, each with the oldest first. From format level 3 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlicePiece {
     /// The namespace.

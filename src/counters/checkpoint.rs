@@ -11,10 +11,10 @@
 
 use std::cmp::Ordering;
 
-use super::recent::Recent;
 use super::table::checkpoint::TableRestore;
 use super::table::{Cursor, Table};
 use super::top::{CandidateSet, Selection};
+use super::trending::Trending;
 use super::{Counters, CountersConfig, HashSecret, Hashing, Increment, KEY_BUFFER, PageView, RoutingHash};
 use crate::archive::{
     ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, NO_DEADLINE, PageImage, SlicePiece,
@@ -167,16 +167,16 @@ impl Counters {
 
     /// The sketch of recent rises, as it is now. Cheap, unless [`Counters::is_merging_trends`].
     pub fn slices(&self) -> impl Iterator<Item = SlicePiece> + use<> {
-        self.recent.pieces(&self.table)
+        self.trending.pieces(&self.table)
     }
 
     /// All entries that a checkpoint spans have been replayed.
     pub fn end_replay(&mut self) {
-        let lowest = self.recent.lowest();
-        if let Some(recent) = self.recent_at_end.take().filter(|_| !mutant!("slices-at-the-end-ignored")) {
-            self.recent = recent;
+        let lowest = self.trending.lowest();
+        if let Some(trending) = self.trending_at_end.take().filter(|_| !mutant!("slices-at-the-end-ignored")) {
+            self.trending = trending;
         }
-        self.recent.resume(lowest);
+        self.trending.resume(lowest);
     }
 }
 
@@ -194,7 +194,7 @@ pub struct CountersRestore {
     lowest: i64,
     slices: Vec<SlicePiece>,
     /// The sketch of `slices`, if it is built already.
-    recent: Option<Recent>,
+    trending: Option<Trending>,
 }
 
 impl CountersRestore {
@@ -214,7 +214,7 @@ impl CountersRestore {
             applied: AppliedUpTo::default(),
             lowest: 0,
             slices: Vec::new(),
-            recent: None,
+            trending: None,
         }
     }
 
@@ -303,14 +303,14 @@ impl CountersRestore {
             return Err("there are too many slices of recent rises");
         }
         self.slices.push(slice);
-        self.recent = None;
+        self.trending = None;
         Ok(())
     }
 
     /// Builds the sketch now, so that the end of a checkpoint need not build those of all tables. [`CountersRestore::finish`]
     /// reports invalid slices.
     pub fn end_slices(&mut self) {
-        self.recent = Recent::of_pieces(self.setup.sketch_members_max, &self.slices).ok();
+        self.trending = Trending::of_pieces(self.setup.sketch_members_max, &self.slices).ok();
     }
 
     /// Whether there are slices already. Pages come before them.
@@ -326,10 +326,11 @@ impl CountersRestore {
     /// The pages do not form a complete table.
     pub fn finish(self) -> Result<(Counters, AppliedUpTo), &'static str> {
         let (table, candidates) = self.loaded?;
-        let recent = Recent::paused(self.setup.sketch_members_max, self.lowest);
-        let at_end = self.recent.map_or_else(|| Recent::of_pieces(self.setup.sketch_members_max, &self.slices), Ok)?;
-        let recent_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
-        let counters = Counters { table, candidates, scans: Vec::new(), recent, recent_at_end, entry_millis: None };
+        let trending = Trending::paused(self.setup.sketch_members_max, self.lowest);
+        let at_end =
+            self.trending.map_or_else(|| Trending::of_pieces(self.setup.sketch_members_max, &self.slices), Ok)?;
+        let trending_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
+        let counters = Counters { table, candidates, scans: Vec::new(), trending, trending_at_end, entry_millis: None };
         Ok((counters, self.applied))
     }
 

@@ -14,7 +14,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, recent};
+use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
 use crate::types::ids::KeyHash;
 
 impl CountersConfig {
@@ -27,7 +27,7 @@ impl CountersConfig {
             // Not from the present number of shards: replicas learn that at different times.
             let shards = founding_shards.saturating_mul(2usize.saturating_pow(config.splits()));
             (config.candidates, config.sketch_members_max) =
-                (candidates_per_shard(shards), recent::members_per_shard(shards));
+                (candidates_per_shard(shards), trending::members_per_shard(shards));
             config.candidates_if_large = candidates_per_large_table(shards);
         }
         config
@@ -55,16 +55,16 @@ impl Counters {
     /// scans end. After a restore, [`Counters::end_replay`] must have been called.
     #[must_use]
     pub fn divide(mut self, children: &[CountersConfig; 2]) -> [Counters; 2] {
-        debug_assert!(self.recent_at_end.is_none(), "the replay over a checkpoint has ended");
-        self.recent.prepare_division(&self.table);
+        debug_assert!(self.trending_at_end.is_none(), "the replay over a checkpoint has ended");
+        self.trending.prepare_division(&self.table);
         let tables = self.table.divide(children);
-        let [lower, upper] = self.recent.divide(children, tables[1].totals().sum);
-        let child = |table, recent, config| Counters {
+        let [lower, upper] = self.trending.divide(children, tables[1].totals().sum);
+        let child = |table, trending, config| Counters {
             table,
             candidates: self.candidates.of_child(config),
             scans: Vec::new(),
-            recent,
-            recent_at_end: None,
+            trending,
+            trending_at_end: None,
             entry_millis: None,
         };
         let [lower_table, upper_table] = tables;

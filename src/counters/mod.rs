@@ -11,7 +11,7 @@
 //! | `table` | the hash table: its directory, page splits, and batched lookups |
 //! | `top` | the candidate set for top-k reads, its rules, and the proof that its answers are exact |
 //! | `compaction` | shrinks a large candidate set in slices |
-//! | `recent` | the keys whose counts rose most in the last minutes, hours or days |
+//! | `trending` | the keys whose counts rose most in the last minutes, hours or days |
 //! | `deadlines` | keys that expire, and the search for due keys |
 //! | `scan` | consistent snapshots that are read page by page while increments continue |
 //! | `range` | reads by hash range, which do not depend on the layout of pages |
@@ -65,7 +65,6 @@ mod page;
 mod pool;
 mod prefetch;
 mod range;
-mod recent;
 mod scan;
 #[cfg(any(test, feature = "sim"))]
 pub mod simple;
@@ -73,6 +72,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod top;
+mod trending;
 mod work;
 
 use std::ops::RangeInclusive;
@@ -93,10 +93,10 @@ use crate::types::update::{Bounds, Update};
 use arena::TableEntry;
 use hashing::Hashing;
 use page::Page;
-use recent::Recent;
 use scan::Scan;
 use table::{CountChange, Cursor, EntryRef, Lookups, Table};
 use top::CandidateSet;
+use trending::Trending;
 use work::SINGLE_UPDATE_WORK;
 
 pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
@@ -104,13 +104,13 @@ pub use deadlines::DueSearch;
 pub use hashing::{HashSecret, RoutingHash};
 pub use pool::{FRAME_BYTES, Frame, FrameSource, Pool};
 pub use range::RangeRead;
-#[cfg(test)]
-pub(crate) use recent::take_members_read;
-pub use recent::{RecentTop, TrendRead, TrendStep};
 pub use scan::ScanProgress;
 pub use table::dropped::DroppedCounters;
 pub(crate) use top::candidates_per_large_table;
 pub use top::{Top, candidates_per_shard};
+#[cfg(test)]
+pub(crate) use trending::take_members_read;
+pub use trending::{RecentTop, TrendRead, TrendStep};
 pub(crate) use work::FREED_BYTES_PER_WORK;
 
 /// An addition to one counter.
@@ -276,7 +276,7 @@ impl CountersConfig {
     /// The default configuration for one of this many founding shards of a cluster.
     #[must_use]
     pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
-        let sketch_members_max = recent::members_per_shard(shards);
+        let sketch_members_max = trending::members_per_shard(shards);
         CountersConfig {
             sketch_members_max,
             founding_shards: Some(shards),
@@ -310,9 +310,9 @@ pub struct Counters {
     table: Table,
     candidates: CandidateSet,
     scans: Vec<Scan>,
-    recent: Recent,
+    trending: Trending,
     /// The sketch at the end of a checkpoint, until the entries up to there have been replayed.
-    recent_at_end: Option<Recent>,
+    trending_at_end: Option<Trending>,
     /// The time by which the present log entry deletes due keys.
     entry_millis: Option<UnixMillis>,
 }
@@ -337,8 +337,8 @@ impl Counters {
             candidates: CandidateSet::for_shard(&setup),
             table: Table::new(hashing, setup.pool, setup.page_keys_max, setup.compression),
             scans: Vec::new(),
-            recent: Recent::new(setup.sketch_members_max),
-            recent_at_end: None,
+            trending: Trending::new(setup.sketch_members_max),
+            trending_at_end: None,
             entry_millis: None,
         }
     }
@@ -349,7 +349,7 @@ impl Counters {
         self.table.set_applying(index);
         self.entry_millis = None;
         if let Some(time) = time {
-            self.recent.begin_entry(&self.table, time);
+            self.trending.begin_entry(&self.table, time);
         }
     }
 
@@ -416,8 +416,8 @@ impl Counters {
             self.candidates.delete(self.table.member(entry_ref));
         }
         self.table.remove(entry_ref, hash, key);
-        if self.recent.concerns(count, 0) {
-            self.recent.changed(&self.table, hash, key, count, 0);
+        if self.trending.concerns(count, 0) {
+            self.trending.changed(&self.table, hash, key, count, 0);
         }
         count
     }
@@ -452,8 +452,8 @@ impl Counters {
     #[inline(always)]
     fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) {
         let (entry_ref, count) = (self.table.insert(hash, key, state), state.count);
-        if self.recent.concerns(0, count) {
-            self.recent.created(&self.table, hash, key, count);
+        if self.trending.concerns(0, count) {
+            self.trending.created(&self.table, hash, key, count);
         }
         if self.candidates.may_admit(count, key) && !(mutant!("birth-below-zero-not-tested") && count < 0) {
             self.candidates.consider(&mut self.table, entry_ref);
@@ -478,8 +478,8 @@ impl Counters {
     #[inline(always)]
     fn report(&mut self, hash: KeyHash, key: &[u8], change: CountChange, has_risen: bool) {
         let CountChange { entry_ref, old, new, member } = change;
-        if self.recent.concerns(old, new) {
-            self.recent.changed(&self.table, hash, key, old, new);
+        if self.trending.concerns(old, new) {
+            self.trending.changed(&self.table, hash, key, old, new);
         }
         // Nearly every increment ends at one of these comparisons: a cold key in the first call, a hot key in the
         // second.
@@ -550,47 +550,47 @@ impl Counters {
     /// hour ago, with an hour, or, if more than a day ago, with a day.
     #[must_use]
     pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
-        self.recent.top(&self.table, k, window)
+        self.trending.top(&self.table, k, window)
     }
 
     /// Begins [`Counters::top_recent`] in bounded steps. The answer shows this moment, whatever changes meanwhile. `None`
     /// if the read has to be tried again: another one is under way, or deferred work comes first.
     pub fn begin_trend_read(&mut self, k: usize, window: &RangeInclusive<UnixSeconds>) -> Option<TrendRead> {
-        self.recent.begin_read(&self.table, k, window)
+        self.trending.begin_read(&self.table, k, window)
     }
 
     /// Does one step of a read of trending keys.
     pub fn continue_trend_read(&mut self, read: &TrendRead) -> TrendStep {
-        self.recent.continue_read(&self.table, read)
+        self.trending.continue_read(&self.table, read)
     }
 
     /// Whether [`Counters::run_trend_step`] has work.
     #[must_use]
     pub fn has_trend_work(&self) -> bool {
-        self.recent.has_deferred_work()
+        self.trending.has_deferred_work()
     }
 
     /// Whether that work includes a merge, which [`Counters::slices`] and [`Counters::divide`] would finish at once.
     #[must_use]
     pub fn is_merging_trends(&self) -> bool {
-        self.recent.is_merging()
+        self.trending.is_merging()
     }
 
     /// Does one step of the work that the trends have deferred. It changes no answer. Returns
     /// [`Counters::take_trend_work`].
     pub fn run_trend_step(&mut self) -> usize {
-        self.recent.run_step(&self.table);
+        self.trending.run_step(&self.table);
         self.take_trend_work()
     }
 
     /// The work for trends since the last call. A unit takes about as long as an increment in a batch.
     pub fn take_trend_work(&mut self) -> usize {
-        self.recent.take_work()
+        self.trending.take_work()
     }
 
     /// Forgets all increases so far: time windows begin again with the last entry.
     pub fn reset_windows(&mut self) {
-        self.recent.reset(&self.table);
+        self.trending.reset(&self.table);
     }
 
     /// How many keys table scans have visited for top-k reads since the last call.
@@ -602,7 +602,7 @@ impl Counters {
     /// lookups, scans and searches for due keys count these themselves.
     #[inline]
     pub fn take_work(&mut self) -> usize {
-        self.table.take_work() + self.recent.take_work()
+        self.table.take_work() + self.trending.take_work()
     }
 
     /// Whether [`Counters::run_maintenance_slice`] has work. Even a read that was answered may leave some.
@@ -693,7 +693,7 @@ impl Counters {
     /// scans. Not counted: the allocator's overhead, and the pool's free memory and symbol tables. Takes constant time.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        (self.table.memory_bytes() + self.candidates.memory_bytes() + self.recent.memory_bytes() + self.scans_bytes())
+        (self.table.memory_bytes() + self.candidates.memory_bytes() + self.trending.memory_bytes() + self.scans_bytes())
             as u64
     }
 

@@ -12,7 +12,7 @@
 //! | `model` | checks every answer against the replayed log |
 //! | `deadlines` | conditional operations, implemented a second time, and checks of expiry against the clocks |
 //! | `events` | event ids, implemented a second time, and a broker that delivers events again |
-//! | `recent` | checks answers about windows of time |
+//! | `trending` | checks answers about windows of time |
 //! | `disasters` | salvages damaged copies of some nodes' disks, and checks counts and reports |
 //! | `ranges` | checks replies to range reads |
 //! | `audit` | the same checks for clients of real processes |
@@ -38,11 +38,11 @@ mod model;
 mod namespace_changes;
 mod physics;
 mod ranges;
-mod recent;
 mod replay;
 mod report;
 mod sabotage;
 mod tables;
+mod trending;
 mod workload;
 mod world;
 

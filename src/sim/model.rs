@@ -12,7 +12,7 @@
 //! 6. every copy of a request with a sequence number gets the answer that the first copy got;
 //! 7. a request that was resolved as applied is in the log where the resolution said; one resolved as not applied is
 //!    never in it;
-//! 8. an answer about a window of time has the right bounds for each key (`recent`);
+//! 8. an answer about a window of time has the right bounds for each key (`trending`);
 //! 9. a local read is not older than it says: it has everything that was answered before its age, counted from when it
 //!    was sent;
 //! 10. changes of namespaces take effect in all shards (`namespace_changes`);
@@ -35,9 +35,9 @@ use super::events::check_logged;
 use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
-use super::recent::ShardWindow;
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
 use super::tables::{DEFAULT_TABLE, TableKey};
+use super::trending::ShardWindow;
 use super::workload::{ClientRequest, CountersAsked};
 use crate::cluster::FoundingMap;
 use crate::types::error::ErrorCode;

@@ -1,8 +1,8 @@
 //! Windows of time (`top --last`): what each shard is asked and answers, and a phase that fills the sketches.
 
 use super::World;
-use crate::sim::recent::{ShardWindow, WindowAsked};
 use crate::sim::tables::DEFAULT_TABLE;
+use crate::sim::trending::{ShardWindow, WindowAsked};
 use crate::sim::workload::{CountersAsked, top_recent};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::types::ids::FormatLevel;

@@ -71,8 +71,8 @@
 //! keys while the pages are loaded, and replay updates it like any other change of counts (rule C2). It may differ from
 //! the set before the restart, because answers are exact with either.
 //!
-//! *Recent rises* (`counters::recent`) are taken at B, like the second copy of the sessions. Until then replay leaves them
-//! alone, because it does not see the increments that it skips.
+//! *Recent rises* (`counters::trending`) are taken at B, like the second copy of the sessions. Until then replay leaves
+//! them alone, because it does not see the increments that it skips.
 //!
 //! *The log.* The record that names the checkpoint is appended after all entries up to B, which had been applied and so
 //! were committed (rule C4). Earlier in the log there may be other entries with the same indexes, which were truncated.

@@ -145,7 +145,7 @@ pub struct RecentTop {
 
 /// The sketch of one table of counters. A clone shares the slices, and copies them on write.
 #[derive(Clone)]
-pub(super) struct Recent {
+pub(super) struct Trending {
     /// Members of the open slice, at most.
     members_max: usize,
     /// `None` until the first entry with a time.
@@ -173,7 +173,7 @@ pub(super) struct Recent {
     division: Option<Division>,
     /// Whether `keys` may have keys of dropped slices or of other shards.
     has_unused_keys: bool,
-    /// For [`Recent::take_work`].
+    /// For [`Trending::take_work`].
     work: usize,
 }
 
@@ -200,9 +200,9 @@ fn rise(count: i64, from: i64) -> u64 {
     if count > from { count.wrapping_sub(from) as u64 } else { 0 }
 }
 
-impl Recent {
-    pub(super) fn new(members_max: usize) -> Recent {
-        Recent {
+impl Trending {
+    pub(super) fn new(members_max: usize) -> Trending {
+        Trending {
             members_max: members_max.max(CLOSED_DIVISOR),
             open: None,
             step_bits: NO_STEP,
@@ -221,9 +221,9 @@ impl Recent {
         }
     }
 
-    /// The sketch of a table that is being restored. It notes nothing until [`Recent::resume`].
-    pub(super) fn paused(members_max: usize, lowest: i64) -> Recent {
-        Recent { lowest, is_paused: true, ..Recent::new(members_max) }
+    /// The sketch of a table that is being restored. It notes nothing until [`Trending::resume`].
+    pub(super) fn paused(members_max: usize, lowest: i64) -> Trending {
+        Trending { lowest, is_paused: true, ..Trending::new(members_max) }
     }
 
     /// Notes changes from now on. `lowest` is the lowest count that a key has had meanwhile.
@@ -237,7 +237,7 @@ impl Recent {
     pub(super) fn reset(&mut self, table: &Table) {
         if self.open.is_some() && !mutant!("windows-not-reset") {
             let second = self.second;
-            *self = Recent { lowest: self.lowest, ..Recent::new(self.members_max) };
+            *self = Trending { lowest: self.lowest, ..Trending::new(self.members_max) };
             self.begin_entry(table, second);
         }
     }
@@ -247,7 +247,8 @@ impl Recent {
         self.lowest
     }
 
-    /// Whether a change of a count may have to be noted. This is the check on the hot path before [`Recent::changed`].
+    /// Whether a change of a count may have to be noted. This is the check on the hot path before
+    /// [`Trending::changed`].
     #[inline]
     pub(super) fn concerns(&self, old: i64, new: i64) -> bool {
         self.concerns_open_slice(old, new) || self.needs_old_counts()
@@ -291,7 +292,7 @@ impl Recent {
         self.step_bits = 0;
     }
 
-    /// Like [`Recent::changed`], for a new key.
+    /// Like [`Trending::changed`], for a new key.
     #[cold]
     pub(super) fn created(&mut self, table: &Table, hash: KeyHash, key: &[u8], count: i64) {
         if self.reader.is_set() {

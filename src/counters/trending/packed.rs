@@ -241,7 +241,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 
 #[cfg(test)]
 mod tests {
-    use crate::counters::recent::packed::*;
+    use crate::counters::trending::packed::*;
 
     #[test]
     fn any_counts_survive_packing_and_the_removal_of_other_keys() {

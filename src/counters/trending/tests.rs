@@ -170,7 +170,7 @@ fn a_checkpoint_keeps_the_slices() {
         let mut world = World::new(seed);
         (0..200).for_each(|_| world.entry());
         // Another version may have written it, with a smaller or a larger sketch.
-        let members = [world.counters.recent.members_max, 4, 64][seed as usize % 3];
+        let members = [world.counters.trending.members_max, 4, 64][seed as usize % 3];
         let mut restoring = CountersRestore::new(setup(members));
         for page in world.counters.pages() {
             let mut counters = Vec::new();
@@ -287,7 +287,7 @@ fn bytes_per_key(minutes: impl Iterator<Item = u64>, first_key: fn(u64) -> u64) 
             counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 1_000 }], &mut Vec::new());
         }
         finish_steps(&mut counters);
-        counters.recent.memory_bytes() / KEYS
+        counters.trending.memory_bytes() / KEYS
     };
     minutes.map(count).collect()
 }
@@ -319,7 +319,7 @@ fn digest_of_worlds(between: impl Fn(&mut Counters, &mut Prng)) -> u64 {
     for seed in 0..40 {
         let mut world = World::new(seed);
         let mut schedule = Prng::new(seed);
-        let mut config = setup(world.counters.recent.members_max);
+        let mut config = setup(world.counters.trending.members_max);
         for entry in 1..=300 {
             world.entry_within(&config.hashes);
             between(&mut world.counters, &mut schedule);
@@ -426,7 +426,7 @@ fn increments_finish_a_merge_before_it_saves_many_counts() {
 #[test]
 fn a_split_rewrites_no_slice_and_its_children_free_their_siblings_keys_later() {
     let (counters, config) = after_a_busy_hour();
-    let bytes = counters.recent.memory_bytes();
+    let bytes = counters.trending.memory_bytes();
     let mut children = counters.divide(&config.of_children(KeyHash(1 << 63)));
     for child in &mut children {
         child.begin_entry(Index(2_000), Some(UnixSeconds(86_399)));
@@ -434,7 +434,7 @@ fn a_split_rewrites_no_slice_and_its_children_free_their_siblings_keys_later() {
     assert_eq!(take_members_read(), 0);
     for child in &mut children {
         finish_steps(child);
-        assert!(child.recent.memory_bytes() < bytes * 6 / 10);
+        assert!(child.trending.memory_bytes() < bytes * 6 / 10);
     }
 }
 

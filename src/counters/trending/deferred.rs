@@ -17,7 +17,7 @@ use std::rc::Rc;
 use hashbrown::HashTable;
 
 use super::packed::{Members, ReadPosition};
-use super::{CLOSED_DIVISOR, KeyList, Merge, Recent, Risen, best, keep_highest};
+use super::{CLOSED_DIVISOR, KeyList, Merge, Risen, Trending, best, keep_highest};
 use crate::counters::table::{MemberHashes, Table};
 use crate::mutant::mutant;
 
@@ -33,7 +33,7 @@ pub(super) const SEQUENTIAL_PER_UNIT: usize = 8;
 pub(super) struct PendingMerges {
     /// The one that makes an hour, and then the one that makes a day.
     merges: Vec<PendingMerge>,
-    /// [`Recent::lowest`] at that time.
+    /// [`Trending::lowest`] at that time.
     lowest: i64,
     /// The counts at that time of the keys that have changed since.
     old_counts: HashTable<(MemberHashes, i64)>,
@@ -64,8 +64,8 @@ impl Source {
     }
 }
 
-impl Recent {
-    /// Whether [`Recent::run_step`] has work.
+impl Trending {
+    /// Whether [`Trending::run_step`] has work.
     pub(in crate::counters) fn has_deferred_work(&self) -> bool {
         self.division.is_some() || self.is_merging() || self.has_unused_keys || self.ring_to_pack().is_some()
     }

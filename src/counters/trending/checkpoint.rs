@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use hashbrown::HashTable;
 
-use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, Recent, SPANS, SliceMember};
+use super::{ClosedSlice, KeyList, NO_STEP, OpenSlice, SPANS, SliceMember, Trending};
 use crate::archive::SlicePiece;
 use crate::counters::table::{MemberHashes, Table};
 use crate::types::ids::{KeyHash, UnixSeconds};
@@ -53,14 +53,14 @@ fn of_closed(keys: &KeyList, length: usize, slice: &ClosedSlice) -> SlicePiece {
     piece
 }
 
-impl Recent {
+impl Trending {
     /// The sketch as it is now, the open slice first. Nothing if there was no entry with a time yet.
     ///
     /// The call takes constant time, unless a merge is not finished. The iterator unpacks a slice at a time.
     pub(in crate::counters) fn pieces(&self, table: &Table) -> impl Iterator<Item = SlicePiece> + use<> {
         let mut copy = self.clone();
         copy.finish_merges(table);
-        iter::once(copy).flat_map(Recent::into_pieces)
+        iter::once(copy).flat_map(Trending::into_pieces)
     }
 
     fn into_pieces(mut self) -> impl Iterator<Item = SlicePiece> {
@@ -82,7 +82,7 @@ impl Recent {
             open.sorted_members().iter().for_each(|member| piece.push(member));
             piece
         });
-        let Recent { rings, keys, .. } = self;
+        let Trending { rings, keys, .. } = self;
         let places = (0..SPANS.len()).flat_map(|ring| (0..rings[ring].slices.len()).map(move |slice| (ring, slice)));
         let places: Vec<(usize, usize)> = places.collect();
         let closed =
@@ -90,12 +90,12 @@ impl Recent {
         open.into_iter().chain(closed)
     }
 
-    /// The opposite of [`Recent::pieces`].
+    /// The opposite of [`Trending::pieces`].
     ///
     /// # Errors
     /// They are not what that returns.
-    pub(in crate::counters) fn of_pieces(members_max: usize, pieces: &[SlicePiece]) -> Result<Recent, &'static str> {
-        let Some((head, closed)) = pieces.split_first() else { return Ok(Recent::new(members_max)) };
+    pub(in crate::counters) fn of_pieces(members_max: usize, pieces: &[SlicePiece]) -> Result<Trending, &'static str> {
+        let Some((head, closed)) = pieces.split_first() else { return Ok(Trending::new(members_max)) };
         if head.length != 0 || head.step_bits >= NO_STEP {
             return Err("the slices do not begin with the open one");
         }
@@ -103,7 +103,7 @@ impl Recent {
         for member in head.members()? {
             members.insert_unique(member.key.parts().1, member, |member| member.key.parts().1);
         }
-        let mut recent = Recent {
+        let mut trending = Trending {
             open: Some(OpenSlice {
                 start: UnixSeconds(head.start),
                 sum_before: head.sum_before(),
@@ -114,12 +114,12 @@ impl Recent {
             has_past: head.has_past != 0,
             lowest: head.lowest,
             second: UnixSeconds(head.last_second),
-            ..Recent::new(members_max)
+            ..Trending::new(members_max)
         };
-        let rings = Rc::make_mut(&mut recent.rings);
+        let rings = Rc::make_mut(&mut trending.rings);
         let mut before = 0;
         let members = closed.iter().map(SlicePiece::members).collect::<Result<Vec<_>, _>>()?;
-        for (piece, members) in closed.iter().zip(recent.keys.pack(&members)) {
+        for (piece, members) in closed.iter().zip(trending.keys.pack(&members)) {
             let ring = usize::from(piece.length).checked_sub(1).and_then(|at| rings.get_mut(at));
             let ring = ring.filter(|ring| piece.length >= before && ring.slices.len() < SLICES_MAX);
             let slice = ClosedSlice {
@@ -137,7 +137,7 @@ impl Recent {
                 return Err("more slices were merged than there are");
             }
         }
-        recent.count_closed_bytes();
-        Ok(recent)
+        trending.count_closed_bytes();
+        Ok(trending)
     }
 }

@@ -14,7 +14,7 @@ use hashbrown::hash_table::Entry;
 
 use super::deferred::{SEQUENTIAL_PER_UNIT, Source, next_range};
 use super::dips::WindowStart;
-use super::{ClosedSlice, KeyList, Members, Recent, RecentTop, Risen, SPANS, minute_of};
+use super::{ClosedSlice, KeyList, Members, RecentTop, Risen, SPANS, Trending, minute_of};
 use crate::counters::table::{MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
@@ -103,7 +103,7 @@ fn order(one: &Listed, other: &Listed) -> Ordering {
     other.rise.cmp(&one.rise).then_with(|| one.key.cmp(&other.key))
 }
 
-impl Recent {
+impl Trending {
     /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
     /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late
     /// was rarely near the floor of the slices before.
@@ -120,8 +120,8 @@ impl Recent {
         merge.take_answer(table)
     }
 
-    /// Begins [`Recent::top`] in steps. `None` while another read is under way, or if this call has done a step of the
-    /// deferred work that the read needs.
+    /// Begins [`Trending::top`] in steps. `None` while another read is under way, or if this call has done a step of
+    /// the deferred work that the read needs.
     pub(in crate::counters) fn begin_read(
         &mut self,
         table: &Table,

@@ -262,8 +262,8 @@ fn check_exact(reply: &TopKReply, k: usize, rises: &BTreeMap<&[u8], u64>) -> Res
 
 #[cfg(test)]
 mod tests {
-    use crate::sim::recent::*;
     use crate::sim::tables::DEFAULT_TABLE;
+    use crate::sim::trending::*;
     use crate::types::ids::{Index, ShardId};
     use crate::types::totals::Totals;
     use crate::wire::client::Part;

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use hashbrown::HashTable;
 
 use super::deferred::SEQUENTIAL_PER_UNIT;
-use super::{CLOSED_DIVISOR, Recent};
+use super::{CLOSED_DIVISOR, Trending};
 use crate::counters::CountersConfig;
 use crate::counters::table::Table;
 use crate::mutant::mutant;
@@ -40,7 +40,7 @@ impl Division {
     }
 }
 
-impl Recent {
+impl Trending {
     /// Finishes the deferred work that cannot wait until after a split: a merge needs the counts of both children.
     pub(in crate::counters) fn prepare_division(&mut self, table: &Table) {
         self.take_share();
@@ -48,9 +48,9 @@ impl Recent {
     }
 
     /// The sketches of the lower and the upper child. `upper_sum` is the sum of the upper child's counts.
-    pub(in crate::counters) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Recent; 2] {
+    pub(in crate::counters) fn divide(&self, children: &[CountersConfig; 2], upper_sum: i128) -> [Trending; 2] {
         assert!(self.division.is_none() && !self.is_merging(), "a division is prepared");
-        let child = |config: &CountersConfig, is_upper| Recent {
+        let child = |config: &CountersConfig, is_upper| Trending {
             members_max: config.sketch_members_max.max(CLOSED_DIVISOR),
             division: self.open.is_some().then(|| Division { hashes: config.hashes.clone(), is_upper, upper_sum }),
             // The children share this memory.
