@@ -1,4 +1,4 @@
-//! `dkc-bench`, the load generator. It is a library so that `tools/manual` can describe its command line.
+//! `dkc-bench`, the load generator. It is a library so that `tools/manpages` can describe its command line.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The command line of `dkc-sim`, as a library, because `tools/manual` makes the man page from it.
+//! The command line of `dkc-sim`, as a library, because `tools/manpages` makes the man page from it.
 
 use clap::{CommandFactory, Parser};
 use dkc::sim::Sabotage;

@@ -1,4 +1,4 @@
-//! The definition of `dkc`'s command line. It is a library so that `tools/manual` can describe it.
+//! The definition of `dkc`'s command line. It is a library so that `tools/manpages` can describe it.
 
 #![allow(missing_docs, reason = "what is shown as help says it")]
 

@@ -1,4 +1,4 @@
-//! `cargo xtask manual`: man pages and shell completions of all programs, made by `tools/manual`.
+//! `cargo xtask manual`: man pages and shell completions of all programs, made by `tools/manpages`.
 
 use crate::process::cargo;
 use anyhow::Result;
@@ -13,7 +13,7 @@ pub(crate) struct Flags {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    cargo(&["run", "--quiet", "--package", "dkc-manual", "--", &flags.folder])?;
+    cargo(&["run", "--quiet", "--package", "dkc-manpages", "--", &flags.folder])?;
     println!("{0}/man1 and {0}/completions written", flags.folder);
     Ok(())
 }

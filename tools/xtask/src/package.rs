@@ -44,7 +44,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     // With all of the workspace, the dependencies have the features with which `cargo test` has compiled them.
     cargo(&["build", "--locked", "--workspace", "--bins", "--test", "tidy"])?;
     let manual = empty_folder(&folder.join("manual"))?;
-    run_program(&text(&target.join("debug/dkc-manual")), &[&text(&manual)], &[])?;
+    run_program(&text(&target.join("debug/dkc-manpages")), &[&text(&manual)], &[])?;
     if flags.only != Some(Archive::Tarball) {
         if profile == Profile::Release {
             // One at a time, so that no program gets the features of another.

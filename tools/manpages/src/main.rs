@@ -1,4 +1,4 @@
-//! `dkc-manual FOLDER`: generates the man pages and shell completions of all programs from their command line
+//! `dkc-manpages FOLDER`: generates the man pages and shell completions of all programs from their command line
 //! definitions.
 //!
 //! It is a separate program because it links all others; neither they nor `xtask` should depend on that.
@@ -18,7 +18,7 @@ use std::path::Path;
 
 fn main() -> Result<()> {
     let mut arguments = std::env::args_os().skip(1);
-    let (Some(folder), None) = (arguments.next(), arguments.next()) else { bail!("usage: dkc-manual FOLDER") };
+    let (Some(folder), None) = (arguments.next(), arguments.next()) else { bail!("usage: dkc-manpages FOLDER") };
     write(Path::new(&folder))
 }
 
