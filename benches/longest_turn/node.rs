@@ -64,11 +64,6 @@ pub(crate) struct Node {
     last_request: u64,
 }
 
-fn thread_cpu_nanos() -> u64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
-}
-
 impl Node {
     /// Starts a server with this many shards, and connects to it.
     pub(crate) fn start(shards: u32, counted: BTreeSet<usize>) -> Node {
@@ -195,13 +190,13 @@ impl Node {
         assert!(self.turn_number < TURNS_MAX, "the load {:?} does not end", self.load);
 
         let mut outbox = Outbox::new(FormatLevel::NEWEST);
-        let began = thread_cpu_nanos();
+        let began = self.thread_cpu_nanos();
         if self.counted.contains(&self.turn_number) {
             callgrind::profile(&self.turn_number.to_string(), || self.run_engine(frames, &mut outbox));
         } else {
             self.run_engine(frames, &mut outbox);
         }
-        let cpu_nanos = thread_cpu_nanos() - began;
+        let cpu_nanos = self.thread_cpu_nanos() - began;
 
         let budget = self.core.store.budget();
         assert!(budget.is_kept(), "{budget:?}");
@@ -211,6 +206,12 @@ impl Node {
         }
         self.perform(outbox.output);
         outbox.frames.iter().filter(|(frame, _)| frame.answers).map(|(_, bytes)| successful_reply(bytes)).collect()
+    }
+
+    /// 0 in a run that callgrind counts. Under valgrind, rustix crashes when it looks for the kernel's clock.
+    fn thread_cpu_nanos(&self) -> u64 {
+        let time = self.counted.is_empty().then(|| clock_gettime(ClockId::ThreadCPUTime));
+        time.map_or(0, |time| time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
     }
 
     /// The steps of `dkc::turn`.

@@ -144,7 +144,7 @@ impl Trending {
 
         // Each key is in one range, so its result is final. Only the highest results can become members.
         let (range, last_key) = next_range(&mut pending.merges[0].sources, &self.keys, step_members);
-        self.work += range.work();
+        self.work += range.members_added;
         let (mut risen, floor) = range.finish(table, pending.lowest, |key| pending.old_count(key));
         let merge = &mut pending.merges[0];
         risen.append(&mut merge.highest);
