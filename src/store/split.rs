@@ -189,8 +189,11 @@ impl Store {
         // The split divides table 0 at once, and would finish its merge in the same step.
         let counters = replica.machine.counting().and_then(|shard| shard.counters_of(PartScope::DEFAULT));
         let is_merging = counters.is_some_and(Counters::is_merging_trends);
+        // Requests wait until a child has its tables. Several divisions at once would lengthen that wait for each.
+        let is_dividing = |other: &Replica| other.machine.counting().is_some_and(|shard| shard.tables.is_dividing());
         is_allowed
             && !is_merging
+            && !self.replicas.iter().any(is_dividing)
             && replica.split_attempts.next_at <= self.now
             && !(self.shutdown.is_some() || self.is_disk_full() || self.is_read_only())
             && (!replica.knows_mismatch() || mutant!("split-despite-a-mismatch"))
