@@ -97,11 +97,13 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
         });
     });
 
+    expiry(node, keys);
     node.measure("delete", |node| {
         let deleted: usize = (1..=shards).map(|shard| delete_prefix(node, ShardId(shard))).sum();
-        assert_eq!(deleted, new.end, "all keys are deleted");
+        assert_eq!(deleted, new.len(), "the keys without a deadline were left");
     });
-    expiry(node, keys);
+    let reply = node.ask(|encoder, frame, id| encoder.top_k(frame, id, 1, Linearizable));
+    assert!(matches!(reply, Reply::TopK(top) if top.counts.is_empty()), "all keys are deleted");
 }
 
 /// Reads the largest TopK. The first read may need a table scan. A changed count keeps the next one from its cache.
@@ -133,7 +135,7 @@ fn delete_prefix(node: &mut Node, shard: ShardId) -> usize {
     }
 }
 
-/// Sets keys with a common deadline, and lets them expire.
+/// Gives existing keys a common deadline, and lets them expire.
 fn expiry(node: &mut Node, keys: usize) {
     let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::At(Node::wall_time(HOUR_SECONDS)));
     node.measure("set-deadlines", |node| {
@@ -143,6 +145,7 @@ fn expiry(node: &mut Node, keys: usize) {
             encoder.operate(frame, id, &operations, OperateOptions::default());
         });
     });
+    assert_eq!(node.core.store.expiring_keys(), keys as u64);
     node.measure("expiry", |node| {
         node.sleep_until(HOUR_SECONDS);
         node.run_until(|node| node.core.store.expiring_keys() == 0);

@@ -297,6 +297,10 @@ impl Trending {
     pub(super) fn created(&mut self, table: &Table, hash: KeyHash, key: &[u8], count: i64) {
         if self.reader.is_set() {
             self.save_for_read(table, table.member_hashes(hash, key), key, None);
+            // A dropped read is noticed only now. Replicas without that read would not get here.
+            if !self.concerns(0, count) && !mutant!("dropped-reads-change-trends") {
+                return;
+            }
         }
         self.changed(table, hash, key, 0, count);
     }

@@ -4,6 +4,7 @@ use super::Mutant;
 
 /// Bugs in the work budget, and in what depends on a pause in applying. Each is named in the test that finds it.
 pub const BUDGET: &[Mutant] = &[
+    Mutant { name: "dropped-reads-change-trends", what: "a replica with a dropped read of trends notes other keys" },
     Mutant { name: "steps-ignore-the-budget", what: "jobs go on although the budget of the turn is spent" },
     Mutant {
         name: "splits-before-applying",

@@ -33,6 +33,9 @@ use crate::types::namespace::PartScope;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::ScanRequest;
 
+/// The search for an older read passes this many queued reads in one unit of work.
+const QUEUED_READS_PER_UNIT: usize = 16;
+
 /// A top-k read, a scan or a call of one shard. It waits for `Input::RunLongReads`.
 struct LongRead {
     shard: ShardId,
@@ -43,6 +46,8 @@ struct LongRead {
     time: Option<UnixMillis>,
     /// Set between the steps of a read of trending keys.
     trends: Option<TrendProgress>,
+    /// How often it has had its turn.
+    steps: u64,
 }
 
 #[derive(Clone)]
@@ -129,13 +134,15 @@ impl Reads {
 }
 
 impl Store {
-    /// Handles a read.
+    /// Answers a read, or asks its group to confirm it first.
     pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody) {
         let replica = &mut self.replicas[position];
         if replica.checks.is_quarantined && !mutant!("quarantined-replicas-are-read") {
             return self.output.replies.push(PartReply { ticket, shard: replica.shard, body: replica.redirect(body) });
         }
-        // All further pieces of a scan show the state at the first one's index.
+
+        // A local read needs no confirmation, unless the state is not consistent yet. All further pieces of a scan show
+        // the state at the first piece's index.
         let is_local = body.is_local() || matches!(body.unscoped(), PartBody::Scan(scan) if scan.piece > 0);
         let is_readable = replica.is_readable() || mutant!("unfinished-states-are-read");
         if (is_local || mutant!("every-read-is-local")) && is_readable {
@@ -146,9 +153,13 @@ impl Store {
             }
             return self.read_state(position, ticket, body, ReadConsistency::Local, None);
         }
+
+        // A sole voter that has applied its log needs nobody's confirmation.
         if replica.group.read_index().is_some() {
             return self.read_state(position, ticket, body, ReadConsistency::Linearizable, None);
         }
+
+        // ReadIndex: the read waits until the leader has confirmed its commit index, and that index is applied here.
         self.reads.last.0 += 1;
         let token = self.reads.last;
         match replica.group.read(token) {
@@ -227,7 +238,7 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
         };
-        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time, trends: None });
+        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time, trends: None, steps: 0 });
     }
 
     /// Returns a read, with its time, if no due key keeps the present state from serving it.
@@ -347,6 +358,9 @@ impl Store {
                 }
                 (answer, 0)
             }
+            LongReadKind::TopRecent { .. } if read.awaits_older_trend_read(&self.reads.long) => {
+                (None, self.reads.long.len() / QUEUED_READS_PER_UNIT)
+            }
             LongReadKind::TopRecent { k, from, reading } => {
                 let until = self.clock.at(self.now, &self.cluster).entry_time();
                 let age_micros = replica.age_micros(self.now, reading);
@@ -367,9 +381,20 @@ impl Store {
                 self.reply_without_due_keys(position, read, body);
             }
             Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
-            None => self.reads.long.push_back(read),
+            None => self.reads.long.push_back(LongRead { steps: read.steps + 1, ..read }),
         }
         work + self.replicas[position].machine.take_work()
+    }
+}
+
+impl LongRead {
+    /// A table has one read of trending keys at a time. The read that has waited longest is the next, so none starves.
+    fn awaits_older_trend_read(&self, queued: &VecDeque<LongRead>) -> bool {
+        let is_older = |other: &LongRead| {
+            let is_of_same_table = other.shard == self.shard && other.scope == self.scope;
+            is_of_same_table && matches!(other.what, LongReadKind::TopRecent { .. }) && other.steps > self.steps
+        };
+        self.trends.is_none() && queued.iter().any(is_older)
     }
 }
 

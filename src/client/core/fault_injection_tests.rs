@@ -480,8 +480,8 @@ impl World {
             use crate::sessions::window::RequestOutcome as Fate;
             let part = ResolvedPart { shard: ShardId(number as u32 + 1), ..ResolvedPart::default() };
             parts.push(match shard.windows.fate(session, stamp.sequence) {
-                Fate::Applied { increments, overflowed, .. } => {
-                    ResolvedPart { resolution: Resolution::Applied, increments, overflowed, ..part }
+                Fate::Applied { increments, refused, .. } => {
+                    ResolvedPart { resolution: Resolution::Applied, increments, overflowed: refused, ..part }
                 }
                 Fate::Fenced(_) => ResolvedPart { resolution: Resolution::Fenced, ..part },
                 Fate::Forgotten => ResolvedPart { resolution: Resolution::Forgotten, ..part },

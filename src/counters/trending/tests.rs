@@ -467,6 +467,24 @@ fn a_read_in_steps_shows_the_moment_at_which_it_began() {
 }
 
 #[test]
+fn dropped_reads_leave_the_trends_as_in_a_replica_without_reads() {
+    let test = || {
+        for seed in 0..200 {
+            let [mut read, mut unread] = [seed; 2].map(World::new);
+            for _ in 0..100 {
+                let window = UnixSeconds(read.second / 60 * 60)..=UnixSeconds(u64::MAX);
+                drop(read.counters.begin_trend_read(1, &window));
+                read.entry();
+                unread.entry();
+                assert_eq!(read.counters.top_recent(40, window.clone()), unread.counters.top_recent(40, window));
+            }
+        }
+    };
+    test();
+    mutant::assert_caught("dropped-reads-change-trends", test);
+}
+
+#[test]
 fn a_read_ends_when_it_is_dropped_or_its_trends_are_reset() {
     let mut world = World::new(1);
     world.entry();

@@ -1,23 +1,24 @@
 //! TopK over all shards: merges the highest counts of each.
 //!
 //! Every key lives in one shard, so no counts are added up: the answer is the first `k` of all lists together. With a
-//! hundred shards, each has about a hundredth of the answer. So there are two rounds:
+//! hundred shards, each has about a hundredth of the answer. So there are two passes, both within one
+//! round of `rounds`:
 //!
 //! 1. Each shard is asked for its even share and a margin.
 //! 2. A shard whose list ends above the last count of the answer may have more, and is asked for `k`.
 //!
-//! A list of the second round replaces the first list of its shard, with the index at which it was read: older counts
-//! may be outdated. If counts have fallen between the rounds, the last count of the answer is lower than before, and
+//! A list of the second pass replaces the first list of its shard, with the index at which it was read: older counts
+//! may be outdated. If counts have fallen between the passes, the last count of the answer is lower than before, and
 //! other shards may have to be asked again; each at most once.
 //!
-//! Lists of the second round do not change any more, so only the first `k` of them together can be in the answer. The
+//! Lists of the second pass do not change any more, so only the first `k` of them together can be in the answer. The
 //! rest is dropped as the lists arrive. Otherwise a client that made one shard after another hold the highest counts
 //! could make the gateway store `k` keys of each.
 //!
-//! If a shard is split between the rounds, its first list is dropped, and each child is asked for `k`.
+//! If a shard is split between the passes, its first list is dropped, and each child is asked for `k`.
 //!
 //! **Due keys.** If the request needs no exact totals, its parts have a *floor*, and shards leave out due keys below
-//! it. The first round has the highest floor, so no shard waits. A shard whose due keys reach the last count of the
+//! it. The first pass has the highest floor, so no shard waits. A shard whose due keys reach the last count of the
 //! answer is asked again, with that count as the floor. If the answer then ends lower, and its due keys reach that too,
 //! all shards are asked once more, with the lowest floor.
 
@@ -80,12 +81,12 @@ fn rise_max_from(window: &TopWindow, least: &[i64], position: usize) -> u64 {
 /// The lists that have arrived for one TopK.
 pub(super) struct TopKMerge {
     k: usize,
-    /// How many keys each shard is asked for in the first round.
+    /// How many keys each shard is asked for in the first pass.
     asked: usize,
     /// Each list, and whether the shard was asked for all `k`.
     lists: Vec<(ShardTop, bool)>,
-    /// Whether the second round has begun.
-    in_second_round: bool,
+    /// Whether the second pass has begun.
+    in_second_pass: bool,
     /// The floor of the next parts.
     floor: i64,
     /// Whether all shards are read again, with the lowest floor.
@@ -115,14 +116,14 @@ impl TopKMerge {
             k,
             asked,
             lists: Vec::with_capacity(shards),
-            in_second_round: false,
+            in_second_pass: false,
             floor: i64::MAX,
             has_restarted: false,
             age_micros: 0,
         }
     }
 
-    /// How many keys to ask each shard for in the first round.
+    /// How many keys to ask each shard for in the first pass.
     pub(super) fn asked(&self) -> usize {
         self.asked
     }
@@ -132,10 +133,10 @@ impl TopKMerge {
         self.floor
     }
 
-    /// Adds a shard's list. In the second round it replaces the shard's first list.
+    /// Adds a shard's list. In the second pass it replaces the shard's first list.
     pub(super) fn take(&mut self, list: ShardTop, age_micros: u64) {
         self.age_micros = self.age_micros.max(age_micros);
-        if !self.in_second_round {
+        if !self.in_second_pass {
             let is_whole = self.asked == self.k && list.highest_due.is_none();
             return self.lists.push((list, is_whole));
         }
@@ -207,7 +208,7 @@ impl TopKMerge {
             self.has_restarted = true;
         }
         self.floor = if self.has_restarted { i64::MIN } else { last_count };
-        self.in_second_round = true;
+        self.in_second_pass = true;
         Some(shard)
     }
 

@@ -409,20 +409,21 @@ impl Tables {
 
     /// Bytes in use.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.bytes);
+        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.left.bytes);
         self.default.memory_bytes() + self.others_sizes.bytes + undivided_bytes + self.dropped.memory_bytes()
     }
 
     /// How many more bytes the tables would use without compression.
     pub(crate) fn saved_bytes(&self) -> u64 {
-        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.saved_bytes);
+        let undivided_bytes = self.division.as_ref().map_or(0, |division| division.left.saved_bytes);
         self.default.counters.saved_bytes() + self.others_sizes.saved_bytes + undivided_bytes
     }
 
-    /// The size of all tables together. Takes constant time.
+    /// The size of all tables together. Takes constant time. During a division it is an estimate.
     pub(crate) fn sizes(&self) -> Sizes {
         let mut sizes = self.others_sizes;
         sizes.replace(Sizes::default(), Sizes::of(&self.default.counters, &self.default.ids));
+        sizes.replace(Sizes::default(), self.division.as_ref().map_or_else(Sizes::default, |division| division.left));
         sizes
     }
 

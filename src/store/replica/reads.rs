@@ -39,13 +39,13 @@ impl Replica {
         shard.get((routing_seed, self.first_hash..=self.last_hash), scope, keys, (self.group.applied(), age_micros))
     }
 
-    /// The highest counts. `None` if the read has to be tried again.
+    /// The highest counts. `None` if the read continues in a later step.
     pub(crate) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartResult> {
         let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
         shard.top(scope, k, (self.group.applied(), age_micros))
     }
 
-    /// The trending keys of a window that ends now. `None` if the read has to be tried again, with the same `progress`.
+    /// The trending keys of a window that ends now. `None` if the read continues later, with the same `progress`.
     pub(crate) fn top_recent(
         &mut self,
         scope: PartScope,

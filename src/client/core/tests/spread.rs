@@ -84,7 +84,7 @@ impl Served {
 
     /// A key of a store. The client must have the map.
     fn key_of(&self, store: usize) -> u32 {
-        (0..).find(|key| self.owner(key) == store).expect("every store has keys")
+        (0..).find(|key| self.owner(*key) == store).expect("every store has keys")
     }
 }
 

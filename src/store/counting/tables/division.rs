@@ -24,9 +24,8 @@ pub(super) struct Division {
     parent: Rc<RefCell<Parent>>,
     /// 0 for the lower child, 1 for the upper one.
     side: usize,
-    /// An estimate of the child's share of what is left, so that the memory of the store stays accounted for.
-    pub(super) bytes: u64,
-    pub(super) saved_bytes: u64,
+    /// An estimate of the child's share of what is left, so that the store's memory and keys stay accounted for.
+    pub(super) left: Sizes,
 }
 
 struct Parent {
@@ -95,10 +94,9 @@ impl Tables {
         let has_others = !self.others.is_empty();
         let parent = Parent { undivided: self.others, children: children.clone(), halves: Default::default() };
         let parent = Rc::new(RefCell::new(parent));
-        let Sizes { bytes, saved_bytes, .. } = self.others_sizes;
+        let left = self.others_sizes.zip(Sizes::default(), |all, _| all / 2);
         let child = |side: usize, list, default| {
-            let division =
-                Division { parent: Rc::clone(&parent), side, bytes: bytes / 2, saved_bytes: saved_bytes / 2 };
+            let division = Division { parent: Rc::clone(&parent), side, left };
             let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(DEFAULT_TABLE, default)]));
             Tables { division: has_others.then_some(division), ..tables }
         };
@@ -125,8 +123,7 @@ impl Tables {
         drop(parent);
 
         if let Some((key, table)) = half {
-            division.bytes = division.bytes.saturating_sub(table.sizes.bytes);
-            division.saved_bytes = division.saved_bytes.saturating_sub(table.sizes.saved_bytes);
+            division.left = division.left.zip(table.sizes, u64::saturating_sub);
             self.new_ids = EarliestDeadline::default();
             self.insert(key, table);
         }

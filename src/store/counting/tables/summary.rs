@@ -33,6 +33,18 @@ impl Sizes {
         }
     }
 
+    /// Combines each size with the same size of `other`.
+    pub(super) fn zip(self, other: Sizes, combine: impl Fn(u64, u64) -> u64) -> Sizes {
+        Sizes {
+            bytes: combine(self.bytes, other.bytes),
+            saved_bytes: combine(self.saved_bytes, other.saved_bytes),
+            keys: combine(self.keys, other.keys),
+            deadlines: combine(self.deadlines, other.deadlines),
+            ids: combine(self.ids, other.ids),
+            id_bytes: combine(self.id_bytes, other.id_bytes),
+        }
+    }
+
     /// Replaces one term of a sum.
     pub(super) fn replace(&mut self, old: Sizes, new: Sizes) {
         self.bytes = self.bytes - old.bytes + new.bytes;
