@@ -15,6 +15,9 @@ use crate::types::update::Update;
 use crate::wire::client::{Encoder, Hello, OperateOptions, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
 use crate::wire::frame::{Frame, FrameKind};
 
+/// A client has at most this many requests under way.
+const WAITING_MAX: usize = 8;
+
 pub(super) struct RawClient {
     pub(super) connection: ConnectionId,
     pub(super) store: usize,
@@ -23,12 +26,21 @@ pub(super) struct RawClient {
     pub(super) waiting: Vec<(u64, usize)>,
     /// The piece of a scan that it requests next, and of which counters.
     pub(super) scan: Option<(ScanRequest, CountersAsked)>,
+    /// Its last linearizable TopK: the id of the request, the counters, and `k`.
+    last_top: Option<(u64, CountersAsked, u32)>,
 }
 
 impl RawClient {
     /// A client that is not connected to its store yet.
     pub(super) fn new(store: usize) -> RawClient {
-        RawClient { connection: ConnectionId(0), store, next_request: 0, waiting: Vec::new(), scan: None }
+        RawClient {
+            connection: ConnectionId(0),
+            store,
+            next_request: 0,
+            waiting: Vec::new(),
+            scan: None,
+            last_top: None,
+        }
     }
 
     /// After an answer, the scan continues with the next piece. A scan that the server has lost is over.
@@ -52,7 +64,7 @@ impl RawClient {
 impl World {
     pub(super) fn raw_client_asks(&mut self) {
         let client = self.prng.below(self.raw_clients.len() as u64) as usize;
-        if self.is_healed || self.raw_clients[client].waiting.len() >= 8 {
+        if self.is_healed || self.raw_clients[client].waiting.len() >= WAITING_MAX {
             return;
         }
         let (mut counters, ask) = match self.prng.below(24) {
@@ -71,7 +83,23 @@ impl World {
         if lacks_time {
             (counters.period, counters.scope.at) = (None, None);
         }
+        if let ClientRequest::TopK { k, local: false } = ask {
+            let raw_client = &mut self.raw_clients[client];
+            raw_client.last_top = Some((raw_client.next_request + 1, counters, k));
+        }
         self.ask(client, counters, ask);
+    }
+
+    /// A write was acknowledged. Clients that still wait for a TopK ask it again, and have to see the write. A round that
+    /// the stores of a node share is running then, and may have read the write's shard already (rule T5).
+    fn repeat_waiting_tops(&mut self) {
+        for client in 0..self.raw_clients.len() {
+            let RawClient { waiting, last_top, .. } = &self.raw_clients[client];
+            let is_waiting = |(id, ..): &(u64, CountersAsked, u32)| waiting.iter().any(|(waiting, _)| waiting == id);
+            if let Some((_, counters, k)) = last_top.filter(is_waiting).filter(|_| waiting.len() < WAITING_MAX) {
+                self.ask(client, counters, ClientRequest::TopK { k, local: false });
+            }
+        }
     }
 
     /// The next piece of the client's scan. Sometimes the piece before it, or the first piece of another scan.
@@ -194,7 +222,12 @@ impl World {
             self.report.overflows += reply.outcomes.iter().filter(|&&outcome| outcome == overflow).count() as u64;
         }
         self.note_namespaces(op, &reply);
-        self.model.answer(op, reply)
+        let is_write = matches!(reply, Reply::Increment(_));
+        self.model.answer(op, reply)?;
+        if is_write && self.stores > 1 && !self.is_healed {
+            self.repeat_waiting_tops();
+        }
+        Ok(())
     }
 
     /// Clients whose server has crashed connect again, perhaps to another one. The outcomes that they wait for stay
