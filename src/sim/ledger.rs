@@ -11,7 +11,9 @@ use std::sync::Arc;
 
 use super::lineage::is_split_entry;
 use crate::cluster::FoundingMap;
+use crate::raft::Group;
 use crate::raft::configuration::Configuration;
+use crate::store::Store;
 use crate::types::ids::{EntryId, Index, ShardId};
 use crate::wal::{GroupState, Record};
 
@@ -22,11 +24,13 @@ pub(super) struct Ledger {
     logs: BTreeMap<ShardId, Vec<Record>>,
     /// The last entry of each shard that was split.
     splits: BTreeMap<ShardId, EntryId>,
+    /// The highest commit index of each shard that a replica knew when it crashed.
+    commits_at_crashes: BTreeMap<ShardId, Index>,
 }
 
 impl Ledger {
     pub(super) fn new(map: Arc<FoundingMap>) -> Ledger {
-        Ledger { map, logs: BTreeMap::new(), splits: BTreeMap::new() }
+        Ledger { map, logs: BTreeMap::new(), splits: BTreeMap::new(), commits_at_crashes: BTreeMap::new() }
     }
 
     /// Adds the records of a log. Entries that are known already must be the same. Entries behind a split entry are left
@@ -57,6 +61,35 @@ impl Ledger {
                 }
                 Some(Record::Entry { term: before, payload: known, .. }) if (before, known) == (term, payload) => {}
                 Some(_) => return Err(format!("shard {shard}: entry {index} is another one than before")),
+            }
+        }
+        Ok(())
+    }
+
+    /// A store crashes. Applying may have paused, so it may know of committed entries that no replica has applied.
+    pub(super) fn note_commits(&mut self, store: &Store) {
+        for (shard, group) in groups(store) {
+            let known = self.commits_at_crashes.entry(shard).or_default();
+            *known = group.commit().max(*known);
+        }
+    }
+
+    /// A store of a cluster has started with these records. Adds the entries that it is the first to apply, if they were
+    /// committed before a crash.
+    pub(super) fn add_replayed(&mut self, store: &Store, records: &[Record]) -> Result<(), String> {
+        // The replay may have ended with a split, so the ancestors of a shard count too. Parents have lower numbers.
+        let mut applied = BTreeMap::new();
+        for (shard, group) in groups(store) {
+            applied.extend(self.map.ancestors_of(shard).chain([shard]).map(|shard| (shard, group.applied())));
+        }
+
+        for (shard, applied) in applied {
+            let first = self.entries(shard).len() as u64 + 1;
+            let last = applied.min(self.commits_at_crashes.get(&shard).copied().unwrap_or_default());
+            for wanted in (first..=last.0).map(Index) {
+                // A later record replaces an entry that was not committed.
+                let is_wanted = |record: &&Record| matches!(record, Record::Entry { shard: of, index, .. } if *of == shard && *index == wanted);
+                self.add(records.iter().rfind(is_wanted).map_or(&[], std::slice::from_ref))?;
             }
         }
         Ok(())
@@ -111,4 +144,8 @@ impl Ledger {
         let logs = self.logs.iter().flat_map(|(shard, log)| log.iter().filter(|record| record.shard() == *shard));
         logs.cloned().collect()
     }
+}
+
+fn groups(store: &Store) -> impl Iterator<Item = (ShardId, &Group)> {
+    store.status().shards.into_iter().filter_map(|status| Some((status.shard, store.group(status.shard)?)))
 }

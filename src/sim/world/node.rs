@@ -516,6 +516,7 @@ impl World {
             self.check_applied(node * self.stores + store)?;
         }
         if let Some(mut process) = self.nodes[node].process.take() {
+            process.stores.iter().for_each(|core| self.ledger.note_commits(&core.store));
             let unfinished = |core: &&SimCore| core.store.status().checkpoints.running.is_some();
             self.report.checkpoints_unfinished += process.stores.iter().filter(unfinished).count() as u64;
             // What had left the process may still arrive.
@@ -709,6 +710,9 @@ impl World {
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;
+            if !is_alone {
+                self.ledger.add_replayed(&store, &records[before..])?;
+            }
             self.report.restored(&found);
             self.report.starts_with_parents += u64::from(store.retained_parents().next().is_some());
             let recovered = found.log;
@@ -738,8 +742,8 @@ impl World {
         if is_alone {
             self.ledger.add(&records)?;
             self.ledger.check_ends(&ends)?;
-            self.splits.note(self.ledger.splits());
         }
+        self.splits.note(self.ledger.splits());
         self.model.check(&self.config.founding_map, &self.ledger.records())?;
         for core in &stores {
             self.check_state(&core.store)?;
