@@ -28,6 +28,12 @@ fn a_shard_may_split_after_a_move_has_removed_its_quarantined_replica() {
     run_seeds([18_117]);
 }
 
+/// Applying has paused, and the replay after a crash is the first to apply an entry.
+#[test]
+fn a_restart_may_apply_entries_that_no_replica_has_applied() {
+    run_seeds([586]);
+}
+
 fn run_seeds(seeds: impl IntoIterator<Item = u64>) {
     for seed in seeds {
         let report = || run(seed).unwrap_or_else(|violation| panic!("{violation}"));
