@@ -254,6 +254,9 @@ impl Store {
                 replica.group.tick(self.now, conditions, &mut self.effects);
             }
             if replica.needs_maintenance() && replica.maintenance_at <= self.now {
+                if replica.maintenance_at.plus(self.latencies.timing().election_micros) < self.now {
+                    self.health.links.note_resume(self.now);
+                }
                 // All idle groups of a store use the same tick, which is also that of their heartbeats.
                 replica.maintenance_at = match replica.group.is_idle() {
                     true => self.now.next_tick(MAINTENANCE_MICROS),

@@ -47,6 +47,8 @@ struct Peer {
 pub(crate) struct LinkHealth {
     timeouts: BTreeMap<NodeId, Timeouts>,
     peers: BTreeMap<StoreLocation, Peer>,
+    /// When the latest pause of this store ended.
+    resumed_at: Micros,
 }
 
 impl LinkHealth {
@@ -69,6 +71,11 @@ impl LinkHealth {
 
     /// A leader has had no reply from a follower for `micros`, while its quorum has replied.
     pub(crate) fn note_silence(&mut self, now: Micros, at: StoreLocation, micros: u64) {
+        // A reply that was in flight when a pause began renews the quorum, before the other followers can reply.
+        if now < self.resumed_at.plus(micros) {
+            return;
+        }
+
         // If other replicas of that store reply, the follower has only ended, or not begun.
         let Some(peer) = self.peers.get_mut(&at).filter(|peer| peer.heard_at.plus(micros) < now) else { return };
         // One burst of load may cause several silences.
@@ -83,6 +90,11 @@ impl LinkHealth {
             peer.outages.clear();
             peer.flaps_until = now.plus(FLAP_MICROS);
         }
+    }
+
+    /// This store runs again after a pause, which is no silence of its peers.
+    pub(crate) fn note_resume(&mut self, now: Micros) {
+        self.resumed_at = now;
     }
 
     /// A node's process has ended. Restarts are no flapping: their failover needs no timeout.
@@ -168,6 +180,21 @@ mod tests {
             !links.flapping(now).is_empty()
         });
         assert_eq!(flaps_after, Some(12));
+    }
+
+    #[test]
+    fn a_pause_of_this_store_is_no_outage_of_its_peer() {
+        let flaps_if_silent_for = |micros| {
+            let mut links = LinkHealth::default();
+            for now in [10, 20, 30].map(|seconds| Micros(seconds * SECOND)) {
+                links.note_heartbeats(now, node_at(2));
+                links.note_resume(now.plus(2 * SECOND));
+                links.note_silence(now.plus(2 * SECOND + micros), node_at(2), SECOND);
+            }
+            !links.flapping(Micros(40 * SECOND)).is_empty()
+        };
+        assert!(!flaps_if_silent_for(SECOND / 2));
+        assert!(flaps_if_silent_for(SECOND), "the peer stays silent after the pause");
     }
 
     #[test]
