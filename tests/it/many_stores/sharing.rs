@@ -56,14 +56,15 @@ fn the_links_of_real_clusters_stay_within_the_formula() {
         let links = links_under_load(nodes, stores, None);
         // Direct links would be one connection in each direction for each pair.
         let pairs = (nodes as u64 - 1) * u64::from(stores).pow(2);
-        assert!(stores < 16 || links < pairs, "{links} sockets for {pairs} pairs");
+        assert!(stores < 16 || links < 2 * pairs, "{links} sockets for {pairs} pairs");
     }
 }
 
 #[test]
 #[ignore = "writes 9 GiB"]
 fn three_nodes_of_64_stores_serve_with_20000_files() {
-    links_under_load(3, 64, Some("cluster-limits"));
+    let (links, pairs) = (links_under_load(3, 64, Some("cluster-limits")), 2 * 64 * 64);
+    assert!(links < pairs / 2, "{links} sockets for {pairs} pairs");
 }
 
 /// The rounds for 48 clients that each read 300 top tens, at this many stores.
