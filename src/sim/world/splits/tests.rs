@@ -13,17 +13,24 @@ const WAIT_STEPS_MAX: u64 = 12 * 3;
 /// Requests in flight for each client.
 const REQUESTS_IN_FLIGHT: usize = 2;
 const STEPS_MAX: u64 = 20_000;
+/// The further turns of all stores within one step.
+const TURNS_MAX: usize = 16;
 
 impl World {
     /// Completes the disk operations and delivers the messages that were under way, and runs each store once.
     fn step_with_clients(&mut self) -> Result<(), String> {
         (0..8).try_for_each(|_| self.deliver_to_sockets())?;
         self.timed_step(STEP_MICROS)?;
-        // Within a node, events take no time.
-        while let Some(site) =
-            (0..self.sites()).find(|site| self.core(*site).is_some_and(|core| !core.inbox.is_empty()))
-        {
-            self.turn_with(site, usize::MAX, 0)?;
+        // Within a node, events take no time. A store with work left runs its next turn at once, as a server does.
+        for _ in 0..TURNS_MAX {
+            while let Some(site) =
+                (0..self.sites()).find(|site| self.core(*site).is_some_and(|core| !core.inbox.is_empty()))
+            {
+                self.turn_with(site, usize::MAX, 0)?;
+            }
+            if let Some(site) = (0..self.sites()).find(|site| self.is_awake(*site)) {
+                self.turn_with(site, usize::MAX, 1)?;
+            }
         }
         self.applications_tick()
     }
