@@ -45,9 +45,9 @@ impl Cores {
 
     /// For each store, the CPUs to pin it to.
     ///
-    /// With fewer stores than cores there are none, and the kernel places the threads: other nodes on this machine would
-    /// choose the same cores. With fewer stores than CPUs, a store gets a whole core, so the kernel can use the core's idle
-    /// CPU for interrupts and helper threads.
+    /// With fewer stores than physical cores, no store is pinned, because other nodes on this machine would choose the
+    /// same cores. With fewer stores than logical CPUs, each store is pinned to a whole physical core. The kernel can then
+    /// use the core's idle hyperthread for interrupts and helper threads.
     #[must_use]
     pub fn of_stores(&self, stores: usize) -> Vec<Vec<usize>> {
         let cpus: Vec<Vec<usize>> = self.0.iter().flatten().map(|&cpu| vec![cpu]).collect();

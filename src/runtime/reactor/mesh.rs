@@ -81,8 +81,8 @@ impl Mesh {
         }
     }
 
-    /// Deals out connections: the store that should have the next one, or `None` if that is this one. Clients that route
-    /// choose their store themselves, but Redis clients know only one port.
+    /// Assigns connections to stores round-robin. Returns the store for the next connection, or `None` if the calling
+    /// store keeps it. Native clients choose their store themselves, but Redis clients know only one port.
     pub fn next_store(&mut self) -> Option<StoreId> {
         self.dealt = (self.dealt + 1) % self.mailboxes.len();
         Some(StoreId(self.dealt as u16)).filter(|store| *store != self.here)

@@ -110,7 +110,7 @@ impl Tables {
         self.division.is_some()
     }
 
-    /// Does one step of the division. Returns false if there is none.
+    /// Runs one step of dividing the parent's tables after a shard split. Returns false if no division is in progress.
     #[cold]
     pub(crate) fn run_division_step(&mut self) -> bool {
         let Some(division) = &mut self.division else { return false };
