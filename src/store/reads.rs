@@ -6,10 +6,11 @@
 //!            └──► its group confirms a read index, and the replica applies it ─► state
 //! ```
 //!
+//! A read enters at `Store::read`, returns from its group at `read_confirmed`, and is served by `read_state`.
 //! In a shard with deadlines, a linearizable read may also wait for a sweep (`counting/expiry/mod.rs`).
 //!
 //! Long reads (top-k, scans and calls) are queued before they get to the state, and take turns within the budget
-//! (`budget.rs`). Each gets one step in a turn at most.
+//! (`budget.rs`). `run_long_reads` gives each at most one step in a turn.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -41,12 +42,12 @@ struct LongRead {
     shard: ShardId,
     scope: PartScope,
     ticket: Ticket,
-    what: LongReadKind,
-    /// The time that it has noted, in a shard with deadlines.
+    kind: LongReadKind,
+    /// The time at which the read must show no due key. Only set in a shard with deadlines.
     time: Option<UnixMillis>,
     /// Set between the steps of a read of trending keys.
     trends: Option<TrendProgress>,
-    /// How often it has had its turn.
+    /// How many steps the read has had.
     steps: u64,
 }
 
@@ -63,7 +64,7 @@ enum LongReadKind {
 pub(super) struct Reads {
     /// Linearizable reads that wait until their group confirms them. Each group limits its own.
     waiting: BTreeMap<ReadToken, (ShardId, Ticket, PartBody)>,
-    last: ReadToken,
+    last_token: ReadToken,
     /// Reads that may cost as much as a thousand increments, in the order they came. Gateways limit how many there are.
     long: VecDeque<LongRead>,
     /// Shards with a scan under way.
@@ -93,15 +94,15 @@ impl Reads {
         self.scanning.extend(is_scanning.then_some(shard));
     }
 
-    /// Takes out the reads of a shard, whose scans have ended.
-    fn take_of(&mut self, shard: ShardId) -> Vec<(Ticket, PartBody)> {
+    /// Takes out the waiting reads of a shard, and notes that the shard's scans have ended.
+    fn take_of_shard(&mut self, shard: ShardId) -> Vec<(Ticket, PartBody)> {
         self.set_scanning(shard, false);
         let waiting = self.waiting.extract_if(.., |_, (of, ..)| *of == shard);
         let mut taken: Vec<_> = waiting.map(|(_, (_, ticket, body))| (ticket, body)).collect();
         let long = std::mem::take(&mut self.long).into_iter();
         let (of_shard, others): (VecDeque<_>, VecDeque<_>) = long.partition(|read| read.shard == shard);
         self.long = others;
-        taken.extend(of_shard.into_iter().map(|read| (read.ticket, read.what.body().within(read.scope))));
+        taken.extend(of_shard.into_iter().map(|read| (read.ticket, read.kind.body().within(read.scope))));
         taken
     }
 
@@ -137,6 +138,8 @@ impl Store {
     /// Answers a read, or asks its group to confirm it first.
     pub(super) fn read(&mut self, position: usize, ticket: Ticket, body: PartBody) {
         let replica = &mut self.replicas[position];
+
+        // A quarantined replica may have wrong counts, so another replica has to answer.
         if replica.checks.is_quarantined && !mutant!("quarantined-replicas-are-read") {
             return self.output.replies.push(PartReply { ticket, shard: replica.shard, body: replica.redirect(body) });
         }
@@ -160,8 +163,8 @@ impl Store {
         }
 
         // ReadIndex: the read waits until the leader has confirmed its commit index, and that index is applied here.
-        self.reads.last.0 += 1;
-        let token = self.reads.last;
+        self.reads.last_token.0 += 1;
+        let token = self.reads.last_token;
         match replica.group.read(token) {
             Ok(()) => {
                 self.reads.waiting.insert(token, (replica.shard, ticket, body));
@@ -183,7 +186,8 @@ impl Store {
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let (scope, body) = body.scope_and_read();
-        // Long reads are checked when their turn has come.
+
+        // The namespace or the period may not be readable. `check_long_read` checks that for long reads.
         if matches!(body, PartBody::Get { .. })
             && let Some(obstacle) =
                 ReadObstacle::find(self.clock.at(self.now, &self.cluster), &replica.machine, scope, reading)
@@ -191,12 +195,16 @@ impl Store {
             let body = obstacle.reply(replica, body.within(scope));
             return self.output.replies.push(PartReply { ticket, shard, body });
         }
-        let what = match body {
+
+        // A Get and the lists of the meta shard are answered here. Long reads go on to the queue.
+        let kind = match body {
             PartBody::Get { .. } if replica.has_deadlines() => {
+                // A linearizable Get of a due key waits for a sweep. Then `resume_reads` brings the Get back here.
                 let read = ConfirmedRead::new(ticket, scope, body, time);
                 let read = if reading == ReadConsistency::Local { Some(read) } else { self.admit_read(position, read) };
-                let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
-                return self.output.replies.extend(read.and_then(|read| read.get(time, replica, reading)));
+                let clock = self.clock.at(self.now, &self.cluster);
+                let replica = &mut self.replicas[position];
+                return self.output.replies.extend(read.and_then(|read| read.get(clock, replica, reading)));
             }
             PartBody::Get { keys, .. } => {
                 let body =
@@ -218,7 +226,7 @@ impl Store {
             PartBody::TopRecent { k, from, .. } => LongReadKind::TopRecent { k, from, reading },
             PartBody::Scan(scan) => LongReadKind::Scan(scan),
             PartBody::Call(call) => LongReadKind::Call(call),
-            // These never get here: they are no reads of a replica.
+            // `Store::route_part` sends none of these parts here.
             PartBody::Increment { .. }
             | PartBody::Attach { .. }
             | PartBody::Resolve(_)
@@ -238,18 +246,26 @@ impl Store {
                 return self.output.replies.push(PartReply { ticket, shard, body });
             }
         };
-        self.reads.long.push_back(LongRead { shard, scope, ticket, what, time, trends: None, steps: 0 });
+
+        self.reads.long.push_back(LongRead { shard, scope, ticket, kind, time, trends: None, steps: 0 });
     }
 
-    /// Returns a read, with its time, if no due key keeps the present state from serving it.
+    /// Returns a read, with its time, if no due key is in its way. Otherwise the read waits for a sweep, or is
+    /// redirected or refused.
     pub(super) fn admit_read(&mut self, position: usize, read: ConfirmedRead) -> Option<ConfirmedRead> {
-        let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
+        let clock = self.clock.at(self.now, &self.cluster);
+        let replica = &mut self.replicas[position];
+
+        // A backup or an export must work while disks block sweeps, so it may then show due keys.
         let may_skip = read.is_copy() && replica.is_sweep_blocked(self.now, &self.wal, &self.disk_health);
+
+        // The sweeper keeps a read that has to wait. The replica's timer starts the sweep.
         let Some(shard) = replica.machine.counting() else { return Some(read) };
-        let Some((read, outcome)) = replica.sweeper.admit(time, &replica.group, shard, read, may_skip) else {
+        let Some((read, outcome)) = replica.sweeper.admit(clock, &replica.group, shard, read, may_skip) else {
             self.schedule.set_timer(self.now, replica);
             return None;
         };
+
         #[cfg(any(test, feature = "sim"))]
         {
             self.sweeps.was_skipped |= outcome == ReadOutcome::SkipsSweep;
@@ -291,7 +307,7 @@ impl Store {
         let replica = &self.replicas[position];
         let shard = replica.shard;
         let redirect = |(ticket, body)| PartReply { ticket, shard, body: replica.redirect(body) };
-        self.output.replies.extend(self.reads.take_of(shard).into_iter().map(redirect));
+        self.output.replies.extend(self.reads.take_of_shard(shard).into_iter().map(redirect));
     }
 
     /// Gives the waiting long reads a step each, as far as the budget allows.
@@ -304,7 +320,7 @@ impl Store {
             let Some(position) = self.position_of(read.shard) else { continue };
 
             // The check of a range read for due keys costs as much as the read.
-            let check_work = if matches!(read.what, LongReadKind::Call(_)) { self.config.page_keys_max } else { 0 };
+            let check_work = if matches!(read.kind, LongReadKind::Call(_)) { self.config.page_keys_max } else { 0 };
             let work =
                 self.check_long_read(position, read).map_or(check_work, |read| self.step_long_read(position, read));
             self.budget.charge(Job::LongReads, work);
@@ -318,17 +334,17 @@ impl Store {
 
         // A snapshot has replaced the state, and is not consistent yet.
         if !replica.is_readable() {
-            let body = replica.redirect(read.what.body().within(scope));
+            let body = replica.redirect(read.kind.body().within(scope));
             self.output.replies.push(PartReply { ticket, shard, body });
             return None;
         }
 
         // The namespace or the period is not here, or no longer.
         let clock = self.clock.at(self.now, &self.cluster);
-        let reading = read.what.consistency();
+        let reading = read.kind.consistency();
         if let Some(obstacle) = reading.and_then(|reading| ReadObstacle::find(clock, &replica.machine, scope, reading))
         {
-            let body = obstacle.reply(replica, read.what.body().within(scope));
+            let body = obstacle.reply(replica, read.kind.body().within(scope));
             self.output.replies.push(PartReply { ticket, shard, body });
             return None;
         }
@@ -336,7 +352,7 @@ impl Store {
         // A linearizable read shows no due key, so it may have to wait for a sweep.
         if replica.has_deadlines() && reading == Some(ReadConsistency::Linearizable) {
             let admitted =
-                self.admit_read(position, ConfirmedRead::new(ticket, scope, read.what.clone().body(), time))?;
+                self.admit_read(position, ConfirmedRead::new(ticket, scope, read.kind.clone().body(), time))?;
             return Some(LongRead { time: admitted.time, ..read });
         }
         Some(read)
@@ -349,7 +365,7 @@ impl Store {
         let replica = &mut self.replicas[position];
 
         // Reads of the highest and of trending keys count their own work. Other reads visit a page or a few.
-        let (body, work) = match read.what {
+        let (body, work) = match read.kind {
             LongReadKind::Top { k, reading, .. } => {
                 let answer = replica.top(scope, k, replica.age_micros(self.now, reading));
                 if let Some(counters) = replica.machine.counting_mut().and_then(|state| state.counters_of_mut(scope)) {
@@ -375,9 +391,11 @@ impl Store {
         };
         self.memory.update(&mut self.replicas[position]);
 
+        // A TopK with a floor learns only from its answer which due keys it waits for. An unfinished read goes to the
+        // back of the queue.
         match body {
-            Some(body) if matches!(read.what, LongReadKind::Top { floor: Some(_), .. }) => {
-                let read = ConfirmedRead::new(ticket, scope, read.what.body(), read.time);
+            Some(body) if matches!(read.kind, LongReadKind::Top { floor: Some(_), .. }) => {
+                let read = ConfirmedRead::new(ticket, scope, read.kind.body(), read.time);
                 self.reply_without_due_keys(position, read, body);
             }
             Some(body) => self.output.replies.push(PartReply { ticket, shard, body }),
@@ -392,14 +410,14 @@ impl LongRead {
     fn awaits_older_trend_read(&self, queued: &VecDeque<LongRead>) -> bool {
         let is_older = |other: &LongRead| {
             let is_of_same_table = other.shard == self.shard && other.scope == self.scope;
-            is_of_same_table && matches!(other.what, LongReadKind::TopRecent { .. }) && other.steps > self.steps
+            is_of_same_table && matches!(other.kind, LongReadKind::TopRecent { .. }) && other.steps > self.steps
         };
         self.trends.is_none() && queued.iter().any(is_older)
     }
 }
 
 impl LongReadKind {
-    /// How it reads the present state. `None` for a later piece of a scan, which shows an earlier one.
+    /// The consistency of the read. `None` for a later piece of a scan, which shows the state at the first piece.
     fn consistency(&self) -> Option<ReadConsistency> {
         match *self {
             LongReadKind::Call(_) => Some(ReadConsistency::Linearizable),

@@ -68,7 +68,8 @@ impl Admission {
 
 /// Whether a clear or a drop of a namespace may have reached only some shards. `known` is what the store knows.
 fn is_unsettled(known: &Namespaces, shard: &CountingShard, id: NamespaceId) -> bool {
-    let (namespace, list) = (known.find(id), &shard.tables.list);
+    let namespace = known.find(id);
+    let list = &shard.tables.list;
     let cleared = namespace.map(|namespace| namespace.cleared).or((id > known.last()).then_some(Revision(0)));
     let shard_is_ahead = list.settings.is_some() && list.revision > known.revision() && list.cleared(id) != cleared;
     let is_unsettled = shard_is_ahead || namespace.is_some_and(|namespace| known.is_unsettled(namespace));
@@ -92,10 +93,15 @@ impl ReadObstacle {
         reading: ReadConsistency,
     ) -> Option<ReadObstacle> {
         let shard = machine.counting().filter(|_| !scope.is_default())?;
-        let (known, id) = (clock.cluster.state.namespaces(), scope.namespace);
+        let known = clock.cluster.state.namespaces();
+        let id = scope.namespace;
+
+        // A clear or a drop must not be seen in one shard and then missed in another.
         if reading == ReadConsistency::Linearizable && is_unsettled(known, shard, id) {
             return Some(ReadObstacle::Wait);
         }
+
+        // A period must still be kept. The shard's own settings decide, or else the settings that the store knows.
         if scope.periods.is_none() || shard.tables.list.was_dropped(id) || known.was_dropped(id) {
             return None;
         }
@@ -147,7 +153,8 @@ impl NamespaceProposals {
         scope: PartScope,
         from: BoundsFrom,
     ) -> Admission {
-        let (known, list) = (clock.cluster.state.namespaces(), &shard.tables.list);
+        let known = clock.cluster.state.namespaces();
+        let list = &shard.tables.list;
         // Otherwise the log may have a clear that neither the state nor this store knows.
         let knows_log = group.has_applied_own_term() && self.received <= list.revision.max(known.revision());
         let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && clock.entry_time().is_none();

@@ -38,13 +38,17 @@ impl CountingShard {
         if self.tables.list.was_dropped(scope.namespace) {
             return NO_NAMESPACE;
         }
+
+        // Ownership is checked at the moment of reading, whatever cluster map the client used.
         let seed = scope.namespace.routing_seed(routing_seed);
         let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
-        // Ownership is checked at the moment of reading, whatever cluster map the client used.
         if !hashed.iter().all(|(hash, _)| owns.contains(hash)) {
             return PartResult::Refused { code: ErrorCode::WrongShard };
         }
-        let (mut counts, mut deadlines) = (Vec::with_capacity(keys.len()), Vec::new());
+
+        // Only a table with deadlines pays for reading them. A table that does not exist yet has no keys.
+        let mut counts = Vec::with_capacity(keys.len());
+        let mut deadlines = Vec::new();
         match self.counters_of(scope) {
             Some(counters) if counters.deadline_count() > 0 => {
                 let mut states = Vec::with_capacity(keys.len());
@@ -55,6 +59,8 @@ impl CountingShard {
             Some(counters) => counters.counts(&hashed, &mut counts),
             None => counts.resize(keys.len(), None),
         }
+
+        // In a shard with deadlines, `ConfirmedRead::get` sets the time.
         PartResult::Counts { index, age_micros, counts, deadlines, time: UnixMillis(0) }
     }
 
