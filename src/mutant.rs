@@ -111,7 +111,7 @@ pub const NODE: &[Mutant] = &[
     Mutant { name: "split-pages-skipped", what: "a checkpoint misses the second half of a page that has split" },
     Mutant {
         name: "second-round-left-out",
-        what: "a shard that may have more of the highest counts is not asked in a second round",
+        what: "a shard that may have more of the highest counts is not asked in a second pass",
     },
     Mutant {
         name: "accepted-log-not-made-durable",
@@ -420,7 +420,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "list-before-the-expiry", what: "a leader voids its own deletion of periods with a new list" },
     Mutant { name: "periods-unchecked-without-a-time", what: "an entry without a time counts in any period" },
     Mutant { name: "expiry-by-an-older-retention", what: "periods are deleted although the retention was raised" },
-    Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first round of a TopK passes for the second" },
+    Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first pass of a TopK is used in the second" },
     Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },
     Mutant { name: "bounds-not-inherited", what: "one bound of a request removes the namespace's other bound" },
@@ -597,7 +597,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant {
         name: "periods-mixed-in-a-top",
-        what: "the second round of a TopK reads a period that began after the first",
+        what: "the second pass of a TopK reads a period that began after the first",
     },
     Mutant { name: "namespaces-share-a-seed", what: "equal keys of all namespaces are sent to one shard" },
     Mutant { name: "expired-periods-begin-again", what: "a late increment counts from 0 in a period that was deleted" },

@@ -1,7 +1,8 @@
 //! The gateway of a store: splits each client request into one part for each shard that it touches, and merges the
 //! shards' answers into one reply. It keeps no counts and decides nothing about them.
 //!
-//! A `Get` takes these steps. Other requests differ only in their type, which has a file in `requests`.
+//! A `Get` takes these steps. Other requests differ only in their type, which has a file in `requests`. The type of a
+//! TopK is in `top`.
 //!
 //! | step | function | file |
 //! |---|---|---|
@@ -14,9 +15,9 @@
 //! | put the counts in order | `RequestState::merge`, `PendingGet::merge` | `requests`, `requests/get` |
 //! | free the slot, reply | `Gateway::finish`, `PendingGet::reply` | `progress`, `requests/get` |
 //!
-//! [`Gateway`] orders these steps. The state belongs to its parts, which never call it:
+//! [`Gateway`] orders these steps. The state belongs to its components, which never call it:
 //!
-//! | part | owns |
+//! | component | owns |
 //! |---|---|
 //! | `view` | configuration, cluster state, namespaces, the cluster's clock |
 //! | `access` | logins and the audit trail |

@@ -59,12 +59,13 @@ impl KnownNamespaces {
     /// The counters that a request is about in each shard, and the bounds of their counts.
     ///
     /// # Errors
-    /// They do not exist, or do not have what the request asks for.
+    /// The counters do not exist, or do not have what the request asks for.
     pub(crate) fn counters_of(
         &self,
         request: &Request<'_>,
         time: impl Fn() -> UnixSeconds,
     ) -> Result<(PartScope, Bounds), (ErrorCode, &'static str)> {
+        // A write with a session may be a retry, which must reach its shards even after its period has expired.
         let may_be_retry = match request {
             Request::Increment(increment) => increment.stamp.is_some(),
             Request::Operate(operate) => operate.options.stamp.is_some(),
@@ -76,6 +77,8 @@ impl KnownNamespaces {
         };
         let (scope, bounds) =
             self.part_scope(request.scope(), may_be_retry, time).map_err(|code| (code, code.advice()))?;
+
+        // A namespace with periods has neither trending keys nor deadlines.
         if scope.periods.is_some() && matches!(request, Request::TopRecent { .. }) {
             let text = "`--last` does not work in a namespace that resets; read a period, such as with `top --at 1d`";
             return Err((ErrorCode::Unsupported, text));
@@ -88,6 +91,7 @@ impl KnownNamespaces {
                 "keys cannot have a TTL in a namespace that resets; they end with their period",
             ));
         }
+
         // An older `export --all` scans each slot, and would write a month thousands of times.
         if let Request::Scan { scope: Scope { at: Some(at), .. }, .. } = request
             && Some(*at) != scope.period_start()
@@ -96,6 +100,7 @@ impl KnownNamespaces {
             let text = "a scan of a calendar period must name the period's start; upgrade the client";
             return Err((ErrorCode::Unsupported, text));
         }
+
         if scope.periods.is_some()
             && matches!(request, Request::Increment(request) if request.events.is_some() && request.scope.at.is_none())
             && !mutant!("event-ids-without-a-time")
@@ -126,15 +131,18 @@ impl KnownNamespaces {
         if scope.namespace == PartScope::DEFAULT.namespace {
             return Ok((PartScope::DEFAULT, Bounds::NONE));
         }
+
         let namespaces = &self.all;
         let Some(namespace) = namespaces.find(scope.namespace) else {
             // This node may not know a new namespace yet.
             let is_new = scope.namespace > namespaces.last();
             return Err(if is_new { ErrorCode::Unavailable } else { ErrorCode::NoNamespace });
         };
+
         let period = match namespace.periods {
             None => 0,
             Some(periods) => {
+                // A request without a time means the present period. Shards know a calendar period by its first slot.
                 let now = time();
                 let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
                 let calendar = self.calendar(namespace.id).filter(|_| !mutant!("calendar-ignored"));
@@ -142,11 +150,13 @@ impl KnownNamespaces {
                 let present = periods.number(now);
                 let period = start.map_or(present, |start| periods.number(start));
                 let age = present.checked_sub(period).and_then(|age| u32::try_from(age).ok());
+
                 // The retention may have been raised, so the shards decide. The part says how much it needs.
                 if let Some(kept) = age.filter(|age| *age > periods.kept && namespaces.has_settings()) {
                     let periods = Some(Periods { kept, ..periods });
                     return Ok((PartScope { namespace: namespace.id, periods, period }, namespace.bounds));
                 }
+
                 // Shards keep a calendar period longer than its retention, because periods differ in length.
                 let has_expired = calendar.zip(at).is_some_and(|(calendar, at)| at < calendar.oldest(now));
                 if has_expired || period > present || present - period > periods.kept.into() {

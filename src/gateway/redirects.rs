@@ -35,22 +35,29 @@ impl Gateway {
         if self.router.routes.map().is_split(part.shard) {
             return self.follow_split(part);
         }
+
         // Only a client can name such a shard.
         if part.shard != ShardId::META && !self.router.routes.map().contains(part.shard) {
             return self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::WrongShard });
         }
+
+        // Update the route even if the request has ended: later requests use the route too.
         let now = self.now;
-        let known = self.router.routes.redirected(now, part.shard, leader, members);
-        if !known && self.router.routes.needs_lookup(now, part.shard) {
+        let knows_leader = self.router.routes.redirected(now, part.shard, leader, members);
+        if !knows_leader && self.router.routes.needs_lookup(now, part.shard) {
             self.router.look_up(now);
         }
+
+        // A few redirects are normal. With more, or without a leader, the request counts as waiting for a leader.
         let Some(pending) = self.in_flight.get(part.ticket) else { return };
         let redirects = pending.redirects.entry(part.ticket.part).or_default();
         *redirects += 1;
         let redirects = *redirects;
-        if !known || redirects > REDIRECTS_AT_ONCE {
+        if !knows_leader || redirects > REDIRECTS_AT_ONCE {
             pending.context.info.wait = Wait::Leader;
         }
+
+        // Give up before the request times out: the part was not applied, so the client can get a definite error.
         let is_translated = match pending.context.connection {
             ConnectionId::PASSED_ROUND => !pending.context.is_framed,
             connection => self.connections.get(connection).is_some_and(|state| state.is_translated),
@@ -62,12 +69,14 @@ impl Gateway {
         };
         if until <= now {
             // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
-            if known && part.shard != ShardId::META && self.view.clock.is_none() {
+            if knows_leader && part.shard != ShardId::META && self.view.clock.is_none() {
                 pending.context.info.wait = Wait::Clock;
             }
             return self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::Unavailable });
         }
-        if known && redirects <= REDIRECTS_AT_ONCE {
+
+        // Back off, so that a part does not circle between replicas during an election.
+        if knows_leader && redirects <= REDIRECTS_AT_ONCE {
             self.resend(part);
         } else {
             let wait = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
@@ -103,7 +112,8 @@ impl Gateway {
     #[cold]
     pub(super) fn follow_split(&mut self, part: PartRequest) {
         self.router.routes.add_splits([part.shard]);
-        let (ticket, parent) = (part.ticket, part.shard);
+        let ticket = part.ticket;
+        let parent = part.shard;
         let Some(pending) = self.in_flight.get(ticket) else { return };
         pending.redirects.remove(&ticket.part);
         match parts_for_children(self.router.routes.map(), part, pending.state.key_parts()) {

@@ -571,7 +571,7 @@ fn the_format_level_does_not_rise_without_a_node_that_has_no_address() {
     assert_eq!(asked, [1, 2, 3].map(NodeId));
 }
 
-/// In the second round, each shard's answer has a ticket of its own, wherever the shard is.
+/// In the second pass, each shard's answer has a ticket of its own, wherever the shard is.
 #[test]
 fn the_second_round_of_a_top_k_has_a_ticket_for_each_shard() {
     let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
@@ -613,7 +613,7 @@ fn top_answer(part: &PartRequest, highest: i64) -> PartReply {
     PartReply { ticket: part.ticket, shard: part.shard, body }
 }
 
-/// The first round was sent twice, as after a change of the leader, and both are answered.
+/// The first pass was sent twice, as after a change of the leader, and both are answered.
 #[test]
 fn a_late_answer_of_the_first_round_of_a_top_k_is_not_taken_for_the_second() {
     let mut subject = Subject::of(FoundingMap::even(9, NodeId(1), 1, 2), 0).greet();

@@ -54,9 +54,11 @@ impl Parked {
         let frame = match request {
             Request::Increment(increment) if !context.is_framed => {
                 assert!(increment.events.is_none(), "events come in a frame");
-                let (mut keys, mut encoded) = (PackedKeys::default(), Vec::new());
+                let mut keys = PackedKeys::default();
+                let mut encoded = Vec::new();
                 increment.keys.iter().for_each(|key| keys.push(key));
-                let (deltas, stamp): (Vec<i64>, _) = (increment.deltas().collect(), increment.stamp.as_ref());
+                let deltas: Vec<i64> = increment.deltas().collect();
+                let stamp = increment.stamp.as_ref();
                 encoder.within(increment.scope);
                 match increment.update {
                     Update::Add => encoder.increment(&mut encoded, 0, &keys, &deltas, true, stamp),

@@ -77,7 +77,8 @@ impl Throttle {
     }
 
     pub(crate) fn push(&mut self, write: Parked) {
-        let (connection, bytes) = (write.context.connection, write.context.payload_bytes);
+        let connection = write.context.connection;
+        let bytes = write.context.payload_bytes;
         let queue = self.queues.entry(connection).or_default();
         if queue.is_empty() {
             self.schedule.insert((self.virtual_time + bytes as u64, connection));

@@ -8,12 +8,12 @@
 //! | increments, reads of keys | the children that own its keys, divided |
 //! | a call about one hash, such as a range read | the child that owns the hash |
 //! | a scan | no child: it ends with `ScanLost`. One child has only half of the keys that the client expects |
-//! | the second round of a TopK | both children, one after the other |
+//! | the second pass of a TopK | both children, one after the other |
 //! | all others | both children |
 
 use std::collections::BTreeMap;
 
-use super::SECOND_ROUND_PART;
+use super::SECOND_PASS_PART;
 use super::key_order::KeyParts;
 use crate::cluster::ShardMap;
 use crate::mutant::mutant;
@@ -28,7 +28,7 @@ use crate::wire::spec::Route;
 /// A part without keys that goes to a child has this number plus the child's, which no other part of its request has.
 const CHILD_PARTS_FIRST: usize = SHARDS_MAX;
 // Shard numbers are below twice the limit.
-const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SECOND_ROUND_PART as usize);
+const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SECOND_PASS_PART as usize);
 
 /// The shards that own some keys, each with the offsets of its keys.
 type Shares = Vec<(ShardId, Vec<u32>)>;
@@ -50,8 +50,8 @@ pub(crate) fn parts_for_children(
         PartBody::Get { .. } => return divide_gets(map, reply, ticket, body).ok_or(ErrorCode::Unknown),
         PartBody::Scan(_) if mutant!("scans-go-on-in-a-child") => children.truncate(1),
         PartBody::Scan(_) => return Err(ErrorCode::ScanLost),
-        // The second round chooses the shard again, and then knows of the split.
-        _ if ticket.part == SECOND_ROUND_PART => children.clear(),
+        // The second pass chooses the shard again, and then knows of the split.
+        _ if ticket.part == SECOND_PASS_PART => children.clear(),
         PartBody::Call(call) => match call.spec().route {
             Route::Owner(_) if mutant!("range-reads-go-to-the-lower-child") => children.truncate(1),
             Route::Owner(hash) => children = vec![map.shard_of(hash)],

@@ -21,9 +21,9 @@ use lookups::Lookups;
 use routes::Routes;
 use split::{Split, SplitPart};
 
-/// The part number of the second round of a TopK. No part of the first round has it: a read that was sent again can be
-/// answered twice, and the late, short list must not pass for the whole one. Each shard is asked only once in that round.
-pub(crate) const SECOND_ROUND_PART: u16 = u16::MAX;
+/// The part number of the second pass of a TopK. No part of the first pass has it: a read that was sent again can be
+/// answered twice, and the late, short list must not be taken for the whole list.
+pub(crate) const SECOND_PASS_PART: u16 = u16::MAX;
 
 /// The routes, and the parts that wait for the runtime.
 pub(crate) struct Router {

@@ -134,7 +134,7 @@ impl TopKMerge {
     }
 
     /// Adds a shard's list. In the second pass it replaces the shard's first list.
-    pub(super) fn take(&mut self, list: ShardTop, age_micros: u64) {
+    pub(super) fn add(&mut self, list: ShardTop, age_micros: u64) {
         self.age_micros = self.age_micros.max(age_micros);
         if !self.in_second_pass {
             let is_whole = self.asked == self.k && list.highest_due.is_none();
@@ -183,10 +183,14 @@ impl TopKMerge {
         if mutant!("second-round-left-out") {
             return None;
         }
+
+        // Only a list that was cut short, or that leaves out due keys, can lack a key of the answer.
         let partial = |(list, whole): &&(ShardTop, bool)| (!*whole && !list.exhausted) || list.highest_due.is_some();
         if !self.lists.iter().any(|list| partial(&list)) {
             return None;
         }
+
+        // Such a list is enough if it reaches down to the last key of the answer so far.
         let mut ranked = self.ranked();
         // If there are fewer than `k` keys so far, every further key belongs in the answer.
         let last = (ranked.len() >= self.k && self.k > 0).then(|| *ranked.select_nth_unstable_by(self.k - 1, order).1);
@@ -359,7 +363,7 @@ mod tests {
         }
     }
 
-    // Shards are read at different times, and those of the second round later still. The answer has to be exact for the
+    // Shards are read at different times, and those of the second pass later still. The answer has to be exact for the
     // counts that were read.
     /// A list of keys with these counts, from which due keys were left out.
     fn without_due(shard: u32, counts: &[i64], highest_due: i64) -> ShardTop {
@@ -370,10 +374,10 @@ mod tests {
     #[test]
     fn a_shard_waits_only_for_due_keys_that_reach_the_answer() {
         let mut tops = TopKMerge::new(3, 2, 4);
-        tops.take(without_due(1, &[9, 7], 2), 0);
-        tops.take(without_due(2, &[8, 6], 50), 0);
+        tops.add(without_due(1, &[9, 7], 2), 0);
+        tops.add(without_due(2, &[8, 6], 50), 0);
         assert_eq!((tops.shard_with_more(), tops.floor()), (Some(ShardId(2)), 7));
-        tops.take(without_due(2, &[8, 6], 1), 0);
+        tops.add(without_due(2, &[8, 6], 1), 0);
         assert_eq!(tops.shard_with_more(), None);
         assert_eq!(whole(tops).counts, [9, 8, 7]);
     }
@@ -381,13 +385,13 @@ mod tests {
     #[test]
     fn all_shards_are_read_again_if_the_answer_falls_to_a_due_key() {
         let mut tops = TopKMerge::new(3, 2, 4);
-        tops.take(without_due(1, &[9, 7], 2), 0);
-        tops.take(without_due(2, &[8, 6], 50), 0);
+        tops.add(without_due(1, &[9, 7], 2), 0);
+        tops.add(without_due(2, &[8, 6], 50), 0);
         assert_eq!(tops.shard_with_more(), Some(ShardId(2)));
-        tops.take(without_due(2, &[3], 5), 0);
+        tops.add(without_due(2, &[3], 5), 0);
         for shard in [2, 1] {
             assert_eq!((tops.shard_with_more(), tops.floor()), (Some(ShardId(shard)), i64::MIN));
-            tops.take(list(shard, 2, &[(shard.to_string(), shard.into())], 3), 0);
+            tops.add(list(shard, 2, &[(shard.to_string(), shard.into())], 3), 0);
         }
         assert_eq!(tops.shard_with_more(), None);
         assert_eq!(whole(tops).counts, [2, 1]);
@@ -415,7 +419,7 @@ mod tests {
                         *count += if prng.chance(1, 3) { prng.below(21) as i64 - 10 } else { 0 };
                     }
                     read[shard] = state[shard].clone();
-                    tops.take(list(shard as u32, 1, &read[shard], asked), 0);
+                    tops.add(list(shard as u32, 1, &read[shard], asked), 0);
                 }
                 due = tops.shard_with_more().into_iter().map(|shard| shard.0 as usize).collect();
                 (asked, asked_again) = (k, asked_again + due.len());
@@ -440,7 +444,7 @@ mod tests {
         assert_eq!([asked(1, 9, 4), asked(0, 9, 0), asked(10, 3, 0)], [1, 0, 4]);
     }
 
-    // Two rounds give the same answer as whole lists would, whatever the counts and the size of the first round.
+    // Two passes give the same answer as whole lists would, whatever the counts and the size of the first pass.
     #[test]
     fn two_rounds_give_the_same_answer_as_whole_lists() {
         let mut prng = Prng::new(7);
@@ -455,11 +459,11 @@ mod tests {
             let k = prng.below(25) as usize;
             let mut tops = TopKMerge::new(k, shards, 0);
             for (number, own) in counters.iter().enumerate() {
-                tops.take(list(number as u32, 1, own, tops.asked()), 0);
+                tops.add(list(number as u32, 1, own, tops.asked()), 0);
             }
             while let Some(shard) = tops.shard_with_more() {
                 rounds += 1;
-                tops.take(list(shard.0, 2, &counters[shard.0 as usize], k), 0);
+                tops.add(list(shard.0, 2, &counters[shard.0 as usize], k), 0);
             }
             let mut all: Vec<_> = counters.concat();
             all.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
@@ -498,11 +502,11 @@ mod tests {
             let rises: Vec<_> = (0..shards).map(|number| shard(&mut prng, number)).collect();
             let mut tops = TopKMerge::new(k, shards, 0);
             for (number, (own, floor)) in rises.iter().enumerate() {
-                tops.take(recent(number as u32, own, *floor, tops.asked()), 0);
+                tops.add(recent(number as u32, own, *floor, tops.asked()), 0);
             }
             while let Some(shard) = tops.shard_with_more() {
                 let (own, floor) = &rises[shard.0 as usize];
-                tops.take(recent(shard.0, own, *floor, k), 0);
+                tops.add(recent(shard.0, own, *floor, k), 0);
             }
             // Another request of the round has asked for more keys.
             let k = 1 + prng.below(k as u64) as usize;
@@ -523,7 +527,7 @@ mod tests {
         }
     }
 
-    // T3: the second round reads the counts again, and its list replaces the first one.
+    // T3: the second pass reads the counts again, and its list replaces the first one.
     #[test]
     fn what_rose_between_the_rounds_is_where_it_is_now() {
         let counters = |counts: &[(&str, i64)]| -> Vec<(String, i64)> {
@@ -533,10 +537,10 @@ mod tests {
         let after = counters(&[("a", 9), ("b", 8), ("c", 70)]);
         let mut tops = TopKMerge::new(3, 2, 0);
         assert_eq!(tops.asked(), 2);
-        tops.take(list(0, 4, &before, 2), 0);
-        tops.take(list(1, 5, &counters(&[("x", 1), ("y", 0), ("z", -1)]), 2), 0);
+        tops.add(list(0, 4, &before, 2), 0);
+        tops.add(list(1, 5, &counters(&[("x", 1), ("y", 0), ("z", -1)]), 2), 0);
         assert_eq!(tops.shard_with_more(), Some(ShardId(0)));
-        tops.take(list(0, 6, &after, 3), 0);
+        tops.add(list(0, 6, &after, 3), 0);
         assert_eq!(tops.shard_with_more(), None);
         let reply = whole(tops);
         assert_eq!(named(&reply), counters(&[("c", 70), ("a", 9), ("b", 8)]));
@@ -550,12 +554,12 @@ mod tests {
             counts.iter().map(|&(key, count)| (key.to_owned(), count)).collect()
         };
         let mut tops = TopKMerge::new(4, 2, 0);
-        tops.take(list(0, 1, &counters(&[("a", 9), ("b", 8), ("c", 7)]), 2), 0);
-        tops.take(list(1, 1, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 2), 0);
+        tops.add(list(0, 1, &counters(&[("a", 9), ("b", 8), ("c", 7)]), 2), 0);
+        tops.add(list(1, 1, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 2), 0);
         assert_eq!(tops.shard_with_more(), Some(ShardId(0)));
-        tops.take(list(0, 2, &counters(&[("a", 3), ("b", 2), ("c", 1)]), 4), 0);
+        tops.add(list(0, 2, &counters(&[("a", 3), ("b", 2), ("c", 1)]), 4), 0);
         assert_eq!(tops.shard_with_more(), Some(ShardId(1)));
-        tops.take(list(1, 3, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 4), 0);
+        tops.add(list(1, 3, &counters(&[("x", 6), ("y", 5), ("z", 4)]), 4), 0);
         assert_eq!(tops.shard_with_more(), None);
         assert_eq!(named(&whole(tops)), counters(&[("x", 6), ("y", 5), ("z", 4), ("a", 3)]));
     }

@@ -10,7 +10,7 @@ use crate::gateway::connections::{ReplyContext, Responder};
 use crate::gateway::neighbours::{GatewayMessage, Neighbours};
 use crate::gateway::output::Unencoded;
 use crate::gateway::requests::refusals::Refusals;
-use crate::gateway::routing::{PartSender, Router, SECOND_ROUND_PART};
+use crate::gateway::routing::{PartSender, Router, SECOND_PASS_PART};
 use crate::gateway::view::GatewayView;
 use crate::gateway::wait::Wait;
 use crate::mutant::mutant;
@@ -97,7 +97,7 @@ impl TopRound {
             {
                 let window = window.map(|window| *window);
                 let list = ShardTop { shard, index, keys, counts, exhausted, totals, expiring, window, highest_due };
-                tops.take(list, age_micros);
+                tops.add(list, age_micros);
             }
             other => refused.note_answer(&other),
         }
@@ -122,7 +122,7 @@ impl TopRound {
         {
             *period = periods.number(view.unix_time(sender.now));
         }
-        let part = if mutant!("rounds-share-a-ticket") { 0 } else { SECOND_ROUND_PART };
+        let part = if mutant!("rounds-share-a-ticket") { 0 } else { SECOND_PASS_PART };
         sender.send(part, shard, body);
         true
     }

@@ -30,7 +30,7 @@ impl World {
         };
         let shard = reply.shard;
         let Some(mut asked) = self.windows_asked.get(&(reply.ticket, shard)).copied() else { return };
-        // It may be a late answer to the first round, which has asked for fewer keys.
+        // It may be a late answer to the first pass, which has asked for fewer keys.
         if !exhausted {
             asked.k = asked.k.min(counts.len().max(1));
         }
