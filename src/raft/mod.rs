@@ -394,6 +394,8 @@ impl Group {
             Message::Appended { .. } if mutant!("late-acknowledgements-count") => return true,
             _ => {}
         }
+
+        // A message of an older term is dropped. An old leader or candidate is told the term, so that it steps down.
         if term < self.term {
             match message {
                 Message::Append { .. } | Message::Heartbeat { .. } | Message::Chunk(_)
@@ -406,6 +408,7 @@ impl Group {
             }
             return false;
         }
+
         if term > self.term {
             // A candidate that cannot reach the leader must not depose it while others can (leader stickiness).
             if let Message::VoteRequest { transfer: false, .. } = message

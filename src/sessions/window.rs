@@ -161,7 +161,8 @@ impl Applied {
             Some(positions) => positions.binary_search(&position).ok(),
             None => Some(position as usize),
         };
-        let (mut refused, mut values) = (Vec::new(), Vec::new());
+        let mut refused = Vec::new();
+        let mut values = Vec::new();
         let asked = positions.unwrap_or_default();
         let width = detail.values.len() / (self.increments as usize).max(1);
         for (i, at) in asked.iter().enumerate().filter_map(|(i, &position)| Some((i, stored(position)?))) {
@@ -263,6 +264,7 @@ impl DedupTable {
     ) -> Decision {
         let applied = Applied { index, first_position, increments, detail: None };
         self.change(stamp.session, stamp.epoch, |window| {
+            // Acknowledged requests have no records any more, so a late copy must be refused.
             window.acknowledge_up_to(stamp.acked_up_to);
             if stamp.sequence <= window.acked_up_to {
                 return match mutant!("forgotten-applied") {
@@ -270,6 +272,8 @@ impl DedupTable {
                     false => Decision::Refuse(ErrorCode::Forgotten),
                 };
             }
+
+            // A known number with the same content is a retry. A new request gets a record, which its retries find.
             match window.find(stamp.sequence) {
                 Ok(i) => match &window.records[i] {
                     RequestRecord { outcome: StoredOutcome::Fenced(_), .. } => Decision::Refuse(ErrorCode::Fenced),

@@ -93,16 +93,22 @@ impl Store {
     pub(super) fn receive_raft(&mut self, from: StoreLocation, mut envelope: Envelope) {
         let shard = envelope.shard;
         let known = self.position_of(shard).filter(|&position| self.replicas[position].group.replica() >= envelope.to);
+
+        // A message may begin a new replica, but not of a split shard, nor of a child whose parent is still here.
         if known.is_none() && !self.splits.allow_replica(&self.cluster, &self.replicas, shard) {
             self.keep_for_child(from, envelope);
             return self.send_all(self.splits.tell(&self.cluster, from, shard));
         }
+
+        // A store receives one checkpoint at a time. The leader sends a dropped chunk again.
         if let Message::Chunk(chunk) = &envelope.message {
             let needs_it = known.is_none_or(|position| self.replicas[position].group.commit() < chunk.from.index);
             if needs_it && !self.checkpoints.transfers.accepts_chunk(self.now, shard) {
                 return;
             }
         }
+
+        // Entries must not pile up in memory behind a stalled log, nor take the reserve of a full disk.
         if let Message::Append { entries, .. } = &envelope.message {
             if self.disk_health.drops_append(self.now, !entries.is_empty()) {
                 return;
@@ -112,6 +118,8 @@ impl Store {
                 self.replicas[position].group.strip_for_full_disk(&mut envelope);
             }
         }
+
+        // A message for an earlier replica of the shard is dropped.
         let Some(position) = known.or_else(|| self.begin_replica(&envelope)) else { return };
         let replica = &mut self.replicas[position];
         if envelope.to != replica.group.replica() {

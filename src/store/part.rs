@@ -286,7 +286,9 @@ impl PartBody {
         let read = |target, level| PartSpec { target, level, is_read: true };
         let write = |target, level| PartSpec { target, level, is_read: false };
         // Fields that a part has gained are optional: an older program ignores them.
-        let (first, clusters, times) = (FormatLevel::FIRST, FormatLevel::CLUSTERS, FormatLevel::TIMES);
+        let first = FormatLevel::FIRST;
+        let clusters = FormatLevel::CLUSTERS;
+        let times = FormatLevel::TIMES;
         match self {
             PartBody::Increment { encoded, .. } => write(Counting, level_of_part(encoded)),
             PartBody::Attach { .. } | PartBody::Resolve(_) => write(Counting, first),

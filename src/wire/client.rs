@@ -405,18 +405,21 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         }
         Some(FrameKind::TopK) => {
             let table: fb::TopKRequest<'_> = root(payload, 1)?;
-            let (k, scope) = (top_keys(table.k())?, scope(table.namespace(), table.at()));
+            let k = top_keys(table.k())?;
+            let scope = scope(table.namespace(), table.at());
             let k = if table.size_only() { 0 } else { k };
             let reading = ReadConsistency::of(table.local());
             Ok(Request::TopK { k, reading, keys_only: table.keys_only(), wants_parts: !table.without_parts(), scope })
         }
         Some(FrameKind::TopRecent) => {
             let table: fb::TopRecentRequest<'_> = root(payload, 1)?;
-            let (k, last_seconds) = (top_keys(table.k())?, table.last_seconds());
+            let k = top_keys(table.k())?;
+            let last_seconds = table.last_seconds();
             match last_seconds {
                 0 => Err(PayloadError::malformed("the window has 0 seconds, but must have at least 1")),
                 1..=TOP_RECENT_SECONDS_MAX => {
-                    let (reading, namespace) = (ReadConsistency::of(table.local()), NamespaceId(table.namespace()));
+                    let reading = ReadConsistency::of(table.local());
+                    let namespace = NamespaceId(table.namespace());
                     Ok(Request::TopRecent { k, last_seconds, reading, wants_parts: !table.without_parts(), namespace })
                 }
                 seconds => {
@@ -504,8 +507,10 @@ fn decode_hello(table: fb::Hello<'_>) -> Result<Request<'_>, PayloadError> {
 fn decode_increment(table: fb::IncrementRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
     let request = increments(keys, elements(table.deltas()), table.stamp())?;
-    let (want_values, input_digest) = (table.want_values(), NonZero::new(table.input_digest()));
-    let (scope, unbounded) = (scope(table.namespace(), table.at()), table.unbounded());
+    let want_values = table.want_values();
+    let input_digest = NonZero::new(table.input_digest());
+    let scope = scope(table.namespace(), table.at());
+    let unbounded = table.unbounded();
     Ok(Request::Increment(IncrementRequest { want_values, input_digest, scope, unbounded, ..request }))
 }
 
@@ -544,8 +549,10 @@ fn increments<'a>(
     }
     let stamp = number.map(stamp).transpose()?;
     let update = Update::Add;
-    let (scope, unbounded) = (Scope::default(), false);
-    let (want_values, input_digest) = (false, None);
+    let scope = Scope::default();
+    let unbounded = false;
+    let want_values = false;
+    let input_digest = None;
     Ok(IncrementRequest { keys, deltas, want_values, update, stamp, input_digest, scope, unbounded, events: None })
 }
 
@@ -600,7 +607,8 @@ fn credentials(session: u64, epoch: u32, low: u64, high: u64) -> Result<Credenti
 
 fn stamp(stamp: &fb::SessionStamp) -> Result<SessionStamp, PayloadError> {
     let credentials = credentials(stamp.session(), stamp.epoch(), stamp.token_low(), stamp.token_high())?;
-    let (sequence, low_water) = (number(stamp.sequence())?, stamp.low_water());
+    let sequence = number(stamp.sequence())?;
+    let low_water = stamp.low_water();
     match sequence.checked_sub(low_water) {
         None | Some(0) => Err(PayloadError::malformed(format!(
             "request number {sequence} is not above low_water ({low_water}), up to which all answers are acknowledged"

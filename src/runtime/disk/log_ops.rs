@@ -88,7 +88,8 @@ impl Append {
     /// The outcome, once both results have arrived (W5): durable only if everything was written *and* the sync
     /// succeeded.
     pub(super) fn outcome(&self) -> Option<Result<(), DiskError>> {
-        let (written, synced) = (self.written?, self.synced?);
+        let written = self.written?;
+        let synced = self.synced?;
         let range = || format!("{} bytes at {} of {}", self.buffer.len(), self.offset, segment_file_name(self.epoch));
         Some(match (answer(written), answer(synced)) {
             (Err(e), _) => Err(disk_error(format_args!("write {}", range()), &e)),

@@ -125,11 +125,15 @@ impl Incoming {
             if self.is_held {
                 return Ok(Visited::Done);
             }
+
+            // The first bytes show whether the other side uses TLS.
             if !self.is_detected
                 && let Some(is_tls) = is_tls(self.frames.decoder.pending())
             {
                 self.begin(is_tls, greeter, encoder, allowance)?;
             }
+
+            // The socket is read only when no whole frame is left.
             let Some(frame) = self.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match self.frames.receive(&mut self.socket) {
                     Received::Some if self.from.is_some() => continue,
@@ -143,6 +147,7 @@ impl Incoming {
                     Received::Broken => return Err(self.breakage()),
                 }
             };
+
             allowance.spend(frame.payload.len());
             self.last_seen_at = now;
             let asker = self.from.unwrap_or_default().0;
@@ -152,6 +157,8 @@ impl Incoming {
             {
                 greeter.identities.with(|known| known.start_confirmed(from, start));
             }
+
+            // `from` is known after the hello. From then on, messages and parts go to the driver through `arrived`.
             match (self.from, frame) {
                 (None, PeerFrame::Message(message @ PeerMessage::Control(ControlMessage::Cluster(_))))
                     if let Some(stranger) = self.stranger =>

@@ -264,10 +264,13 @@ impl Links {
     /// Sends a part of a request. If it cannot be sent, returns the answer for the gateway.
     #[allow(clippy::result_large_err, reason = "the part itself comes back")]
     pub fn request(&mut self, now: Micros, to: StoreLocation, part: PartRequest) -> Result<(), PartReply> {
+        // A write that is lost at a hanging store is `Unknown`. If another store leads, the part goes back instead.
         let is_misdirected = self.leaders.is_misdirected(&part, to);
         if !self.is_started || (is_misdirected && self.hangs(now, to)) {
             return Err(unsent(part));
         }
+
+        // A part never waits here for a connection. Its gateway tries again.
         let route = Route { to, purpose: Purpose::Messages };
         let way = (route, self.relay_paths.path(to));
         let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else {
@@ -278,6 +281,8 @@ impl Links {
         }
         let level = link.level();
         let Some(queue) = link.queue_for_parts() else { return Err(unsent(part)) };
+
+        // An older program could not decode a part of a higher format level.
         if level < part.body.level() {
             // An older program cannot be asked whether it still runs. A new handshake shows that.
             if matches!(part.body, PartBody::AskLevel(_)) && !self.has_heard(now, route) {
@@ -286,6 +291,8 @@ impl Links {
             }
             return Err(unknown_there(&part));
         }
+
+        // `flush` sends the part. It is remembered, so that it gets an answer even if the connection breaks.
         self.encoder.part(queue, &part);
         link.note_part(now);
         self.remote_parts.sent(to, &part);

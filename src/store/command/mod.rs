@@ -481,7 +481,8 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
         }
         [COMMAND_FORMAT, KIND_MILLIS, content @ ..] => {
             let mut rest = CommandReader(content);
-            let (millis, epoch) = (UnixMillis(rest.varint()?), ShardEpoch(rest.varint()?));
+            let millis = UnixMillis(rest.varint()?);
+            let epoch = ShardEpoch(rest.varint()?);
             let time = Some(UnixSeconds(millis.0 / 1_000));
             Ok(Command::Batch(Batch { epoch, time, millis: Some(millis), applies_operations: true, rest }))
         }
@@ -575,7 +576,8 @@ impl Stamped<'_> {
             return Ok(None);
         }
         let mut rest = CommandReader(self.positions);
-        let (mut positions, mut next) = (Vec::with_capacity(self.positions.len()), 0u64);
+        let mut positions = Vec::with_capacity(self.positions.len());
+        let mut next = 0u64;
         while !rest.0.is_empty() {
             let position = next.saturating_add(rest.varint()?);
             if position >= BATCH_KEYS_MAX as u64 {
@@ -622,6 +624,9 @@ impl<'a> Batch<'a> {
     /// The bytes are not a part.
     pub fn next_part(&mut self) -> Result<Option<CommandPart<'a>>, CommandError> {
         let Some(kind) = self.rest.byte() else { return Ok(None) };
+
+        // Increments may have prefixes, in this order: cases, the source of bounds, a scope, an update. Each prefix is
+        // followed by the kind of what comes next.
         let (cases, kind) = match kind {
             PART_OPERATIONS => self.rest.case_lists()?,
             PART_EVENTS => return self.events_part(),
@@ -650,6 +655,8 @@ impl<'a> Batch<'a> {
             },
             kind => (Update::Add, kind),
         };
+
+        // The part itself. Its keys and deltas stay unread, for the caller.
         match kind {
             PART_PLAIN => Ok(Some(CommandPart::Increments {
                 scope,
@@ -789,7 +796,8 @@ impl<'a> CommandReader<'a> {
             return Ok(Update::Delete);
         }
         if let Some(kind @ (ADD_INHERITING | SATURATE_INHERITING)) = kind {
-            let (side, bound) = (self.byte(), self.signed()?);
+            let side = self.byte();
+            let bound = self.signed()?;
             let own = side.and_then(|side| OwnBound::of_numbers(side, bound)).ok_or(CommandError("unknown bound"))?;
             return Ok(if kind == ADD_INHERITING {
                 Update::AddInheriting(own)
