@@ -299,7 +299,7 @@ pub const CORE: &[Mutant] = &[
     },
     Mutant {
         name: "chunks-stored-at-any-offset",
-        what: "pieces of a checkpoint are stored without a check of their offset (F5)",
+        what: "chunks of a checkpoint are stored without a check of their offset (F5)",
     },
     Mutant {
         name: "lost-campaigns-keep-their-turn",

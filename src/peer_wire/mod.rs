@@ -226,8 +226,8 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
         },
         fb::RaftKind::TermIsOver => Message::StaleTerm,
         fb::RaftKind::Chunk => {
-            let chunk = table.chunk().ok_or_else(|| missing("the piece of a checkpoint"))?;
-            Message::Chunk(Box::new(piece(chunk, checkpoint, number(table.offset())?)?))
+            let chunk = table.chunk().ok_or_else(|| missing("the chunk of a checkpoint"))?;
+            Message::Chunk(Box::new(checkpoint_chunk(chunk, checkpoint, number(table.offset())?)?))
         }
         fb::RaftKind::ChunkReply => Message::ChunkReply {
             checkpoint,
@@ -273,7 +273,7 @@ fn entries(table: &fb::RaftMessage<'_>, previous: Index) -> Result<Vec<Entry>, P
     Ok(entries)
 }
 
-fn piece(table: fb::Chunk<'_>, checkpoint: CheckpointId, offset: u64) -> Result<Chunk, PayloadError> {
+fn checkpoint_chunk(table: fb::Chunk<'_>, checkpoint: CheckpointId, offset: u64) -> Result<Chunk, PayloadError> {
     let configuration = match Configuration::decode(table.configuration().bytes()) {
         Some(Ok(configuration)) => configuration,
         _ => return Err(missing("the configuration of a checkpoint")),

@@ -107,7 +107,7 @@ pub enum CheckpointWork {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stored {
     /// The chunk is stored.
-    Piece,
+    Chunk,
     /// It was the last chunk, and the whole checkpoint is durable and valid. The log is to hold this reference to it.
     Whole(CheckpointRef),
     /// The chunk could not be stored. The transfer starts again.
@@ -416,13 +416,13 @@ impl Group {
             return;
         }
         match stored {
-            Stored::Piece | Stored::Whole(_) => incoming.stored += incoming.storing,
+            Stored::Chunk | Stored::Whole(_) => incoming.stored += incoming.storing,
             Stored::Failed | Stored::Bad => (incoming.stored, incoming.buffered) = (0, VecDeque::new()),
         }
         incoming.storing = 0;
         match stored {
             Stored::Whole(reference) => self.install(reference, effects),
-            Stored::Piece | Stored::Failed | Stored::Bad => {
+            Stored::Chunk | Stored::Failed | Stored::Bad => {
                 incoming.store_next(effects);
                 let reply = incoming.reply(stored == Stored::Bad);
                 if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {

@@ -19,7 +19,7 @@ use crate::raft::{
     Timing,
 };
 use crate::store::Store;
-use crate::store::checkpoint::Piece;
+use crate::store::checkpoint::ReceivedChunk;
 use crate::store::checkpoints::Checkpoints;
 use crate::store::counting::checks::Checksum;
 use crate::store::machine::StateMachine;
@@ -409,10 +409,10 @@ impl Store {
                 }
             }
             CheckpointWork::Store { checkpoint, span, offset, bytes, last } => {
-                let piece = Piece { checkpoint, span, offset, bytes, last };
+                let chunk = ReceivedChunk { checkpoint, span, offset, bytes, last };
                 let wanted = self.wanted(shard);
                 let Checkpoints { scheduler, transfers, .. } = &mut self.checkpoints;
-                if !transfers.store(self.now, shard, piece, &wanted, || scheduler.number()) {
+                if !transfers.store(self.now, shard, chunk, &wanted, || scheduler.number()) {
                     let group = &mut self.replicas[position].group;
                     group.chunk_stored(checkpoint, offset, Stored::Failed, &mut self.effects);
                     self.handle_effects(position);

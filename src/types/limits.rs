@@ -370,7 +370,7 @@ pub const RAFT_CACHE_BYTES_MAX: usize = 8 << 20;
 pub const RAFT_CACHE_PINNED_BYTES_MAX: usize = 256 << 20;
 /// Memory that an entry takes besides its payload, approximately, bytes.
 pub const RAFT_ENTRY_OVERHEAD_BYTES: usize = 128;
-/// Maximum size of the piece of a checkpoint in one message, bytes.
+/// Maximum size of the chunk of a checkpoint in one message, bytes.
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Timeout of a snapshot transfer that makes no progress. It outlasts a stalled disk, and a chunk on a crowded link.
 pub const TRANSFER_IDLE_MICROS_MAX: u64 = 5_000_000;
@@ -550,7 +550,7 @@ const _: () = {
     assert!(APPEND_BYTES_TARGET + ENTRY_BYTES_MAX + APPEND_ENTRIES_MAX * 12 + 4_096 <= PEER_FRAME_BYTES_MAX);
     assert!(CHECKPOINT_CHUNK_BYTES_MAX + 4_096 <= PEER_FRAME_BYTES_MAX);
     assert!(NODE_CHECKPOINT_RATE_DEFAULT / STORES_MAX as u64 >= CHECKPOINT_RATE_MIN);
-    // At the lowest rate limit, the pieces for several followers still arrive before the transfers time out.
+    // At the lowest rate limit, the chunks for several followers still arrive before the transfers time out.
     assert!(4 * CHECKPOINT_CHUNK_BYTES_MAX as u64 * 1_000_000 / CHECKPOINT_RATE_MIN <= TRANSFER_IDLE_MICROS_MAX);
     assert!(PAGE_BLOCKS_MAX * BLOCK_BYTES == 1 << 16);
     // The top-k set of a small table is compacted at once.

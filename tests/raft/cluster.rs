@@ -16,7 +16,7 @@ use dkc::types::location::StoreLocation;
 use dkc::wal::{CheckpointRef, Record};
 
 /// The size of a checkpoint's chunks.
-const PIECE_BYTES: usize = 8;
+const CHUNK_BYTES: usize = 8;
 
 /// What is durable of a replica.
 #[derive(Clone, Default)]
@@ -248,11 +248,11 @@ impl Cluster {
                 }
                 CheckpointWork::MarkCorrupt { .. } => {}
                 CheckpointWork::Read { to, checkpoint, offset } => {
-                    let piece = node.offers.get(&checkpoint).map(|bytes| {
+                    let chunk = node.offers.get(&checkpoint).map(|bytes| {
                         let start = (offset as usize).min(bytes.len());
-                        Rc::new(bytes[start..bytes.len().min(start + PIECE_BYTES)].to_vec())
+                        Rc::new(bytes[start..bytes.len().min(start + CHUNK_BYTES)].to_vec())
                     });
-                    self.with(id, |group, effects| group.chunk(to, checkpoint, offset, piece, effects));
+                    self.with(id, |group, effects| group.chunk(to, checkpoint, offset, chunk, effects));
                 }
                 CheckpointWork::Store { checkpoint, offset, bytes, last, .. } => {
                     node.incoming.truncate(offset as usize);
@@ -260,7 +260,7 @@ impl Cluster {
                     let from = EntryId { index: Index(checkpoint.number.0), term: Term(0) };
                     let bytes = node.incoming.len() as u64;
                     let reference = CheckpointRef { number: checkpoint.number, from, to: from, bytes, digest: 0 };
-                    let stored = if last { Stored::Whole(reference) } else { Stored::Piece };
+                    let stored = if last { Stored::Whole(reference) } else { Stored::Chunk };
                     self.with(id, |group, effects| group.chunk_stored(checkpoint, offset, stored, effects));
                 }
                 CheckpointWork::Adopt { .. } => {}

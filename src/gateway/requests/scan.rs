@@ -1,4 +1,4 @@
-//! Scans. Each request reads one chunk of a shard. A scan takes memory in a replica, so it is cancelled when its connection
+//! Scans. Each request reads one piece of a shard. A scan takes memory in a replica, so it is cancelled when its connection
 //! ends.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,7 +37,7 @@ impl PendingScan {
 
     pub(crate) fn merge(&mut self, answer: PartResult) {
         match answer {
-            PartResult::Scanned(chunk) if chunk.keys.len() == chunk.counts.len() => self.reply = Some(chunk),
+            PartResult::Scanned(piece) if piece.keys.len() == piece.counts.len() => self.reply = Some(piece),
             other => self.refused.note_answer(&other),
         }
     }
@@ -70,7 +70,7 @@ fn keep_prefix(reply: &mut ScanReply, prefix: &[u8]) {
 /// The scans in progress, by connection.
 #[derive(Default)]
 pub(crate) struct ScanTracker {
-    /// Scans of which some chunks were answered, but not the last one, each with the replica that has its state. That
+    /// Scans of which some pieces were answered, but not the last one, each with the replica that has its state. That
     /// replica may not lead any more. The newest scan is at the end.
     under_way: BTreeMap<ConnectionId, VecDeque<(StoreLocation, ScanRequest)>>,
     /// How many scans were cancelled; makes their tickets unique.
@@ -78,7 +78,7 @@ pub(crate) struct ScanTracker {
 }
 
 impl ScanTracker {
-    /// A client gets a chunk of a scan.
+    /// A client gets a piece of a scan.
     fn track(&mut self, connection: ConnectionId, at: StoreLocation, scan: ScanRequest, is_last: bool) {
         let scans = self.under_way.entry(connection).or_default();
         scans.retain(|(_, other)| *other != scan);

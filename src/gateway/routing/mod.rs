@@ -47,7 +47,7 @@ impl Router {
 
     /// Sends a part to the right replica: a read to the nearest one, anything else to the leader. Scans go to the
     /// leader too, because one replica keeps the scan's state: every gateway has to find the same one for the next
-    /// chunk. Returns the location of the replica.
+    /// piece. Returns the location of the replica.
     pub(crate) fn send(&mut self, now: Micros, part: PartRequest) -> StoreLocation {
         let near = part.body.is_read() && !matches!(part.body.unscoped(), PartBody::Scan(_));
         let to = match near {

@@ -58,7 +58,7 @@ impl Link {
             }
             let [leader, follower] = &mut groups;
             if let Some((_, checkpoint, offset)) = storing.take_if(|(at, ..)| *at <= now) {
-                follower.chunk_stored(checkpoint, offset, Stored::Piece, &mut effects);
+                follower.chunk_stored(checkpoint, offset, Stored::Chunk, &mut effects);
             }
             leader.tick(now, Conditions::default(), &mut effects);
             leader.flush(now, &mut effects);

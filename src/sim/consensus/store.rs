@@ -24,7 +24,7 @@ pub(super) struct SimReplica {
     pub(super) kept_from: Index,
     /// From this index on the state is consistent. Before that it may mix pages of different moments.
     pub(super) consistent_from: Index,
-    /// The pieces of checkpoints that have arrived.
+    /// The chunks of checkpoints that have arrived.
     pub(super) incoming: BTreeMap<CheckpointId, Vec<u8>>,
     /// Reads that wait for an answer.
     pub(super) reads: BTreeMap<ReadToken, PendingRead>,

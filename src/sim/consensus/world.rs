@@ -16,8 +16,8 @@ use crate::types::limits::RAFT_HEARTBEAT_MICROS;
 use crate::types::prng::mix;
 use crate::wal::{CheckpointPair, CheckpointRef, Record};
 
-/// Bytes of a piece of a checkpoint.
-const PIECE_BYTES: usize = 24;
+/// Bytes of a chunk of a checkpoint.
+const CHUNK_BYTES: usize = 24;
 /// How many replicas of a store may campaign at a time.
 const CAMPAIGNS_MAX: usize = 2;
 /// How long a log may make no progress before its store reports it as stalled.
@@ -542,7 +542,7 @@ impl World {
                     let content = self.stores[at].files[group].get(&checkpoint.number).map(content_of);
                     let bytes = content.map(|bytes| {
                         let start = (offset as usize).min(bytes.len());
-                        bytes[start..bytes.len().min(start + PIECE_BYTES)].to_vec()
+                        bytes[start..bytes.len().min(start + CHUNK_BYTES)].to_vec()
                     });
                     let bytes = bytes.map(std::rc::Rc::new);
                     self.with(at, group, |raft, effects| raft.chunk(to, checkpoint, offset, bytes, effects))?;
@@ -553,7 +553,7 @@ impl World {
                     }
                     let file = replica.incoming.entry(checkpoint).or_default();
                     file.extend_from_slice(&bytes);
-                    let stored = if last { self.complete_incoming(at, group, checkpoint)? } else { Stored::Piece };
+                    let stored = if last { self.complete_incoming(at, group, checkpoint)? } else { Stored::Chunk };
                     self.with(at, group, |raft, effects| raft.chunk_stored(checkpoint, offset, stored, effects))?;
                 }
                 // Nothing is damaged here: the follower has asked for another checkpoint because it started again.
@@ -579,7 +579,7 @@ impl World {
         Ok(())
     }
 
-    /// All pieces of a checkpoint have arrived. It becomes a file of this store.
+    /// All chunks of a checkpoint have arrived. It becomes a file of this store.
     fn complete_incoming(&mut self, at: usize, group: usize, checkpoint: CheckpointId) -> Result<Stored, String> {
         let store = &mut self.stores[at];
         let Some(replica) = &mut store.replicas[group] else { return Ok(Stored::Failed) };

@@ -157,7 +157,7 @@ fn session_limits(prng: &mut Prng) -> SessionLimits {
 /// Mostly small and frequent checkpoints, sometimes slow ones, or none at all.
 fn checkpoints(prng: &mut Prng) -> CheckpointConfig {
     let log_bytes = if prng.chance(1, 6) { u64::MAX } else { 256 << prng.below(6) };
-    // Even the slowest rate sends the pieces of a checkpoint before followers stop waiting for them. `limits.rs`
+    // Even the slowest rate sends the chunks of a checkpoint before followers stop waiting for them. `limits.rs`
     // asserts the same of the rates that can be configured.
     CheckpointConfig { log_bytes, bytes_per_second: 1 << (13 + prng.below(21)) }
 }

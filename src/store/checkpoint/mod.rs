@@ -122,7 +122,7 @@ mod transfers;
 
 pub use files::{CheckpointDir, FileAction, FileDone, FileOp, FileOpId, OpenProgress, RESERVE_FILE_NAME, StoreDir};
 pub use scheduler::{CheckpointNotice, CheckpointScheduler};
-pub(crate) use transfers::{ChunkResult, Piece, Transfers};
+pub(crate) use transfers::{ChunkResult, ReceivedChunk, Transfers};
 
 use crate::types::limits::{CHECKPOINT_LOG_BYTES_DEFAULT, CHECKPOINT_RATE_DEFAULT};
 

@@ -41,7 +41,7 @@ const DISK_FULL_MICROS: u64 = 120_000_000;
 const TRANSFER_OP: u64 = 1 << 63;
 
 /// A received chunk of a checkpoint.
-pub(crate) struct Piece {
+pub(crate) struct ReceivedChunk {
     pub(crate) checkpoint: CheckpointId,
     pub(crate) span: (EntryId, EntryId),
     pub(crate) offset: u64,
@@ -77,7 +77,7 @@ struct IncomingCheckpoint {
     bytes: u64,
     decoder: Option<CheckpointDecoder>,
     /// The chunk that is being stored.
-    piece: Option<Piece>,
+    chunk: Option<ReceivedChunk>,
     stage: Stage,
     last_chunk_at: Micros,
 }
@@ -165,7 +165,7 @@ impl Transfers {
         let most = if offset == 0 { WAL_BLOCK_BYTES } else { CHECKPOINT_CHUNK_BYTES_MAX };
         let bytes = bytes.saturating_sub(offset).min(most as u64) as usize;
         // This request replaces the follower's previous one.
-        self.outgoing.retain(|piece| (piece.shard, piece.to) != (shard, to));
+        self.outgoing.retain(|request| (request.shard, request.to) != (shard, to));
         self.outgoing.push_back(ChunkRequest { shard, to, checkpoint, offset, bytes });
         if offset == 0 {
             return;
@@ -220,7 +220,7 @@ impl Transfers {
 
     /// The shard's replica was removed or replaced.
     pub(crate) fn forget(&mut self, shard: ShardId) {
-        self.outgoing.retain(|piece| piece.shard != shard);
+        self.outgoing.retain(|request| request.shard != shard);
         self.give_up(shard);
     }
 
@@ -237,35 +237,35 @@ impl Transfers {
         &mut self,
         now: Micros,
         shard: ShardId,
-        piece: Piece,
+        chunk: ReceivedChunk,
         wanted: &LoadOptions,
         number: impl FnOnce() -> CheckpointNumber,
     ) -> bool {
-        if piece.offset == 0 {
+        if chunk.offset == 0 {
             self.give_up(shard);
             let file = CheckpointFile { shard, number: number() };
             let expected = Preamble { store: self.store, file };
-            let (from, to) = piece.span;
+            let (from, to) = chunk.span;
             self.incoming = Some(IncomingCheckpoint {
                 shard,
-                checkpoint: piece.checkpoint,
-                span: piece.span,
+                checkpoint: chunk.checkpoint,
+                span: chunk.span,
                 file,
                 bytes: 0,
                 decoder: Some(CheckpointDecoder::new(expected, wanted, from, to)),
-                piece: None,
+                chunk: None,
                 stage: Stage::Create,
                 last_chunk_at: now,
             });
         }
         let of_this = |incoming: &&mut IncomingCheckpoint| {
-            (incoming.shard, incoming.checkpoint, incoming.bytes) == (shard, piece.checkpoint, piece.offset)
+            (incoming.shard, incoming.checkpoint, incoming.bytes) == (shard, chunk.checkpoint, chunk.offset)
         };
         let Some(incoming) = self.incoming.as_mut().filter(of_this) else { return false };
         if incoming.stage == Stage::Wait {
             incoming.stage = Stage::Write;
         }
-        (incoming.piece, incoming.last_chunk_at) = (Some(piece), now);
+        (incoming.chunk, incoming.last_chunk_at) = (Some(chunk), now);
         true
     }
 
@@ -290,12 +290,12 @@ impl Transfers {
         }
         self.rate_limit.refill(now, 0, true);
         let serve = |transfers: &mut Transfers| {
-            let piece = transfers.outgoing.pop_front_if(|_| transfers.rate_limit.has_tokens())?;
-            transfers.rate_limit.spend(piece.bytes);
-            let file = CheckpointFile { shard: piece.shard, number: piece.checkpoint.number };
-            let buffer = AlignedBuffer::zeroed(piece.bytes.next_multiple_of(WAL_BLOCK_BYTES));
+            let request = transfers.outgoing.pop_front_if(|_| transfers.rate_limit.has_tokens())?;
+            transfers.rate_limit.spend(request.bytes);
+            let file = CheckpointFile { shard: request.shard, number: request.checkpoint.number };
+            let buffer = AlignedBuffer::zeroed(request.bytes.next_multiple_of(WAL_BLOCK_BYTES));
             transfers.last_was_read = true;
-            Some((TransferTask::Reading(piece), FileAction::Read { file, offset: piece.offset, buffer }))
+            Some((TransferTask::Reading(request), FileAction::Read { file, offset: request.offset, buffer }))
         };
         let take = |transfers: &mut Transfers| {
             let incoming = transfers.incoming.as_mut()?;
@@ -372,9 +372,9 @@ impl Transfers {
     fn chunk_result(&mut self, progress: Result<Option<StoredPart>, Stored>) -> Option<ChunkResult> {
         let incoming = self.incoming.as_ref()?;
         let (shard, checkpoint) = (incoming.shard, incoming.checkpoint);
-        let offset = incoming.piece.as_ref().map_or(0, |piece| piece.offset);
+        let offset = incoming.chunk.as_ref().map_or(0, |chunk| chunk.offset);
         let stored = match progress.transpose()? {
-            Ok(StoredPart::Piece) => Stored::Piece,
+            Ok(StoredPart::Chunk) => Stored::Chunk,
             Ok(StoredPart::Whole(reference, loaded)) => {
                 self.failures.remove(&shard);
                 self.unfitting.remove(&shard);
@@ -396,7 +396,7 @@ impl Transfers {
 }
 
 enum StoredPart {
-    Piece,
+    Chunk,
     Whole(CheckpointRef, Box<LoadedCheckpoint>),
 }
 
@@ -406,10 +406,10 @@ impl IncomingCheckpoint {
         Some(match self.stage {
             Stage::Create => FileAction::Create { file, from_reserve: false },
             Stage::Write => {
-                let piece = self.piece.as_ref()?;
-                let mut buffer = AlignedBuffer::zeroed(piece.bytes.len().next_multiple_of(WAL_BLOCK_BYTES));
-                buffer[..piece.bytes.len()].copy_from_slice(&piece.bytes);
-                FileAction::Write { file, offset: piece.offset, buffer }
+                let chunk = self.chunk.as_ref()?;
+                let mut buffer = AlignedBuffer::zeroed(chunk.bytes.len().next_multiple_of(WAL_BLOCK_BYTES));
+                buffer[..chunk.bytes.len()].copy_from_slice(&chunk.bytes);
+                FileAction::Write { file, offset: chunk.offset, buffer }
             }
             Stage::Sync => FileAction::Sync { file, bytes: self.bytes.next_multiple_of(WAL_BLOCK_BYTES as u64) },
             Stage::SyncDirectory => FileAction::SyncDirectory,
@@ -422,24 +422,24 @@ impl IncomingCheckpoint {
         match self.stage {
             Stage::Create => self.stage = Stage::Write,
             Stage::Write => {
-                let piece = self.piece.as_ref().ok_or("nothing was written")?;
-                self.decoder.as_mut().ok_or("it has ended already")?.push(&piece.bytes);
+                let chunk = self.chunk.as_ref().ok_or("nothing was written")?;
+                self.decoder.as_mut().ok_or("it has ended already")?.push(&chunk.bytes);
                 self.stage = Stage::Decode;
             }
             Stage::Decode => {
                 if self.decoder.as_mut().ok_or("it has ended already")?.step()? {
                     return Ok(None);
                 }
-                let piece = self.piece.as_ref().ok_or("nothing was written")?;
-                self.bytes += piece.bytes.len() as u64;
-                if piece.last {
+                let chunk = self.chunk.as_ref().ok_or("nothing was written")?;
+                self.bytes += chunk.bytes.len() as u64;
+                if chunk.last {
                     self.stage = match mutant!("arrived-checkpoints-not-synced") {
                         true => Stage::SyncDirectory,
                         false => Stage::Sync,
                     };
                 } else {
                     self.stage = Stage::Wait;
-                    return Ok(Some(StoredPart::Piece));
+                    return Ok(Some(StoredPart::Chunk));
                 }
             }
             Stage::Sync => self.stage = Stage::SyncDirectory,

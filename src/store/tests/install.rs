@@ -28,7 +28,7 @@ use crate::types::warning::WarningKind;
 use crate::wal::{CheckpointFile, CheckpointRef};
 
 /// Bytes of a chunk after the first.
-const PIECE_BYTES: usize = 8_192;
+const CHUNK_BYTES: usize = 8_192;
 /// Bytes of the first chunk.
 const FIRST_BYTES: usize = 4_096;
 
@@ -74,7 +74,7 @@ impl Source {
             if let Some(reference) = restored.checkpoint.filter(|one| (one.from != one.to) == fuzzy) {
                 let file = CheckpointFile { shard: SHARD, number: reference.number };
                 let bytes = subject.dir.checkpoints[&file.name()][..reference.bytes as usize].to_vec();
-                assert!(bytes.len() > FIRST_BYTES + PIECE_BYTES / 2, "several pieces, not {} bytes", bytes.len());
+                assert!(bytes.len() > FIRST_BYTES + CHUNK_BYTES / 2, "several chunks, not {} bytes", bytes.len());
                 return Source { reference, bytes };
             }
         }
@@ -83,7 +83,7 @@ impl Source {
 
     /// The chunk at an offset.
     fn chunk(&self, offset: usize) -> Message {
-        let most = if offset == 0 { FIRST_BYTES } else { PIECE_BYTES };
+        let most = if offset == 0 { FIRST_BYTES } else { CHUNK_BYTES };
         let end = (offset + most).min(self.bytes.len());
         let CheckpointRef { number, from, to, .. } = self.reference;
         Message::Chunk(Box::new(Chunk {
@@ -141,7 +141,7 @@ impl Follower {
         self.step(Input::Peer(location, PeerMessage::Raft(envelope)));
     }
 
-    fn piece(&mut self, source: &Source, to: u64, term: u64, offset: usize) {
+    fn hear_chunk(&mut self, source: &Source, to: u64, term: u64, offset: usize) {
         self.hear(to, term, source.chunk(offset));
     }
 
@@ -149,7 +149,7 @@ impl Follower {
     /// answer, until the state is there.
     fn send_rest(&mut self, source: &Source, to: u64, term: u64, mut offset: usize) {
         for _ in 0..1_000 {
-            self.piece(source, to, term, offset);
+            self.hear_chunk(source, to, term, offset);
             for message in self.answers() {
                 match message {
                     Message::ChunkReply { wanted, .. } => offset = wanted as usize,
@@ -196,7 +196,7 @@ fn a_checkpoint_that_does_not_fit_is_a_warning_until_it_has_arrived() {
     let source = Source::new(0, false);
     let mut follower = Follower::new(quiet());
     follower.dir.full = true;
-    follower.piece(&source, 2, 9, 0);
+    follower.hear_chunk(&source, 2, 9, 0);
     follower.answers();
     assert!(follower.store.warnings().iter().any(|warning| warning.kind == WarningKind::DiskSpace));
     assert!(follower.store.lacks_disk_for_replicas());
@@ -235,7 +235,7 @@ fn a_chunk_is_decoded_in_the_background_page_by_page() {
 fn a_cancelled_snapshot_transfer_starts_again() {
     let source = Source::new(0, false);
     let mut follower = Follower::new(quiet());
-    follower.piece(&source, 2, 9, 0);
+    follower.hear_chunk(&source, 2, 9, 0);
     follower.answers();
     follower.now = follower.now.plus(TRANSFER_IDLE_MICROS_MAX + 1);
     follower.step(Input::Idle);
@@ -264,7 +264,7 @@ fn no_own_checkpoint_is_made_during_a_snapshot_transfer() {
     let mut follower = Follower::new(eager());
     follower.append(2, 9, EntryId::default(), 4, &[1, 1, 1, 1]);
     follower.answers();
-    follower.piece(&source, 2, 9, 0);
+    follower.hear_chunk(&source, 2, 9, 0);
     (0..100).for_each(|_| follower.step(Input::Idle));
     follower.send_rest(&source, 2, 9, FIRST_BYTES);
     follower.restart();
@@ -274,10 +274,10 @@ fn no_own_checkpoint_is_made_during_a_snapshot_transfer() {
 fn a_replica_that_knows_no_configuration_does_not_campaign() {
     let source = Source::new(0, false);
     let mut follower = Follower::new(quiet());
-    follower.piece(&source, 2, 9, 0);
+    follower.hear_chunk(&source, 2, 9, 0);
     assert_eq!(follower.term(), Term(9));
     let mut again = follower.restart();
-    again.piece(&source, 2, 9, FIRST_BYTES);
+    again.hear_chunk(&source, 2, 9, FIRST_BYTES);
     assert_eq!(again.term(), Term(9));
 }
 
@@ -367,12 +367,12 @@ fn a_checkpoint_waits_for_its_last_entries_over_many_segments() {
 fn a_new_replica_keeps_its_log_whatever_its_predecessor_released() {
     let source = Source::new(0, false);
     let mut follower = Follower::new(quiet());
-    follower.piece(&source, 2, 9, 0);
+    follower.hear_chunk(&source, 2, 9, 0);
     follower.held = Some(Vec::new());
     let mut offset = FIRST_BYTES;
     while follower.store.group(SHARD).expect("it lives here").applied() == Index(0) {
-        follower.piece(&source, 2, 9, offset);
-        offset += PIECE_BYTES;
+        follower.hear_chunk(&source, 2, 9, offset);
+        offset += CHUNK_BYTES;
     }
     // The record of the checkpoint is still being written. Another replica is added in this one's place.
     follower.append(3, 10, EntryId::default(), 3, &[1, 1, 1, 1]);
@@ -424,7 +424,7 @@ fn readers_do_not_wait_for_a_checkpoint_to_arrive() {
                 follower.hear(2, 9, Message::ReadReply { number, index: Some(source.reference.from.index) });
             }
         }
-        follower.piece(&source, 2, 9, 0);
+        follower.hear_chunk(&source, 2, 9, 0);
         ask(&mut follower, 2);
         let began = follower.now;
         while follower.replies.len() < 2 {
