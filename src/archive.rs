@@ -261,7 +261,7 @@ pub struct TablePiece {
     pub is_gone: u8,
 }
 
-/// A slice of the sketch of recent rises (`counters::trending`), as of B. The open slice comes first, then the minutes,
+/// A slice of the trending sketch (`counters::trending`), as of B. The open slice comes first, then the minutes,
 /// hours and days, each with the oldest first. From format level 3 on.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlicePiece {

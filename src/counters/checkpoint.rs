@@ -25,7 +25,7 @@ use crate::types::operation::KeyState;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
 
-/// Slices of recent rises in a checkpoint, at most: twice as many minutes, hours and days as are kept, and the open one.
+/// Trending slices in a checkpoint, at most: twice as many minutes, hours and days as are kept, and the open one.
 const SLICES_MAX: usize = 1 + 2 * (60 + 24 + 30);
 
 impl PageView<'_> {
@@ -165,7 +165,7 @@ impl Counters {
         self.table.page_count()
     }
 
-    /// The sketch of recent rises, as it is now. Cheap, unless [`Counters::is_merging_trends`].
+    /// The sketch of trending keys, as it is now. Cheap, unless [`Counters::is_merging_trends`].
     pub fn slices(&self) -> impl Iterator<Item = SlicePiece> + use<> {
         self.trending.pieces(&self.table)
     }
@@ -294,7 +294,7 @@ impl CountersRestore {
         Ok(hashes)
     }
 
-    /// Adds the next slice of the sketch of recent rises.
+    /// Adds the next slice of the sketch of trending keys.
     ///
     /// # Errors
     /// There are too many.

@@ -110,7 +110,7 @@ pub(crate) use top::candidates_per_large_table;
 pub use top::{Top, candidates_per_shard};
 #[cfg(test)]
 pub(crate) use trending::take_members_read;
-pub use trending::{RecentTop, TrendRead, TrendStep};
+pub use trending::{TrendRead, TrendStep, TrendingTop};
 pub(crate) use work::FREED_BYTES_PER_WORK;
 
 /// An addition to one counter.
@@ -266,7 +266,7 @@ pub struct CountersConfig {
     pub top_slice_members: usize,
     /// The maximum number of keys in a page. It changes no answer, only the extent of pages and the scan order.
     pub page_keys_max: usize,
-    /// Members of the open slice of the sketch of recent rises, at most. Fewer make windows of time less exact.
+    /// Members of the open slice of the sketch of trending keys, at most. Fewer make windows of time less exact.
     pub sketch_members_max: usize,
     /// How keys are compressed; `None` if they are not. It changes no answer.
     pub compression: Option<Compression>,
@@ -549,7 +549,7 @@ impl Counters {
     /// The keys whose counts rose most in a window that ends now, at most `k`. It begins with a minute, or, if more than an
     /// hour ago, with an hour, or, if more than a day ago, with a day.
     #[must_use]
-    pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
+    pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> TrendingTop {
         self.trending.top(&self.table, k, window)
     }
 

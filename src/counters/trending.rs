@@ -128,7 +128,7 @@ struct Ring {
 
 /// The keys of a shard that rose most in a window of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecentTop {
+pub struct TrendingTop {
     /// Highest rise first, ties in ascending byte order.
     pub keys: PackedKeys,
     /// By how much each rose, at least.

@@ -142,7 +142,7 @@ report! {
     messages_lost: "messages between nodes lost",
     messages_repeated: "messages between nodes repeated",
     partitions: "network partitions",
-    detours: "connections that took another path",
+    path_changes: "connections that took another path",
     links_cut: "healed worlds in which a link was down for long",
     installed: "checkpoints of another store installed",
     replicas_begun: "replicas added",

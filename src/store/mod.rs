@@ -176,7 +176,7 @@ pub struct StoreConfig {
     pub election_micros: Option<u64>,
     /// Keys in a page of the table, at most: [`PAGE_KEYS_MAX`](crate::types::limits::PAGE_KEYS_MAX) except in tests.
     pub page_keys_max: usize,
-    /// Members of the sketch of recent rises, at most. The same in all stores. `None` except in simulations: then it
+    /// Members of the sketch of trending keys, at most. The same in all stores. `None` except in simulations: then it
     /// follows from the number of shards.
     pub sketch_members_max: Option<usize>,
     /// How keys are compressed in memory; `None` if they are not. It may differ between stores, and between starts.

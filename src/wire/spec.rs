@@ -57,7 +57,7 @@ pub enum Access<'a> {
     /// Any client with a valid invitation, also before a login.
     Invitation(&'a Invitation),
     /// The same from format level 5 on, over TLS.
-    Admission(&'a Admit),
+    Join(&'a Admit),
 }
 
 /// Where the gateway sends a request.
@@ -152,8 +152,9 @@ impl<'a> CallRef<'a> {
                 .reply_bytes(CatalogReply::BYTES_MAX),
             CallRef::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
             CallRef::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
-            CallRef::Admit(call) => Spec::write(Access::Admission(call), Route::Gateway, FormatLevel::CALLS)
-                .reply_bytes(CLUSTER_STATE_BYTES_MAX),
+            CallRef::Admit(call) => {
+                Spec::write(Access::Join(call), Route::Gateway, FormatLevel::CALLS).reply_bytes(CLUSTER_STATE_BYTES_MAX)
+            }
             CallRef::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
             CallRef::CreateCalendar(call) => {
                 Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta, FormatLevel::CALENDARS)

@@ -1,4 +1,4 @@
-//! Saves the sketch of recent rises to a checkpoint, and restores it.
+//! Saves the sketch of trending keys to a checkpoint, and restores it.
 
 use std::iter;
 use std::rc::Rc;

@@ -14,7 +14,7 @@ use hashbrown::hash_table::Entry;
 
 use super::deferred::{SEQUENTIAL_PER_UNIT, Source, next_range};
 use super::dips::WindowStart;
-use super::{ClosedSlice, KeyList, Members, RecentTop, Risen, SPANS, Trending, minute_of};
+use super::{ClosedSlice, KeyList, Members, Risen, SPANS, Trending, TrendingTop, minute_of};
 use crate::counters::table::{MemberHashes, Table};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
@@ -32,7 +32,7 @@ pub struct TrendRead(Rc<RefCell<WindowMerge>>);
 #[derive(Debug, PartialEq, Eq)]
 pub enum TrendStep {
     /// The trending keys at the moment at which the read began.
-    Answered(RecentTop),
+    Answered(TrendingTop),
     /// The next step continues the read.
     Unfinished,
     /// The trends were reset or replaced. The read has to begin again.
@@ -79,7 +79,7 @@ struct WindowMerge {
     /// A key that rose less is not among the best `k`.
     rise_min: i64,
     /// The answer, still without keys.
-    top: RecentTop,
+    top: TrendingTop,
 }
 
 /// A key that has changed since the read began.
@@ -107,7 +107,7 @@ impl Trending {
     /// The keys whose counts rose most in a window that ends now. It begins with a minute; if the minutes do not go
     /// back so far, with an hour or a day. At most `k`, in the order of what is certain: a key that begins to rise late
     /// was rarely near the floor of the slices before.
-    pub(in crate::counters) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> RecentTop {
+    pub(in crate::counters) fn top(&self, table: &Table, k: usize, window: RangeInclusive<UnixSeconds>) -> TrendingTop {
         let Some(mut merge) = self.merge_of(table, k, &window) else {
             let mut copy = self.clone();
             copy.take_share();
@@ -278,7 +278,7 @@ impl WindowMerge {
         }
     }
 
-    fn take_answer(&mut self, table: &Table) -> RecentTop {
+    fn take_answer(&mut self, table: &Table) -> TrendingTop {
         self.keep_best(table);
         table.charge(self.listed.len());
         self.listed.sort_unstable_by(order);

@@ -1,4 +1,4 @@
-//! The sketch of recent rises, compared with the whole history.
+//! The sketch of trending keys, compared with the whole history.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::archive::EnvelopeContent;
 use crate::counters::checkpoint::CountersRestore;
-use crate::counters::{Counters, CountersConfig, HashSecret, Increment, RecentTop, TrendStep, take_members_read};
+use crate::counters::{Counters, CountersConfig, HashSecret, Increment, TrendStep, TrendingTop, take_members_read};
 use crate::mutant;
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::prng::Prng;
@@ -98,7 +98,7 @@ impl World {
         UnixSeconds(from - from % unit)
     }
 
-    fn check(&self, top: &RecentTop) {
+    fn check(&self, top: &TrendingTop) {
         let since = top.since.0 / 60;
         let in_window = |(minute, changes): &(u64, Vec<Change>)| (*minute >= since).then_some(changes.clone());
         let changes: Vec<Change> = self.minutes.iter().filter_map(in_window).flatten().collect();

@@ -105,9 +105,7 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
         | Access::NamespaceNamed(right, _)
         | Access::AllNamespaces(right) => right >= Right::Manage,
         Access::AnyUser | Access::SessionName(_) => false,
-        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) | Access::Admission(_) => {
-            true
-        }
+        Access::Anyone | Access::Operator | Access::OperatorKey(_) | Access::Invitation(_) | Access::Join(_) => true,
     };
     is_privileged && !spec.is_read
 }

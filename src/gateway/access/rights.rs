@@ -119,7 +119,7 @@ impl Caller<'_> {
             )),
             Access::OperatorKey(key) => self.check_operator_key(key),
             Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(call),
+            Access::Join(call) => self.check_join(call),
         }
     }
 
@@ -127,7 +127,7 @@ impl Caller<'_> {
         match access {
             Access::Anyone => Ok(()),
             Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(call),
+            Access::Join(call) => self.check_join(call),
             Access::AnyUser
             | Access::Cluster(_)
             | Access::Namespace(..)
@@ -170,7 +170,7 @@ impl Caller<'_> {
             Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
             Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
             Access::Invitation(invitation) => self.check_invitation(invitation),
-            Access::Admission(call) => self.check_admission(call),
+            Access::Join(call) => self.check_join(call),
         }
     }
 
@@ -219,7 +219,7 @@ impl Caller<'_> {
     }
 
     #[cold]
-    fn check_admission(&self, call: &Admit) -> Result<(), Denial> {
+    fn check_join(&self, call: &Admit) -> Result<(), Denial> {
         let now = self.view.clock.map(|clock| clock.seconds(self.now));
         let is_encrypted = self.origins.get(&self.connection).is_some_and(|origin| origin.is_encrypted);
         join::check(&self.view.config.operator_secrets, now, is_encrypted, call)

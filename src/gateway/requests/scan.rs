@@ -1,5 +1,5 @@
-//! Scans. Each request reads one piece of a shard. A scan takes memory in a replica, so it is cancelled when its connection
-//! ends.
+//! Scans. Each request reads one piece of a shard. A scan takes memory in a replica, so it is cancelled when its
+//! connection ends.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::descriptors::ClusterShape;
 use super::first_start;
-use super::join_request::{Admission, Applicant, Pause, Request};
+use super::join_request::{Applicant, JoinReply, Pause, Request};
 use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen, resolve};
@@ -158,7 +158,7 @@ pub(super) fn await_admission(
     };
     let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
     let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
-    let Some(Admission { number, state, secrets }) = admission else { return Ok(None) };
+    let Some(JoinReply { number, state, secrets }) = admission else { return Ok(None) };
     let secrets = secrets.or_else(|| node.secrets.clone());
     node.secrets = Some(secrets.ok_or_else(|| ServeError::NotAdmitted("its reply has no secret".into()))?);
     node.join = Some(JoinRecord { number: number.0, pending: None, ..record });

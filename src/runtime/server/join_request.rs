@@ -64,7 +64,7 @@ pub(super) struct Applicant<'a> {
 }
 
 /// The cluster's reply.
-pub(super) struct Admission {
+pub(super) struct JoinReply {
     pub(super) number: NodeNumber,
     /// It has the new node.
     pub(super) state: ClusterState,
@@ -93,7 +93,7 @@ impl Applicant<'_> {
         &self,
         timeout_micros: Option<u64>,
         pause: Pause<'_>,
-    ) -> Result<Option<Admission>, Failure> {
+    ) -> Result<Option<JoinReply>, Failure> {
         let (clock, deadline) = (Clock::start(), Micros(timeout_micros.unwrap_or(u64::MAX)));
         let (mut pause_micros, mut logged) = (RETRY_MICROS_MIN, String::new());
         let send = |contact: &str, request| {
@@ -123,8 +123,8 @@ impl Applicant<'_> {
     /// if no contact admits the node or is undecided.
     fn request_from_all(
         &self,
-        send: impl Fn(&str, Request) -> Result<Admission, Failure>,
-    ) -> Result<Admission, Failure> {
+        send: impl Fn(&str, Request) -> Result<JoinReply, Failure>,
+    ) -> Result<JoinReply, Failure> {
         let (mut problems, mut is_undecided, mut is_refused) = (Vec::new(), false, false);
         // The node may have the address of the one that it replaces. Nobody replies there yet.
         let contacts = self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients));
@@ -154,7 +154,7 @@ impl Applicant<'_> {
         Err(if is_refused && !is_undecided { Failure::Refused(problems) } else { Failure::NoReply(problems) })
     }
 
-    fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<Admission, Failure> {
+    fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<JoinReply, Failure> {
         let no_reply = |why: &dyn std::fmt::Display| Failure::NoReply(format!("{contact}: {why}"));
         let mut options = Options::new(&[contact.to_owned()])
             .timeout(Duration::from_micros(timeout_micros))
@@ -188,7 +188,7 @@ impl Applicant<'_> {
         let state = state.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
         let secrets =
             secrets.map(|granted| Secrets::of(SessionSecret(granted.session), SessionSecret(granted.signing), None));
-        Ok(Admission { number, state, secrets })
+        Ok(JoinReply { number, state, secrets })
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
             requests,
         };
         let send = |contact: &str, _| match contact {
-            "admits" => Ok(Admission { number: NodeNumber(4), state: ClusterState::default(), secrets: None }),
+            "admits" => Ok(JoinReply { number: NodeNumber(4), state: ClusterState::default(), secrets: None }),
             "refuses" => Err(Failure::Refused("no".to_owned())),
             "waits" => Err(Failure::Undecided(contact.to_owned())),
             _ => Err(Failure::NoReply(contact.to_owned())),

@@ -77,7 +77,7 @@ enum Stage {
     Ids(IdKey),
     /// The envelope that announces the next table. Table 0 comes first, and has none.
     Table,
-    /// Sessions and recent rises at B, and the session up to which all had expired at B.
+    /// Sessions and trending keys at B, and the session up to which all had expired at B.
     Ending(SessionPieces, u64),
     /// Nothing: all has been written.
     Whole,

@@ -17,7 +17,7 @@
 //! | `inspection` | reads a file for tools |
 //!
 //! ```text
-//! file       head │ sessions at A │ page │ page │ … │ page │ sessions at B │ recent rises at B │ foot
+//! file       head │ sessions at A │ page │ page │ … │ page │ sessions at B │ trending keys at B │ foot
 //! a                               ≥ A                ≤ B
 //! log        ─────A────────────────────────────────────────B──────[A, B, digest of the file]────►
 //!                 └─── replayed, page by page, from a ───┘       names the file: valid from here on
@@ -71,8 +71,8 @@
 //! keys while the pages are loaded, and replay updates it like any other change of counts (rule C2). It may differ from
 //! the set before the restart, because answers are exact with either.
 //!
-//! *Recent rises* (`counters::trending`) are taken at B, like the second copy of the sessions. Until then replay leaves
-//! them alone, because it does not see the increments that it skips.
+//! *Trending keys* (`counters::trending`) are taken at B, like the second copy of the sessions. Until then replay
+//! leaves them alone, because it does not see the increments that it skips.
 //!
 //! *The log.* The record that names the checkpoint is appended after all entries up to B, which had been applied and so
 //! were committed (rule C4). Earlier in the log there may be other entries with the same indexes, which were truncated.

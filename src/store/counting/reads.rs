@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::counters::{RecentTop, Top, TrendRead, TrendStep};
+use crate::counters::{Top, TrendRead, TrendStep, TrendingTop};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::key_of;
 use crate::store::part::PartResult;
@@ -98,7 +98,7 @@ impl CountingShard {
             return Some(NO_NAMESPACE);
         }
         let Some(counters) = self.counters_of_mut(scope) else {
-            let top = RecentTop { since: *window.start(), ..RecentTop::default() };
+            let top = TrendingTop { since: *window.start(), ..TrendingTop::default() };
             return Some(trends(top, k, at, Totals::default(), 0));
         };
 
@@ -120,8 +120,8 @@ impl CountingShard {
 }
 
 /// The reply to a read of `k` trending keys.
-fn trends(top: RecentTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartResult {
-    let RecentTop { keys, rises, errors, unlisted_max, since, total } = top;
+fn trends(top: TrendingTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartResult {
+    let TrendingTop { keys, rises, errors, unlisted_max, since, total } = top;
     PartResult::Top {
         index,
         age_micros,

@@ -91,7 +91,7 @@ impl RelayPaths {
 
     /// Tries the other nodes in turn. Each pair of stores has its own order, which spreads the load over the relays.
     fn next_relay(&self, now: Micros, to: StoreLocation, nodes: &ClusterState) -> Option<StoreLocation> {
-        if nodes.level() < RELAY_LEVEL || mutant!("no-detours") {
+        if nodes.level() < RELAY_LEVEL || mutant!("no-relays") {
             return None;
         }
         let stores = u64::from(self.here.store.0) << 16 | u64::from(to.store.0);

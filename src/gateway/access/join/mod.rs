@@ -26,9 +26,9 @@ use crate::types::ids::UnixSeconds;
 use crate::types::operator::InvitationPurpose;
 use crate::wire::calls::admission::{Admit, GrantedSecrets};
 
-/// Why a gateway does not pass a request for admission on.
+/// Why a gateway does not pass a request to join on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AdmissionError {
+pub(crate) enum JoinError {
     #[error("a node is admitted only over TLS")]
     NotEncrypted,
     #[error(
@@ -48,9 +48,9 @@ pub(crate) enum AdmissionError {
     Rotating,
 }
 
-impl AdmissionError {
+impl JoinError {
     pub(crate) fn code(self) -> ErrorCode {
-        if self == AdmissionError::NoClock { ErrorCode::Unavailable } else { ErrorCode::Refused }
+        if self == JoinError::NoClock { ErrorCode::Unavailable } else { ErrorCode::Refused }
     }
 }
 
@@ -60,23 +60,23 @@ pub(crate) fn check(
     now: Option<UnixSeconds>,
     is_encrypted: bool,
     call: &Admit,
-) -> Result<(), AdmissionError> {
+) -> Result<(), JoinError> {
     let Admit { invitation, purpose, proof, description } = call;
     if !is_encrypted && !mutant!("admitted-in-plain-text") {
-        return Err(AdmissionError::NotEncrypted);
+        return Err(JoinError::NotEncrypted);
     }
     if !accepted.iter().any(|secret| secret.has_issued(invitation, *purpose)) {
-        return Err(AdmissionError::Forged);
+        return Err(JoinError::Forged);
     }
     if identity_of(*proof) != (description.node, description.incarnation) && !mutant!("id-taken-for-proof") {
-        return Err(AdmissionError::WrongProof);
+        return Err(JoinError::WrongProof);
     }
     let InvitationPurpose::Join { expires } = *purpose else { return Ok(()) };
     if accepted.len() > 1 && !mutant!("admitted-during-a-rotation") {
-        return Err(AdmissionError::Rotating);
+        return Err(JoinError::Rotating);
     }
-    if expires <= now.ok_or(AdmissionError::NoClock)? && !mutant!("expired-invitations-accepted") {
-        return Err(AdmissionError::Expired);
+    if expires <= now.ok_or(JoinError::NoClock)? && !mutant!("expired-invitations-accepted") {
+        return Err(JoinError::Expired);
     }
     Ok(())
 }

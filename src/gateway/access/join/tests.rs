@@ -1,7 +1,7 @@
 //! Small models of joining and of rotation, explored completely. They run the gateway's rules, the cluster state and the
 //! secrets of the product.
 
-use super::{AdmissionError, check, grant};
+use super::{JoinError, check, grant};
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::assert_caught;
 use crate::sessions::join::identity_of;
@@ -23,7 +23,7 @@ fn approve(
     now: Option<UnixSeconds>,
     is_encrypted: bool,
     call: &Admit,
-) -> Result<Option<GrantedSecrets>, AdmissionError> {
+) -> Result<Option<GrantedSecrets>, JoinError> {
     let accepted: Vec<SessionSecret> = secrets.accepted().cloned().collect();
     check(&accepted, now, is_encrypted, call).map(|()| grant(secrets.session(), &accepted, call.purpose))
 }
@@ -127,7 +127,7 @@ fn each_rule_of_joining_is_needed() {
 #[test]
 fn a_node_without_the_clusters_time_admits_only_rebuilds() {
     let secrets = Secrets::new(OLD);
-    assert_eq!(approve(&secrets, None, true, &join_request(1, 1)), Err(AdmissionError::NoClock));
+    assert_eq!(approve(&secrets, None, true, &join_request(1, 1)), Err(JoinError::NoClock));
     assert!(approve(&secrets, None, true, &request(&OLD, 1, InvitationPurpose::Rebuild, JoinProof(1))).is_ok());
 }
 

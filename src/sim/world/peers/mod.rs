@@ -268,7 +268,7 @@ impl World {
             self.connection_breaks(from.node, to.node);
         }
         let connects = self.can_connect(from, to, next);
-        self.report.detours += u64::from(connects);
+        self.report.path_changes += u64::from(connects);
         !connects
     }
 

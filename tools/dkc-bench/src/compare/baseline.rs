@@ -25,7 +25,7 @@ const FILE_BYTES: usize = 16 << 20;
 /// About the size of a small request, and of its answer.
 const MESSAGE_BYTES: usize = 64;
 /// Timeout for an answer. Disks have been seen to stall for 15 seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A preallocated file for durable writes.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ impl Echo {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let stream = TcpStream::connect(listener.local_addr()?)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         let (mut peer, _) = listener.accept()?;
         peer.set_nodelay(true)?;
         let echo = move || {
