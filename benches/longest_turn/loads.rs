@@ -97,7 +97,7 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
         });
     });
 
-    expiry(node, keys);
+    expiry(node, 0..keys, new.end..new.end + keys);
     node.measure("delete", |node| {
         let deleted: usize = (1..=shards).map(|shard| delete_prefix(node, ShardId(shard))).sum();
         assert_eq!(deleted, new.len(), "the keys without a deadline were left");
@@ -135,17 +135,20 @@ fn delete_prefix(node: &mut Node, shard: ShardId) -> usize {
     }
 }
 
-/// Gives existing keys a common deadline, and lets them expire.
-fn expiry(node: &mut Node, keys: usize) {
+/// Gives keys a common deadline, and lets them expire.
+fn expiry(node: &mut Node, old: Range<usize>, new: Range<usize>) {
+    let expiring = old.len() + new.len();
     let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::At(Node::wall_time(HOUR_SECONDS)));
-    node.measure("set-deadlines", |node| {
-        node.send(keys.div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
-            let mut operations = Operations::default();
-            keys_of(batch_of(&(0..keys), BATCH_KEYS, position)).iter().for_each(|key| operations.push(key, &[case]));
-            encoder.operate(frame, id, &operations, OperateOptions::default());
+    for (load, keys) in [("set-deadlines", old), ("new-deadlines", new)] {
+        node.measure(load, |node| {
+            node.send(keys.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
+                let mut operations = Operations::default();
+                keys_of(batch_of(&keys, BATCH_KEYS, position)).iter().for_each(|key| operations.push(key, &[case]));
+                encoder.operate(frame, id, &operations, OperateOptions::default());
+            });
         });
-    });
-    assert_eq!(node.core.store.expiring_keys(), keys as u64);
+    }
+    assert_eq!(node.core.store.expiring_keys(), expiring as u64);
     node.measure("expiry", |node| {
         node.sleep_until(HOUR_SECONDS);
         node.run_until(|node| node.core.store.expiring_keys() == 0);

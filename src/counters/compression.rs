@@ -13,7 +13,7 @@
 //! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was chosen, the
 //! review ends. Otherwise, and now and then in any case, another table is trained on one half of the sample, and both are compared on
 //! the other half. The new one must be clearly better, because pages then encode all their keys again. Without a table that saves
-//! a sixth, pages stay plain. Training takes 1 to 2 ms.
+//! a sixth, pages stay plain. Training takes 1 to 2 ms, so a large namespace spreads the rounds over its next new keys.
 
 mod key_ref;
 mod shared;
@@ -25,10 +25,12 @@ mod training;
 use std::rc::Rc;
 
 use super::page::{Page, TableContext};
-use super::work::{REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK};
+use super::work::{Meter, REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
-use shared::NamespaceSymbols;
+use crate::types::limits::ENTRY_KEYS_TARGET;
+use shared::{NamespaceSymbols, Reviews};
+use training::ROUNDS;
 
 pub use key_ref::KeyRef;
 pub(super) use shared::SymbolStore;
@@ -48,6 +50,10 @@ const IMPROVEMENT_DIVISOR: u64 = 16;
 const TRAINING_INTERVAL_KEYS: u64 = 1 << 20;
 /// The same while its keys are plain. Then no drift shows that they have changed.
 const PLAIN_TRAINING_INTERVAL_KEYS: u64 = 1 << 15;
+/// A namespace that would take this much memory with plain keys trains in steps.
+const STEPWISE_NAMESPACE_BYTES_MIN: usize = 2 << 20;
+/// New keys between two steps of a training. So a log entry of the usual size has one step at most.
+const TRAINING_STEP_KEYS: u64 = ENTRY_KEYS_TARGET as u64;
 /// A sample comes from at least this many pages, if the table has them.
 const SAMPLE_PAGES_MIN: usize = 4;
 /// A sample comes from at most this many pages. Deletes can leave any number of empty ones.
@@ -135,6 +141,32 @@ impl Sizes {
     }
 }
 
+/// A symbol table that is being trained on one half of a sample.
+struct Training {
+    sample: PackedKeys,
+    symbols: Symbols,
+    /// The rounds that are done.
+    rounds: usize,
+}
+
+impl Training {
+    fn run_round(&mut self, meter: &Meter) {
+        let (symbols, bytes) = self.symbols.train_round(&half(&self.sample, 0), self.rounds);
+        meter.charge(bytes / TRAINED_BYTES_PER_WORK);
+        self.symbols = symbols;
+        self.rounds += 1;
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Training>() + self.sample.size_bytes()
+    }
+}
+
+/// Every second key of a sample.
+fn half(sample: &PackedKeys, first: usize) -> Vec<&[u8]> {
+    sample.iter().skip(first).step_by(2).collect()
+}
+
 /// Chooses the symbol tables for the pages of one hash table.
 pub(super) struct Compressor {
     /// `None` if keys are not compressed.
@@ -177,13 +209,16 @@ impl Compressor {
         self.namespace.release(symbols);
     }
 
-    /// Counts `keys` new keys of `bytes` in all, in a table of `table_keys`. Returns whether a review is due.
+    /// Counts `keys` new keys of `bytes` in all, in a table of `table_keys`. Returns whether a review has work.
     #[inline]
     pub(super) fn count_new_keys(&self, keys: u64, bytes: usize, table_keys: u64) -> bool {
         let Some(thresholds) = &self.thresholds else { return false };
         let mut reviews = self.namespace.reviews.borrow_mut();
         reviews.new_keys += keys;
         reviews.new_bytes += bytes;
+        if let Some(held) = &reviews.training {
+            return reviews.new_keys >= (held.training.rounds as u64 + 1) * TRAINING_STEP_KEYS;
+        }
         (reviews.new_keys >= table_keys / NEW_KEYS_DIVISOR as u64 || thresholds.is_restless)
             && reviews.new_keys >= thresholds.review_keys_min
             && reviews.new_bytes >= thresholds.namespace_bytes_min
@@ -195,6 +230,10 @@ impl Compressor {
     pub(super) fn review(&self, context: &TableContext, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
         let TableContext { pool, meter, .. } = context;
         let Some(thresholds) = self.thresholds else { return false };
+        if let Some(has_new_symbols) = self.continue_training(meter) {
+            return has_new_symbols;
+        }
+
         // Hashing gives the tables of a namespace about the same size.
         let namespace_bytes = plain_bytes * Rc::strong_count(&self.namespace);
         if plain_bytes < thresholds.table_bytes_min || namespace_bytes < thresholds.namespace_bytes_min {
@@ -203,30 +242,67 @@ impl Compressor {
         if self.newest().is_none() && pool.bytes() - pool.free_bytes() < thresholds.store_bytes_min {
             return false;
         }
+
+        // A small namespace may get no further keys, and a sample would be much of its memory. So it trains in one go.
         let reviews = &mut *self.namespace.reviews.borrow_mut();
+        let Some(sample) = self.sample_to_train(thresholds, reviews, meter, pages, keys) else { return false };
+        let mut training = Training { sample, symbols: Symbols::EMPTY, rounds: 0 };
+        if namespace_bytes >= STEPWISE_NAMESPACE_BYTES_MIN && !thresholds.is_restless {
+            reviews.training = Some(self.namespace.hold(training));
+            return false;
+        }
+        (0..ROUNDS).for_each(|_| training.run_round(meter));
+        self.end_training(reviews, meter, &training)
+    }
+
+    /// Ends the interval between two reviews. Returns a sample of the pages if another symbol table is to be trained.
+    fn sample_to_train(
+        &self,
+        thresholds: Compression,
+        reviews: &mut Reviews,
+        meter: &Meter,
+        pages: &[Page],
+        keys: u64,
+    ) -> Option<PackedKeys> {
         let inserted = reviews.reviewed_keys + reviews.new_keys;
         (reviews.reviewed_keys, reviews.new_keys, reviews.new_bytes) = (inserted, 0, 0);
         let interval = if self.newest().is_some() { TRAINING_INTERVAL_KEYS } else { PLAIN_TRAINING_INTERVAL_KEYS };
         let interval = (3 * reviews.trained_at).min(interval.max(keys));
         let must_train = inserted >= reviews.trained_at + interval || thresholds.is_restless;
         if self.newest().is_none() && !must_train {
-            return false;
+            return None;
         }
+
         let sample = sample(pages, inserted as usize, thresholds.sample_bytes);
         meter.charge(sample.bytes.len() / REVIEWED_BYTES_PER_WORK);
-        let half = |first| sample.iter().skip(first).step_by(2).collect::<Vec<_>>();
-        let trial = half(1);
-        let present = Sizes::of(&trial, self.newest().as_deref());
-        if !must_train && !present.has_drifted_from(reviews.expected) {
-            return false;
+        if !must_train && !Sizes::of(&half(&sample, 1), self.newest().as_deref()).has_drifted_from(reviews.expected) {
+            return None;
         }
         reviews.trained_at = inserted;
-        meter.charge(sample.bytes.len() / TRAINED_BYTES_PER_WORK);
-        let trained = Symbols::train(&half(0));
-        let new = Sizes::of(&trial, Some(&trained));
+        Some(sample)
+    }
+
+    /// Does a step of the namespace's training, if one is under way. Returns whether there is a new symbol table.
+    fn continue_training(&self, meter: &Meter) -> Option<bool> {
+        let reviews = &mut *self.namespace.reviews.borrow_mut();
+        let held = reviews.training.as_mut()?;
+        if held.training.rounds < ROUNDS {
+            held.training.run_round(meter);
+            return Some(false);
+        }
+        let held = reviews.training.take()?;
+        Some(self.end_training(reviews, meter, &held.training))
+    }
+
+    /// Makes a trained symbol table the newest if it is clearly better. Returns whether it did.
+    fn end_training(&self, reviews: &mut Reviews, meter: &Meter, training: &Training) -> bool {
+        meter.charge(training.sample.bytes.len() / REVIEWED_BYTES_PER_WORK);
+        let trial = half(&training.sample, 1);
+        let present = Sizes::of(&trial, self.newest().as_deref());
+        let new = Sizes::of(&trial, Some(&training.symbols));
         let is_better = new.saves_enough() && new.stored + new.stored / IMPROVEMENT_DIVISOR < present.stored;
-        if is_better || thresholds.is_restless {
-            self.namespace.set_newest(Some(self.namespace.intern(&trained)));
+        if is_better || self.is_restless() {
+            self.namespace.set_newest(Some(self.namespace.intern(&training.symbols)));
             reviews.expected = new;
             return true;
         }

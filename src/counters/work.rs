@@ -15,8 +15,8 @@ pub(super) const COPIED_KEYS_PER_WORK: usize = 3;
 pub(super) const VISITED_KEYS_PER_WORK: usize = 8;
 /// Bytes of a sample that a review takes and encodes in one unit.
 pub(super) const REVIEWED_BYTES_PER_WORK: usize = 32;
-/// Bytes of a sample that training covers in one unit.
-pub(super) const TRAINED_BYTES_PER_WORK: usize = 4;
+/// Bytes of a sample that a round of training reads in one unit.
+pub(super) const TRAINED_BYTES_PER_WORK: usize = 6;
 /// Bytes that return to the pool in one unit.
 pub(crate) const FREED_BYTES_PER_WORK: usize = 512;
 

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 
-use super::{Sizes, Symbols};
+use super::{Sizes, Symbols, Training};
 
 /// The symbol tables of a store. Clones share them.
 #[derive(Clone, Default)]
@@ -19,6 +19,8 @@ struct StoreState {
     namespaces: RefCell<BTreeMap<u64, Weak<NamespaceSymbols>>>,
     /// Number of symbol tables in all of them.
     tables: Cell<usize>,
+    /// Size of the trainings that are under way.
+    training_bytes: Cell<usize>,
 }
 
 impl SymbolStore {
@@ -39,9 +41,9 @@ impl SymbolStore {
         })
     }
 
-    /// Size of all symbol tables.
+    /// Size of all symbol tables, and of those in training.
     pub(in crate::counters) fn bytes(&self) -> usize {
-        self.0.tables.get() * size_of::<Symbols>()
+        self.0.tables.get() * size_of::<Symbols>() + self.0.training_bytes.get()
     }
 }
 
@@ -69,9 +71,28 @@ pub(super) struct Reviews {
     pub(super) trained_at: u64,
     /// What the newest symbol table made of the sample of the last training.
     pub(super) expected: Sizes,
+    /// The training that runs in steps.
+    pub(super) training: Option<Box<HeldTraining>>,
+}
+
+/// A training between its steps. It counts as memory of the store.
+pub(super) struct HeldTraining {
+    store: Rc<StoreState>,
+    pub(super) training: Training,
+}
+
+impl Drop for HeldTraining {
+    fn drop(&mut self) {
+        self.store.training_bytes.update(|bytes| bytes - self.training.memory_bytes());
+    }
 }
 
 impl NamespaceSymbols {
+    pub(super) fn hold(&self, training: Training) -> Box<HeldTraining> {
+        self.store.training_bytes.update(|bytes| bytes + training.memory_bytes());
+        Box::new(HeldTraining { store: Rc::clone(&self.store), training })
+    }
+
     pub(super) fn newest(&self) -> Option<Rc<Symbols>> {
         self.newest.borrow().clone()
     }

@@ -11,8 +11,10 @@ use hashbrown::HashTable;
 use super::symbols::{Symbol, Symbols, WORD_BYTES, Words};
 use crate::types::prng::mix;
 
+/// The rounds of a training.
+pub(super) const ROUNDS: usize = 6;
 /// Which part of the sample each round reads: every eighth key, and so on. The last round makes no new symbols.
-const ROUND_STRIDES: [usize; 6] = [8, 4, 4, 2, 1, 1];
+const ROUND_STRIDES: [usize; ROUNDS] = [8, 4, 4, 2, 1, 1];
 /// Without a symbol a byte takes two, so one-byte symbols are worth more than the bytes that they cover.
 const SINGLE_BYTE_WEIGHT: usize = 8;
 
@@ -20,16 +22,19 @@ impl Symbols {
     /// Trains a table on a sample of keys.
     #[must_use]
     pub fn train(sample: &[&[u8]]) -> Symbols {
-        let mut symbols = Symbols::EMPTY;
+        (0..ROUNDS).fold(Symbols::EMPTY, |symbols, round| symbols.train_round(sample, round).0)
+    }
+
+    /// The table after another round of training, and the bytes that the round has read.
+    pub(super) fn train_round(&self, sample: &[&[u8]], round: usize) -> (Symbols, usize) {
+        let stride = ROUND_STRIDES[round];
         let mut candidates = Candidates::default();
-        for (round, stride) in ROUND_STRIDES.into_iter().enumerate() {
-            let is_last = round + 1 == ROUND_STRIDES.len();
-            for key in sample.iter().skip(round % stride).step_by(stride) {
-                candidates.count_key(&symbols, key, !is_last);
-            }
-            symbols = candidates.take_best();
+        let mut bytes = 0;
+        for key in sample.iter().skip(round % stride).step_by(stride) {
+            candidates.count_key(self, key, round + 1 < ROUNDS);
+            bytes += key.len();
         }
-        symbols
+        (candidates.into_best(), bytes)
     }
 }
 
@@ -68,11 +73,11 @@ impl Candidates {
         entry.or_insert((symbol, 0)).get_mut().1 += 1;
     }
 
-    /// The table of the best candidates. None are left.
-    fn take_best(&mut self) -> Symbols {
+    /// The table of the best candidates.
+    fn into_best(self) -> Symbols {
         let gain = |symbol: Symbol, count| count * if symbol.length == 1 { SINGLE_BYTE_WEIGHT } else { symbol.length };
         // What occurred once says nothing about other keys.
-        let repeated = self.0.drain().filter(|(symbol, count)| *count > 1 || symbol.length == 1);
+        let repeated = self.0.into_iter().filter(|(symbol, count)| *count > 1 || symbol.length == 1);
         let mut ranking: Vec<_> = repeated.map(|(symbol, count)| (Reverse(gain(symbol, count)), symbol)).collect();
         ranking.sort_unstable();
         let mut symbols = Symbols::EMPTY;

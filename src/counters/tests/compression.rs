@@ -118,6 +118,28 @@ fn common_keys_take_no_more_memory_than_promised_at_full_size() {
 }
 
 #[test]
+fn a_large_table_trains_in_short_steps_when_its_keys_change() {
+    let config = config(Some(Compression::DEFAULT));
+    let mut counters = filled(&config, (0..100_000).map(|number| NUMBERS(number, 0)));
+    let bytes_before = counters.memory_bytes();
+    counters.take_work();
+
+    let mut was_sample_counted = false;
+    for number in 0..60_000 {
+        update(&mut counters, Update::Add, &ARTICLES(number, 60_000), 1);
+        let work = counters.take_work();
+        assert!(work <= crate::types::limits::TURN_WORK_MAX, "one key takes {work} units of work");
+        was_sample_counted |= !config.pool.symbol_bytes().is_multiple_of(size_of::<Symbols>());
+    }
+
+    // With the symbols of the numbers, an article would take over 40 bytes.
+    let bytes_per_article = (counters.memory_bytes() - bytes_before) / 60_000;
+    assert!(bytes_per_article <= 30 && was_sample_counted, "{bytes_per_article} bytes");
+    drop(counters);
+    assert_eq!(config.pool.symbol_bytes(), 0);
+}
+
+#[test]
 fn common_keys_shrink_and_stay_small_after_a_restart_and_a_split() {
     for (keys, count, percent_max) in [(NUMBERS, 60_000, 65), (ARTICLES, 30_000, 55), (URLS, 10_000, 45)] {
         let all = || (0..count).map(|number| keys(number, count));
