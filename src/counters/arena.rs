@@ -779,7 +779,7 @@ pub(super) struct Offsets<'a> {
 impl Iterator for Offsets<'_> {
     type Item = u16;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<u16> {
         loop {
             let block = self.arena.blocks.get(self.block)?;

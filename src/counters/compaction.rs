@@ -19,7 +19,7 @@
 //! begins in the middle lowers `admission`, and then nothing more is dropped. If flags were cleared before the
 //! boundaries are raised, a read in between would miss the dropped keys and still call its answer exact.
 //!
-//! **What drives it.** Each admission does a small slice, so the set grows by less than a third meanwhile. A table scan
+//! **What drives it.** Every few admissions do a small slice, so the set grows by less than a third meanwhile. A table scan
 //! continues the compaction first. Without admissions or scans the set does not grow, so nothing has to wait for the
 //! compaction. If members rise after they were copied, there may be nothing to drop. Then the set is compacted in one
 //! go, or it would grow without limit.
@@ -133,14 +133,14 @@ impl CandidateSet {
     }
 }
 
-/// The members with the same hashes as `member`: nearly always only that one.
+/// The members with the same hashes as `member`: nearly always only that one. For a former member it may be any other.
 pub(super) fn with_same_hashes(
     table: &Table,
     member: MemberHashes,
     probe: Probe,
 ) -> impl Iterator<Item = (EntryRef, TableEntry<'_>)> {
-    let mut same = table.flagged(probe).filter(|(_, entry)| table.has_hash(entry.key, member));
-    // The secret hash is slow to compute, so it is used only if several members match.
+    // Decoding and hashing a key is slow, so it is done only if the index has several members under this hash.
+    let mut same = table.flagged(probe);
     let alone = match (same.next(), same.next()) {
         (one, None) => one,
         _ => None,

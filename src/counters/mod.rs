@@ -451,7 +451,8 @@ impl Counters {
 
     #[inline(always)]
     fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) {
-        let (entry_ref, count) = (self.table.insert(hash, key, state), state.count);
+        let entry_ref = self.table.insert(hash, key, state);
+        let count = state.count;
         if self.trending.concerns(0, count) {
             self.trending.created(&self.table, hash, key, count);
         }

@@ -125,6 +125,8 @@ const GROWTH_SLICES_PER_PAGE: usize = 16;
 /// several, or the compaction would never end. With many more, a batch in which every key is admitted would take
 /// milliseconds.
 const ADMISSION_SLICE_MEMBERS: usize = 8;
+/// Admissions pool their slices up to this many members, because the lookups of a larger slice overlap better.
+const POOLED_SLICE_MEMBERS: usize = 128;
 
 /// How many candidates each of `shards` shards certifies, so that together they answer for the top [`TOP_CANDIDATES`] /
 /// 2 of all keys without a table scan. Keys are distributed over the shards at random: of the top K, one of S shards
@@ -200,6 +202,8 @@ pub(super) struct CandidateSet {
     pub(super) compaction: Option<Compaction>,
     /// Number of members when that compaction began.
     pub(super) compacted_from: usize,
+    /// How many members the admissions since the last slice of that compaction have to look at.
+    owed_members: usize,
     /// How many members one slice of background work looks at.
     slice_members: usize,
     /// The k of the last read that has started a rebuild; 0 once a read of that size was answered.
@@ -237,6 +241,7 @@ impl CandidateSet {
             rebuild: None,
             compaction: None,
             compacted_from: 0,
+            owed_members: 0,
             slice_members,
             waiting_k: 0,
             uncertified_k: usize::MAX,
@@ -354,7 +359,11 @@ impl CandidateSet {
     /// Limits the size of the set after an admission, by starting or continuing a compaction.
     fn limit_size(&mut self, table: &mut Table) {
         if self.compaction.is_some() {
-            self.compact_slice(table, self.slice_members.clamp(4, ADMISSION_SLICE_MEMBERS));
+            self.owed_members += self.slice_members.clamp(4, ADMISSION_SLICE_MEMBERS);
+            if self.owed_members >= self.slice_members.min(POOLED_SLICE_MEMBERS) {
+                let members = std::mem::take(&mut self.owed_members);
+                self.compact_slice(table, members);
+            }
         } else if self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
