@@ -1,11 +1,11 @@
 //! All client connections of a store.
 
 mod before_login;
+mod intake;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::net::{Shutdown, TcpStream};
-use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -14,19 +14,17 @@ use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
 use super::redis_front::{RedisFront, RedisShared};
 use super::security::Security;
-use crate::gateway::{Admission, ConnectionId, Gateway, GatewayOutput};
-use crate::redis;
+use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::places::{ClientPlaces, Place};
 use crate::runtime::reactor::source::{LingeringId, Source};
 use crate::store::peer::handshake::PortSecurity;
-use crate::tls::is_tls;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
-use crate::wire::frame::{Decoder, FrameError};
+use intake::{Intake, take_requests};
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -59,9 +57,6 @@ const VISIT_INPUTS_MAX: usize = 16;
 const VISIT_BYTES_MAX: usize = 256 << 10;
 /// Fairness: a connection is heavy if the requests of one visit and their replies are larger than this.
 const LIGHT_VISIT_BYTES_MAX: usize = 16 << 10;
-/// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
-/// size of requests does not limit this.
-const VISIT_RECEIVES_MAX: usize = 64;
 /// If unread requests wait this long for the next visit, they spend seconds in their socket, and may time out there. The
 /// store then reads at full speed, so that the gateway can refuse what is too much.
 const UNREAD_MICROS_MAX: u64 = 100_000;
@@ -123,13 +118,6 @@ pub struct Visit {
     /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
     /// nothing is taken from it.
     pub may_move: bool,
-}
-
-/// State while requests of a connection are taken.
-struct Intake {
-    /// What is left of the connection's share.
-    left: TurnBudget,
-    visit: Visit,
 }
 
 /// The connections of one store.
@@ -346,10 +334,14 @@ impl Clients {
     /// connection with more to do than its share is queued again, as a deferred one.
     pub fn visit(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway, allowance: &mut TurnBudget) -> Visit {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return Visit::default() };
+
+        // Sending comes first: unsent replies may be what keeps the connection from being read.
         let before = connection.reply_bytes();
         let all_sent = connection.send(now);
         connection.throttled = false;
         connection.is_deferred = false;
+
+        // Connections borrow the decoder, so that an idle connection needs no buffer.
         let share = allowance.share();
         let mut intake = Intake { left: share, visit: Visit::default() };
         if connection.state == ConnectionPhase::Open {
@@ -374,6 +366,8 @@ impl Clients {
         }
         let Intake { left, mut visit } = intake;
         allowance.settle(share, left);
+
+        // A new Redis connection may move to another store first. A TLS handshake waits in its own queue.
         if visit.may_move {
             wake_deferred(&self.inbox, id, connection);
         }
@@ -382,11 +376,15 @@ impl Clients {
         {
             self.handshakes.push_back(id);
         }
+
+        // Requests that stay in their socket too long cannot even be refused. So the store then catches up.
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
         let unread_since = mem::replace(&mut connection.unread_since, (may_ask_more && visit.is_light).then_some(now));
         if unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
             self.catching_up_until = now.plus(CATCH_UP_MICROS);
         }
+
+        // A connection is heavy if it has more to do than its share, or has sent a large request.
         if may_ask_more || !all_sent {
             wake_deferred(&self.inbox, id, connection);
             visit.is_light = false;
@@ -395,13 +393,18 @@ impl Clients {
         if visit.asked && !visit.is_light {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
         }
+
+        // Short turns for light clients would slow the catching up.
         visit.is_light &= self.catching_up_until <= now;
+
         // After `RESET`, the limits before a login hold again.
         if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())
         {
             (connection.awaits_login, connection.accepted_at) = (true, now);
             self.evictable.insert((now, id));
         }
+
+        // The visit has changed the buffers and timeouts of the connection. The limits of the store must know.
         self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
@@ -550,6 +553,7 @@ impl Clients {
             if frame.connection == ConnectionId::PROBE {
                 self.redis.cut_off.answered(frame);
             }
+
             // The client may have disconnected.
             let Some(connection) = connection_mut(&mut self.slots, frame.connection) else { continue };
             let before = connection.reply_bytes();
@@ -560,11 +564,13 @@ impl Clients {
                 None => connection.reply(now, &output.bytes[frame.range.clone()]),
             }
             self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
+
             if frame.close && connection.state == ConnectionPhase::Open {
                 connection.state = ConnectionPhase::Closing;
                 connection.unfinished = PartialFrame::Nothing;
                 self.partial_frames.forget(frame.connection);
             }
+
             // Disconnects only a client that has many bytes waiting itself, not the one whose reply happens to exceed
             // the limit.
             if self.reply_bytes > STORE_REPLY_BYTES_MAX && connection.reply_bytes() > REQUEST_BYTES_MAX {
@@ -596,9 +602,13 @@ impl Clients {
                 continue;
             }
             schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
+
+            // A light Redis client is throttled too, if it sends a command before the last reply. It keeps its priority.
             if connection.throttled && connection.may_resume() {
                 connection.throttled = false;
-                wake_deferred(&self.inbox, id, connection);
+                if !self.defer_if_heavy(now, id) {
+                    self.inbox.wake(Source::Connection(id));
+                }
             }
         }
         self.dirty = dirty;
@@ -655,144 +665,6 @@ impl Clients {
             Some(Received::End | Received::Broken) => drop(self.lingering.remove(&id)),
             Some(Received::Nothing) | None => {}
         }
-    }
-}
-
-/// Gives requests to the gateway until none is left, a limit of the connection is reached, or its share is used up.
-#[allow(clippy::too_many_arguments, reason = "parts of `Clients`, which is borrowed")]
-fn take_requests(
-    now: Micros,
-    id: ConnectionId,
-    connection: &mut Connection,
-    decoder: &mut Decoder,
-    receiving: bool,
-    gateway: &mut Gateway,
-    redis: &mut RedisFront,
-    intake: &mut Intake,
-) -> Result<(), FrameError> {
-    let mut receives = 0;
-    while connection.state == ConnectionPhase::Open && intake.left.is_left() {
-        if !connection.has_room() {
-            connection.throttle();
-            break;
-        }
-        let lacks_bytes = match &mut connection.protocol {
-            Protocol::Frames => match decoder.next_frame()? {
-                Some(frame) => {
-                    note_request(now, connection, gateway.request(now, id, frame), intake);
-                    false
-                }
-                None => true,
-            },
-            Protocol::Unknown => match detect_protocol(now, (id, connection), decoder.pending(), redis, intake) {
-                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
-                ControlFlow::Break(()) => break,
-            },
-            Protocol::Handshake { .. } => break,
-            Protocol::Refused { .. } => connection.refuse_plain_text(now, id, decoder, gateway, &mut intake.left),
-            Protocol::Redis(_) => match take_commands(now, id, connection, decoder, gateway, redis, intake) {
-                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
-                ControlFlow::Break(()) => break,
-            },
-        };
-        if !lacks_bytes {
-            continue;
-        }
-        receives += 1;
-        let has_had_share = receives > VISIT_RECEIVES_MAX;
-        if has_had_share {
-            intake.left.spend(VISIT_BYTES_MAX);
-        }
-        if has_had_share
-            || !receiving
-            || connection.is_at_login_limit(id, decoder, gateway)
-            || !connection.receive(decoder)
-        {
-            connection.no_frame_left(now, !decoder.is_empty());
-            break;
-        }
-    }
-    Ok(())
-}
-
-/// Looks at the first bytes, on the socket or inside TLS. Breaks if the connection has to wait for its turn or may move;
-/// otherwise says whether it lacks bytes.
-#[cold]
-fn detect_protocol(
-    now: Micros,
-    (id, connection): (ConnectionId, &mut Connection),
-    first: &[u8],
-    redis: &RedisFront,
-    intake: &mut Intake,
-) -> ControlFlow<(), bool> {
-    let begins_tls = if connection.is_encrypted() { Some(false) } else { is_tls(first) };
-    let Some((begins_tls, is_redis)) = begins_tls.zip(redis::Session::detect(first)) else {
-        return ControlFlow::Continue(true);
-    };
-    let is_redis = is_redis && redis.is_enabled;
-    let port = if connection.awaits_login { PortSecurity::Secure } else { PortSecurity::Open };
-    if begins_tls {
-        connection.protocol = Protocol::Handshake { is_queued: false };
-        connection.no_frame_left(now, true);
-    } else if port.accepts(connection.is_encrypted()) {
-        connection.begin(id, is_redis);
-        intake.visit.may_move = is_redis && connection.state == ConnectionPhase::Open;
-    } else {
-        connection.protocol = Protocol::Refused { is_redis };
-    }
-    if intake.visit.may_move { ControlFlow::Break(()) } else { ControlFlow::Continue(false) }
-}
-
-/// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks bytes.
-fn take_commands(
-    now: Micros,
-    id: ConnectionId,
-    connection: &mut Connection,
-    decoder: &mut Decoder,
-    gateway: &mut Gateway,
-    redis: &mut RedisFront,
-    intake: &mut Intake,
-) -> ControlFlow<(), bool> {
-    let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
-    let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
-    intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
-    decoder.consume(count);
-    if count > 0 {
-        connection.note_progress(now);
-    }
-    let taken = match next {
-        redis::Next::Request(frame) => gateway.translated(now, id, frame),
-        redis::Next::Increments(request_id, request) => gateway.increment(now, id, request_id, request),
-        redis::Next::Namespaces(request_id, request) => gateway.namespaces(now, id, request_id, request),
-        redis::Next::Again | redis::Next::Bytes => {
-            // Commands without requests take time, too.
-            if count > 0 || matches!(next, redis::Next::Again) {
-                intake.left.spend(count);
-            }
-            return ControlFlow::Continue(matches!(next, redis::Next::Bytes));
-        }
-        redis::Next::Answer => {
-            connection.throttle();
-            return ControlFlow::Break(());
-        }
-        redis::Next::Close => {
-            connection.state = ConnectionPhase::Closing;
-            return ControlFlow::Break(());
-        }
-    };
-    note_request(now, connection, taken, intake);
-    ControlFlow::Continue(false)
-}
-
-/// The gateway has taken a request.
-fn note_request(now: Micros, connection: &mut Connection, taken: Admission, intake: &mut Intake) {
-    connection.waiting += 1;
-    connection.frame_taken(now, taken.in_flight_bytes);
-    intake.left.spend(taken.bytes);
-    intake.visit.asked = true;
-    intake.visit.is_light |= !taken.is_long;
-    if taken.close {
-        connection.state = ConnectionPhase::Closing;
     }
 }
 

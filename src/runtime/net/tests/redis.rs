@@ -24,29 +24,39 @@ pub(super) fn moved(stream: TcpStream) -> MovedSocket {
 }
 
 #[test]
-fn a_session_that_waits_is_woken_by_its_answer_and_not_by_sending() {
+fn a_session_that_waits_is_woken_by_its_answer_and_deferred_only_if_it_is_heavy() {
+    let light = inbox_after_answer(1);
+    assert!(light.next().is_some() && light.is_empty());
+
+    let heavy = inbox_after_answer(100);
+    assert!(heavy.next_deferred().is_some() && heavy.is_empty());
+}
+
+/// Sends `PING`, `GET` of this many long keys, and `QUIT`. Then answers the reads.
+fn inbox_after_answer(keys: usize) -> Rc<Inbox> {
+    let reads: String = (0..keys).map(|key| format!("get {key:0500}\n")).collect();
     let (now, inbox) = (Micros(0), Rc::new(Inbox::new().expect("a descriptor")));
     let mut clients = open_port(&inbox, PATIENT);
     let (mut gateway, (_client, server)) = (gateway(now), sockets());
-    clients.admit_redis(now, moved(server), b"ping\nget a\nquit\n".to_vec(), &mut gateway);
+    clients.admit_redis(now, moved(server), format!("ping\n{reads}quit\n").into(), &mut gateway);
     let Some(Source::Connection(id)) = inbox.next() else { panic!("it has commands") };
     clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
     let mut output = gateway.take_output();
     clients.queue(now, &output);
     clients.flush(now, false, &mut gateway);
-    assert_eq!(inbox.next_deferred(), None);
+    assert!(inbox.is_empty(), "sending wakes no session");
     let (_, PartRequest { ticket, shard, .. }) = output.parts.remove(0);
     let body = PartResult::Counts {
         index: Index(1),
         age_micros: 0,
-        counts: vec![Some(7)],
+        counts: vec![Some(7); keys],
         deadlines: Vec::new(),
         time: UnixMillis(0),
     };
     gateway.on_reply(PartReply { ticket, shard, body });
     clients.queue(now, &gateway.take_output());
     clients.flush(now, false, &mut gateway);
-    assert_eq!(inbox.next_deferred(), Some(Source::Connection(id)));
+    inbox
 }
 
 struct CutOffNode;

@@ -1,0 +1,170 @@
+//! Reads the requests of one connection, in the protocol that it speaks, and gives them to the gateway.
+
+use std::ops::ControlFlow;
+
+use super::{TurnBudget, VISIT_BYTES_MAX, Visit};
+use crate::gateway::{Admission, ConnectionId, Gateway};
+use crate::redis;
+use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
+use crate::runtime::net::redis_front::RedisFront;
+use crate::store::peer::handshake::PortSecurity;
+use crate::tls::is_tls;
+use crate::types::ids::Micros;
+use crate::wire::frame::{Decoder, FrameError};
+
+/// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
+/// size of requests does not limit this.
+const VISIT_RECEIVES_MAX: usize = 64;
+
+/// State while requests of a connection are taken.
+pub(super) struct Intake {
+    /// What is left of the connection's share.
+    pub(super) left: TurnBudget,
+    pub(super) visit: Visit,
+}
+
+/// Gives requests to the gateway until none is left, a limit of the connection is reached, or its share is used up.
+#[allow(clippy::too_many_arguments, reason = "parts of `Clients`, which is borrowed")]
+pub(super) fn take_requests(
+    now: Micros,
+    id: ConnectionId,
+    connection: &mut Connection,
+    decoder: &mut Decoder,
+    receiving: bool,
+    gateway: &mut Gateway,
+    redis: &mut RedisFront,
+    intake: &mut Intake,
+) -> Result<(), FrameError> {
+    let mut receives = 0;
+    while connection.state == ConnectionPhase::Open && intake.left.is_left() {
+        if !connection.has_room() {
+            connection.throttle();
+            break;
+        }
+
+        // Take one request from the bytes that have arrived.
+        let lacks_bytes = match &mut connection.protocol {
+            Protocol::Frames => match decoder.next_frame()? {
+                Some(frame) => {
+                    note_request(now, connection, gateway.request(now, id, frame), intake);
+                    false
+                }
+                None => true,
+            },
+            Protocol::Unknown => match detect_protocol(now, (id, connection), decoder.pending(), redis, intake) {
+                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
+                ControlFlow::Break(()) => break,
+            },
+            Protocol::Handshake { .. } => break,
+            Protocol::Refused { .. } => connection.refuse_plain_text(now, id, decoder, gateway, &mut intake.left),
+            Protocol::Redis(_) => match take_commands(now, id, connection, decoder, gateway, redis, intake) {
+                ControlFlow::Continue(lacks_bytes) => lacks_bytes,
+                ControlFlow::Break(()) => break,
+            },
+        };
+        if !lacks_bytes {
+            continue;
+        }
+
+        // The socket is read only when no whole request is left, so the buffer stays small.
+        receives += 1;
+        let has_had_share = receives > VISIT_RECEIVES_MAX;
+        if has_had_share {
+            intake.left.spend(VISIT_BYTES_MAX);
+        }
+        if has_had_share
+            || !receiving
+            || connection.is_at_login_limit(id, decoder, gateway)
+            || !connection.receive(decoder)
+        {
+            connection.no_frame_left(now, !decoder.is_empty());
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Looks at the first bytes, on the socket or inside TLS. Breaks if the connection has to wait for its turn or may move;
+/// otherwise says whether it lacks bytes.
+#[cold]
+fn detect_protocol(
+    now: Micros,
+    (id, connection): (ConnectionId, &mut Connection),
+    first: &[u8],
+    redis: &RedisFront,
+    intake: &mut Intake,
+) -> ControlFlow<(), bool> {
+    let begins_tls = if connection.is_encrypted() { Some(false) } else { is_tls(first) };
+    let Some((begins_tls, is_redis)) = begins_tls.zip(redis::Session::detect(first)) else {
+        return ControlFlow::Continue(true);
+    };
+    let is_redis = is_redis && redis.is_enabled;
+    let port = if connection.awaits_login { PortSecurity::Secure } else { PortSecurity::Open };
+    if begins_tls {
+        connection.protocol = Protocol::Handshake { is_queued: false };
+        connection.no_frame_left(now, true);
+    } else if port.accepts(connection.is_encrypted()) {
+        connection.begin(id, is_redis);
+        intake.visit.may_move = is_redis && connection.state == ConnectionPhase::Open;
+    } else {
+        connection.protocol = Protocol::Refused { is_redis };
+    }
+    if intake.visit.may_move { ControlFlow::Break(()) } else { ControlFlow::Continue(false) }
+}
+
+/// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks bytes.
+fn take_commands(
+    now: Micros,
+    id: ConnectionId,
+    connection: &mut Connection,
+    decoder: &mut Decoder,
+    gateway: &mut Gateway,
+    redis: &mut RedisFront,
+    intake: &mut Intake,
+) -> ControlFlow<(), bool> {
+    let Some((session, out)) = connection.redis() else { return ControlFlow::Break(()) };
+
+    // The session translates commands. Scripts are charged by their steps, because a short script can take long.
+    let (count, next) = redis.next(now, (id, session), decoder.pending(), gateway, out);
+    intake.left.bytes = intake.left.bytes.saturating_sub(session.take_steps());
+    decoder.consume(count);
+    if count > 0 {
+        connection.note_progress(now);
+    }
+
+    // A session has one batch of commands in flight. Later commands wait for its replies, which keeps their order.
+    let taken = match next {
+        redis::Next::Request(frame) => gateway.translated(now, id, frame),
+        redis::Next::Increments(request_id, request) => gateway.increment(now, id, request_id, request),
+        redis::Next::Namespaces(request_id, request) => gateway.namespaces(now, id, request_id, request),
+        redis::Next::Again | redis::Next::Bytes => {
+            // Commands without requests take time, too.
+            if count > 0 || matches!(next, redis::Next::Again) {
+                intake.left.spend(count);
+            }
+            return ControlFlow::Continue(matches!(next, redis::Next::Bytes));
+        }
+        redis::Next::Answer => {
+            connection.throttle();
+            return ControlFlow::Break(());
+        }
+        redis::Next::Close => {
+            connection.state = ConnectionPhase::Closing;
+            return ControlFlow::Break(());
+        }
+    };
+    note_request(now, connection, taken, intake);
+    ControlFlow::Continue(false)
+}
+
+/// The gateway has taken a request.
+fn note_request(now: Micros, connection: &mut Connection, taken: Admission, intake: &mut Intake) {
+    connection.waiting += 1;
+    connection.frame_taken(now, taken.in_flight_bytes);
+    intake.left.spend(taken.bytes);
+    intake.visit.asked = true;
+    intake.visit.is_light |= !taken.is_long;
+    if taken.close {
+        connection.state = ConnectionPhase::Closing;
+    }
+}
