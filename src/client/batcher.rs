@@ -3,11 +3,12 @@
 
 use super::batch::{Batch, BatchError};
 use crate::types::ids::KeyHash;
-use crate::types::limits::BATCH_KEYS_MAX;
+use crate::types::limits::{BATCH_KEYS_MAX, ENTRY_KEYS_TARGET};
 use hashbrown::HashTable;
 
-/// Increments in a batch, at most, unless configured otherwise.
-pub(super) const BATCH_KEYS_DEFAULT: usize = 4_096;
+/// Increments in a batch, at most, unless configured otherwise. Other clients wait while a store applies a batch, so
+/// it has the size of one log entry.
+pub(super) const BATCH_KEYS_DEFAULT: usize = ENTRY_KEYS_TARGET;
 
 /// Increments in the batches of all shards together, at most. So memory does not grow with the number of shards.
 const BUFFERED_KEYS_MAX: usize = 1 << 20;

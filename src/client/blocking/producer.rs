@@ -12,7 +12,7 @@ use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
 /// Unless configured otherwise, the increments in flight fill this many batches at most.
-const FULL_REQUESTS_DEFAULT: usize = 16;
+const FULL_REQUESTS_DEFAULT: usize = 64;
 /// Requests in flight, at most, unless configured otherwise. A large cluster gets many small ones, one for each shard.
 const REQUESTS_DEFAULT: usize = 256;
 

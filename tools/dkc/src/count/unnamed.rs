@@ -18,6 +18,7 @@ use dkc::client::blocking::{Client, Tally};
 use dkc::client::core::{Answer, Delivery, Op, OpId};
 use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
+use dkc::types::limits::ENTRY_KEYS_TARGET;
 use groups::{GroupNumber, Groups};
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
@@ -26,6 +27,9 @@ use std::time::{Duration, Instant};
 /// How long keys wait for more, if the input pauses.
 const LINGER: Duration = Duration::from_millis(100);
 
+/// A batch has the keys of one log entry, because other clients wait while a store applies it. As many keys are in
+/// flight as under a named session.
+const REQUESTS_IN_FLIGHT: usize = WINDOW * REQUEST_KEYS / ENTRY_KEYS_TARGET;
 /// A group is sent when it has about this many bytes. So memory does not grow with the number of shards.
 const GROUP_BYTES_MAX: usize = 32 << 20;
 /// Bytes that an increment takes in a batch besides its key.
@@ -79,7 +83,7 @@ impl NextGroup {
             result => result?,
         }
         self.bytes += key.len() + INCREMENT_BYTES;
-        self.is_due |= batch.len() >= REQUEST_KEYS || self.bytes >= GROUP_BYTES_MAX;
+        self.is_due |= batch.len() >= ENTRY_KEYS_TARGET || self.bytes >= GROUP_BYTES_MAX;
         Ok(())
     }
 
@@ -109,7 +113,7 @@ impl<'a> Unnamed<'a> {
         // Nothing of a group is sent before there is room for all of it. So if a request fails meanwhile, none of the
         // group was counted.
         let requests = self.next.full.len() + self.next.batches.len();
-        while !self.in_flight.is_empty() && self.in_flight.len() + requests > WINDOW.max(2 * requests) {
+        while !self.in_flight.is_empty() && self.in_flight.len() + requests > REQUESTS_IN_FLIGHT.max(2 * requests) {
             self.receive();
         }
         if self.has_failed() {

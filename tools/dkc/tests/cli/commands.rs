@@ -172,11 +172,11 @@ fn what_is_never_answered_is_unknown() {
     assert_fails(&output, 5, "may have been applied");
     assert_fails(&output, 5, "to find out whether it was applied: dkc resolve 1_1_1_1_");
     // The second request is never answered, so only the first is acknowledged.
-    let text = format!("{}{}", "a\n".repeat(4_096), "b\n".repeat(4_096));
+    let text = format!("{}{}", "a\n".repeat(1_024), "b\n".repeat(1_024));
     server.hold_answers_after(FrameKind::Increment, 1);
     let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], text.as_bytes());
-    assert_fails(&output, 5, "4,096 lines counted");
-    assert_fails(&output, 5, "4,096 lines were sent but not answered");
+    assert_fails(&output, 5, "1,024 lines counted");
+    assert_fails(&output, 5, "1,024 lines were sent but not answered");
 }
 
 #[test]
@@ -461,8 +461,8 @@ fn an_unknown_outcome_is_resolved() {
 fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
     let server = Server::start_breaking(1);
     let endpoint = server.endpoint();
-    let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], "a\n".repeat(3 * 4_096).as_bytes());
-    assert_fails(&output, 5, "12,288 lines were sent but not answered");
+    let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], "a\n".repeat(3 * 1_024).as_bytes());
+    assert_fails(&output, 5, "3,072 lines were sent but not answered");
     let said = String::from_utf8(output.stderr).expect("text");
     let (lines, _) =
         said.split("\ndkc resolve - <<END\n").nth(1).and_then(|rest| rest.split_once("\nEND\n")).expect("ids");
@@ -471,7 +471,7 @@ fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
     let count = printed(&endpoint, &["get", "a"]).trim().to_owned();
     let resolved =
         String::from_utf8(dkc_with_input(&endpoint, &["resolve", "-"], lines.as_bytes()).stdout).expect("text");
-    assert!(resolved.starts_with(&format!("{count} of 12288 increments were counted")), "{count}: {resolved}");
+    assert!(resolved.starts_with(&format!("{count} of 3072 increments were counted")), "{count}: {resolved}");
     assert_eq!(printed(&endpoint, &["resolve", ids, "-o", "json"]).lines().count(), 3);
 }
 
