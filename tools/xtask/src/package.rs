@@ -49,7 +49,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         if profile == Profile::Release {
             // One at a time, so that no program gets the features of another.
             for package in ["distributed-key-counter", "dkc", "dkc-bench"] {
-                cargo(&["build", "--locked", "--release", "--package", package])?;
+                cargo(&["build", "--locked", "--profile", profile.name(), "--package", package])?;
             }
         }
         let root = empty_folder(&folder.join("debian"))?;
@@ -78,11 +78,11 @@ pub(crate) enum Profile {
 
 impl Profile {
     fn name(self) -> &'static str {
-        if self == Profile::Dev { "dev" } else { "release" }
+        if self == Profile::Dev { "dev" } else { "dist" }
     }
 
     fn folder(self) -> &'static str {
-        if self == Profile::Dev { "debug" } else { "release" }
+        if self == Profile::Dev { "debug" } else { "dist" }
     }
 }
 
