@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | calls [`Core::begin_turn`] |
 //! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
-//! | 3 | calls [`Core::tick`] and [`Core::run`] |
+//! | 3 | calls [`Core::tick`], [`Core::run_without_jobs`] if a light request has arrived, and [`Core::run`] |
 //! | 4 | calls [`Core::run_background_work`] after all urgent work, and while [`Core::may_continue_background_work`] |
 //! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
 //!
@@ -17,7 +17,7 @@
 use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, GatewayTiming};
 use crate::mutant::mutant;
 use crate::store::Store;
-use crate::store::budget::Job;
+use crate::store::budget::{Job, TurnLength};
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
@@ -76,6 +76,8 @@ pub struct Core {
     pub gateway: Gateway,
     /// The work budget of a turn: [`TURN_WORK_MAX`] except in tests.
     pub work_max: usize,
+    /// The length of the next turn. The caller knows whether there are light clients.
+    pub turn_length: TurnLength,
     store_deadline: Option<Micros>,
     gateway_deadline: Option<Micros>,
     has_background_work: bool,
@@ -92,6 +94,7 @@ impl Core {
             store,
             gateway,
             work_max: TURN_WORK_MAX,
+            turn_length: TurnLength::Full,
             store_deadline: None,
             gateway_deadline: Some(now),
             has_background_work: false,
@@ -102,7 +105,7 @@ impl Core {
 
     /// Begins a turn. `wall_clock` is the machine's clock, if it was read again.
     pub fn begin_turn(&mut self, now: Micros, wall_clock: Option<WallClock>) {
-        self.store.begin_turn(self.work_max);
+        self.store.begin_turn(self.work_max, self.turn_length);
 
         // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
         // process is paused repeatedly, requests must time out.
@@ -226,6 +229,19 @@ impl Core {
         }
     }
 
+    /// Whether earlier turns have left entries to apply or long reads. [`Core::run`] may then spend the whole budget.
+    #[must_use]
+    pub fn has_jobs_waiting(&self) -> bool {
+        self.store.has_backlog() || self.store.has_reads_waiting()
+    }
+
+    /// Like [`Core::run`], but without the jobs of the budget. So the caller can send what is ready before they run.
+    pub fn run_without_jobs(&mut self, now: Micros, host: &mut impl Host) {
+        self.store.pause_jobs(true);
+        self.run(now, host);
+        self.store.pause_jobs(false);
+    }
+
     /// Gives each background job a step, as far as the budget allows.
     pub fn run_background_work(&mut self, now: Micros, host: &mut impl Host) {
         self.store.step(now, Input::Idle);
@@ -263,10 +279,7 @@ impl Core {
     /// Whether a turn is due without any input: for a deadline, or for work that the last turn has left.
     #[must_use]
     pub fn has_work(&self, now: Micros) -> bool {
-        self.has_background_work
-            || self.store.has_backlog()
-            || self.store.has_reads_waiting()
-            || self.deadline().is_some_and(|at| at <= now)
+        self.has_background_work || self.has_jobs_waiting() || self.deadline().is_some_and(|at| at <= now)
     }
 
     fn note_deadline(&mut self, output: &Output) {

@@ -80,7 +80,7 @@ impl Group {
     /// that is not known: the process has just started, or a checkpoint has arrived in the meantime.
     #[must_use]
     pub fn caught_up_at(&self, now: Micros) -> Option<Micros> {
-        if self.read_index().is_some() {
+        if self.sole_voter_read_index().is_some() {
             return Some(now);
         }
         self.age.at(self.applied).filter(|_| self.applied >= self.consistent_from)

@@ -179,7 +179,7 @@ impl OwnerReads {
     }
 }
 
-/// Reads at a leader need no timeout: what is committed is applied at once.
+/// Reads at a leader need no timeout: it has all committed entries, and applies them within a few turns.
 const NEVER: Micros = Micros(u64::MAX);
 
 fn refuse(tokens: Vec<ReadToken>, refusal: Refusal, effects: &mut Effects) {
@@ -236,9 +236,15 @@ impl Group {
     /// the sole voter, with a committed entry of its own term, and must have applied everything that is committed: a
     /// learner may have applied it already, and shown it to readers.
     #[must_use]
-    pub fn read_index(&self) -> Option<Index> {
+    pub fn sole_voter_read_index(&self) -> Option<Index> {
         let is_applied = self.applied == self.commit || mutant!("sole-voters-read-before-applying");
         (is_applied && self.leads_alone()).then_some(self.applied)
+    }
+
+    /// Whether reads are confirmed, and wait until their index is applied.
+    #[must_use]
+    pub fn has_confirmed_reads(&self) -> bool {
+        !self.pending.confirmed.is_empty()
     }
 
     /// Begins a round for the reads that have gathered, unless one has just begun.

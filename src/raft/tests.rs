@@ -64,11 +64,11 @@ fn nothing_is_committed_before_it_is_durable() {
     let (mut group, mut effects) = (alone(), Effects::default());
     group.campaign_alone(NOW, &mut effects);
     durable(&mut group, &mut effects);
-    assert_eq!((group.commit(), group.read_index(), group.next_committed()), (Index(0), None, None));
+    assert_eq!((group.commit(), group.sole_voter_read_index(), group.next_committed()), (Index(0), None, None));
     durable(&mut group, &mut effects);
-    assert_eq!((group.commit(), group.read_index()), (Index(1), None), "committed, but not yet applied");
+    assert_eq!((group.commit(), group.sole_voter_read_index()), (Index(1), None), "committed, but not yet applied");
     assert_eq!(group.next_committed().map(|entry| entry.index), Some(Index(1)));
-    assert_eq!(group.read_index(), Some(Index(1)));
+    assert_eq!(group.sole_voter_read_index(), Some(Index(1)));
     assert_eq!(group.before().index, Index(1), "nobody needs it any more");
 }
 
@@ -158,7 +158,7 @@ fn reads_without_asking_wait_for_all_that_is_committed() {
     group.propose(vec![7], &mut effects).expect("it leads");
     group.flush(NOW, &mut effects);
     durable(&mut group, &mut effects);
-    assert_eq!((group.applied(), group.commit(), group.read_index()), (Index(1), Index(2), None));
+    assert_eq!((group.applied(), group.commit(), group.sole_voter_read_index()), (Index(1), Index(2), None));
 }
 
 /// Otherwise a leader could not offer the checkpoint to followers that it needs for a quorum.

@@ -42,7 +42,6 @@ use crate::runtime::reactor::source::Source;
 use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
-use crate::store::part::PartBody;
 use crate::store::peer::PeerMessage;
 use crate::turn::Core;
 use crate::types::ids::{Micros, StoreId};
@@ -222,13 +221,14 @@ impl Driver {
             self.state.clock_read_at = Some(now);
             self.links.set_timing(core.store.latencies().timing());
         }
+        core.turn_length = self.state.scheduler.turn_length(now);
         core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
 
         // Disks and other stores come before clients: most clients wait for them, and the next log write can start in
         // this turn.
         self.take_disk_results(now, core);
         self.take_mail(now, core);
-        self.take_arrived(now, core);
+        self.take_link_events(now, core);
 
         // Links, mail and clients each have a `TurnBudget`. It bounds input; the store's budget bounds the work.
         let mut of_links = TurnBudget::of_a_turn();
@@ -236,17 +236,21 @@ impl Driver {
             let Some(source) = self.inbox.next_link() else { break };
             self.handle_source(now, source, &mut of_links, core);
         }
-        let has_light_client = self.take_requests(now, core);
+        let has_light_client = self.visit_clients(now, core);
 
         // Timers come after the input, which may make them needless.
         self.run_timers(now, core);
 
+        // A light request has waited for the jobs of the last turn. It need not wait for those of this turn too.
+        if core.has_jobs_waiting() && self.state.scheduler.has_light_request(now) {
+            core.run_without_jobs(now, self);
+            self.flush(now, has_light_client, core);
+        }
+
         // `Core::run` only queues messages and replies (`driver/host.rs`). Then each mailbox and each socket is written
         // once, with all that the engine has for it.
         core.run(now, self);
-        self.mesh.flush();
-        self.links.flush(now);
-        self.clients.flush(now, has_light_client, &mut core.gateway);
+        self.flush(now, has_light_client, core);
 
         // Everything urgent is on its way now.
         self.run_background_work(now, core);
@@ -271,8 +275,15 @@ impl Driver {
         self.report_to_main_thread(core);
     }
 
+    /// Sends what the engine has queued for other stores, other nodes and clients.
+    fn flush(&mut self, now: Micros, has_light_client: bool, core: &mut Core) {
+        self.mesh.flush();
+        self.links.flush(now);
+        self.clients.flush(now, has_light_client, &mut core.gateway);
+    }
+
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
-    fn take_requests(&mut self, now: Micros, core: &mut Core) -> bool {
+    fn visit_clients(&mut self, now: Micros, core: &mut Core) -> bool {
         // Light connections go first: those that send a small request now and then (`reactor/fair_scheduler.rs`).
         let mut allowance = TurnBudget::of_a_turn();
         self.clients.receive_ahead();
@@ -309,7 +320,7 @@ impl Driver {
         }
         if self.links.deadline().is_some_and(|deadline| deadline <= now) {
             self.links.tick(now);
-            self.take_arrived(now, core);
+            self.take_link_events(now, core);
         }
     }
 
@@ -394,13 +405,13 @@ impl Driver {
     fn take_message(&mut self, now: Micros, from: StoreId, message: MeshMessage, core: &mut Core) {
         match message {
             MeshMessage::Request(part) => {
-                self.note_neighbours_part(now, &part.body);
+                self.state.scheduler.note_remote_part(now, &part.body);
                 core.take_part(now, part, self);
             }
             MeshMessage::Reply(reply) => core.gateway.on_reply(reply),
             MeshMessage::Gateway(message) => {
                 if let GatewayMessage::Forward(_, part) = &message {
-                    self.note_neighbours_part(now, &part.body);
+                    self.state.scheduler.note_remote_part(now, &part.body);
                 }
                 core.gateway.receive(now, message);
             }
@@ -416,13 +427,6 @@ impl Driver {
             MeshMessage::RedisClient(client, received) => {
                 self.clients.admit_redis(now, *client, received, &mut core.gateway);
             }
-        }
-    }
-
-    /// A part of another store's gateway may be that of a light client, unless it is a long read.
-    fn note_neighbours_part(&mut self, now: Micros, body: &PartBody) {
-        if !matches!(body.unscoped(), PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)) {
-            self.state.scheduler.note_light_request(now);
         }
     }
 
@@ -454,11 +458,11 @@ impl Driver {
             }
             Source::LinkTo(route) => {
                 self.links.visit_outgoing(now, route, allowance);
-                self.take_arrived(now, core);
+                self.take_link_events(now, core);
             }
             Source::LinkFrom(id) => {
                 self.links.visit_incoming(now, id, allowance);
-                self.take_arrived(now, core);
+                self.take_link_events(now, core);
             }
             // It only causes a turn.
             Source::Continue => {}
@@ -466,12 +470,12 @@ impl Driver {
     }
 
     /// Handles what came over links.
-    fn take_arrived(&mut self, now: Micros, core: &mut Core) {
-        for arrived in self.links.take_arrived() {
+    fn take_link_events(&mut self, now: Micros, core: &mut Core) {
+        for arrived in self.links.take_events() {
             match arrived {
                 LinkEvent::Message(from, message) => core.store.step(now, Input::Peer(from, message)),
                 LinkEvent::Part(part) => {
-                    self.state.scheduler.note_light_request(now);
+                    self.state.scheduler.note_remote_part(now, &part.body);
                     core.take_part(now, part, self);
                 }
                 LinkEvent::Reply(reply) => core.gateway.on_reply(reply),

@@ -1,7 +1,8 @@
 //! Applying committed entries within the budget of a turn.
 //!
 //! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed
-//! entries left are the *backlog*. They take turns, an entry each. What depends on a pause:
+//! entries left are the *backlog*. They take turns, an entry each. Replicas that reads wait for get most turns.
+//! What depends on a pause:
 //!
 //! | concern | rule |
 //! |---|---|
@@ -15,18 +16,24 @@ use std::collections::VecDeque;
 
 use crate::store::budget::{Job, WorkBudget};
 use crate::store::output::Broadcast;
-use crate::store::replica::Replica;
+use crate::store::replica::{Replica, position_of};
 use crate::store::{OpenError, Store};
 use crate::types::ids::ShardId;
 
 /// The limit of the backlog, in the bytes of this many turns. That is 1 MiB.
 const BACKLOG_TURNS_MAX: usize = 2;
+/// Steps in a row for replicas that reads wait for. Then any replica gets one, so a hot key starves no shard.
+const AWAITED_STEPS_MAX: usize = 3;
 
 /// The replicas of a store that have committed entries to apply.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// Each shard once.
     queue: VecDeque<ShardId>,
+    /// The shards that reads wait for, each once. They keep their place in `queue`.
+    awaited: VecDeque<ShardId>,
+    /// Steps for `awaited` since the last step for `queue`.
+    awaited_steps: usize,
     bytes: usize,
 }
 
@@ -34,6 +41,7 @@ pub(super) struct Backlog {
 #[derive(Default)]
 pub(super) struct BacklogShare {
     is_queued: bool,
+    is_awaited: bool,
     bytes: usize,
 }
 
@@ -46,12 +54,29 @@ impl Backlog {
         if bytes > 0 && !std::mem::replace(&mut replica.backlog.is_queued, true) {
             self.queue.push_back(replica.shard);
         }
+        if bytes > 0 && replica.group.has_confirmed_reads() && !std::mem::replace(&mut replica.backlog.is_awaited, true)
+        {
+            self.awaited.push_back(replica.shard);
+        }
+    }
+
+    /// Takes out the replica that applies the next entry, and returns its position.
+    fn pop(&mut self, replicas: &mut [Replica]) -> Option<usize> {
+        if self.awaited_steps < AWAITED_STEPS_MAX
+            && let Some(shard) = self.awaited.pop_front()
+        {
+            self.awaited_steps += 1;
+            return position_of(replicas, shard).inspect(|&position| replicas[position].backlog.is_awaited = false);
+        }
+        self.awaited_steps = 0;
+        position_of(replicas, self.queue.pop_front()?).inspect(|&position| replicas[position].backlog.is_queued = false)
     }
 
     /// A replica is dropped.
     pub(super) fn forget(&mut self, replica: &Replica) {
         self.bytes -= replica.backlog.bytes;
         self.queue.retain(|shard| *shard != replica.shard);
+        self.awaited.retain(|shard| *shard != replica.shard);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -81,11 +106,9 @@ impl Store {
     #[inline]
     pub(super) fn apply_backlog(&mut self) {
         while !self.backlog.is_empty() && self.budget.allows(Job::Applying) && self.wal.poisoned().is_none() {
-            let Some(position) = self.backlog.queue.pop_front().and_then(|shard| self.position_of(shard)) else {
-                continue;
-            };
-            self.replicas[position].backlog.is_queued = false;
-            self.apply(position, 1);
+            if let Some(position) = self.backlog.pop(&mut self.replicas) {
+                self.apply(position, 1);
+            }
         }
     }
 

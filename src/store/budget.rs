@@ -9,6 +9,7 @@
 //! turn, and pays for an overdraft in later turns. So bulk loads cannot starve checkpoints or sweeps, nor the other way round.
 
 use crate::mutant::mutant;
+use crate::types::limits::SHORT_TURN_WORK_MAX;
 
 /// Copying, hashing or compressing this many bytes is one unit of work.
 const BYTES_PER_UNIT: usize = 128;
@@ -16,6 +17,15 @@ const BYTES_PER_UNIT: usize = 128;
 const STEP_WORK: usize = 8;
 /// Each class but [`Class::Applying`] gets this fraction of a turn. Applying gets what they do not wait for.
 const SHARE_DIVISOR: i64 = 4;
+
+/// Whether a turn is tuned for throughput or for latency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TurnLength {
+    /// The whole budget. A few long turns cost less than many short ones.
+    Full,
+    /// At most [`SHORT_TURN_WORK_MAX`], because light clients wait for the end of the turn.
+    Short,
+}
 
 /// A kind of work that is done in steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,10 +93,13 @@ pub(super) fn work_of_bytes(bytes: usize) -> usize {
 /// What the jobs of a store may still do in this turn, and what they have done.
 #[derive(Debug)]
 pub struct WorkBudget {
+    /// The budget of a turn that is not short.
+    full_work_max: usize,
     work_max: usize,
     spent: usize,
     spent_by_job: [usize; Job::ALL.len()],
     largest_step: usize,
+    is_paused: bool,
     /// By class. It is negative after an overdraft.
     credits: [i64; CLASSES],
 }
@@ -95,10 +108,12 @@ impl Default for WorkBudget {
     /// No limit, for a store that runs without turns.
     fn default() -> WorkBudget {
         WorkBudget {
+            full_work_max: usize::MAX,
             work_max: usize::MAX,
             spent: 0,
             spent_by_job: [0; Job::ALL.len()],
             largest_step: 0,
+            is_paused: false,
             credits: [i64::MAX / 2; CLASSES],
         }
     }
@@ -106,7 +121,12 @@ impl Default for WorkBudget {
 
 impl WorkBudget {
     /// Begins a turn with this budget. `waits` says for each class whether it has work left from earlier turns.
-    pub(super) fn begin_turn(&mut self, work_max: usize, waits: [bool; CLASSES]) {
+    pub(super) fn begin_turn(&mut self, full_work_max: usize, length: TurnLength, waits: [bool; CLASSES]) {
+        let work_max = match length {
+            TurnLength::Full => full_work_max,
+            TurnLength::Short => full_work_max.min(SHORT_TURN_WORK_MAX),
+        };
+        self.full_work_max = full_work_max;
         self.work_max = work_max;
         self.spent = 0;
         self.spent_by_job = [0; Job::ALL.len()];
@@ -131,11 +151,17 @@ impl WorkBudget {
         }
     }
 
+    /// While the budget is paused, no step begins.
+    pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
+    }
+
     /// Whether a job may begin another step in this turn.
     #[inline]
     #[must_use]
     pub fn allows(&self, job: Job) -> bool {
-        (self.spent < self.work_max && self.credits[job.class() as usize] > 0) || mutant!("steps-ignore-the-budget")
+        (self.spent < self.work_max && !self.is_paused && self.credits[job.class() as usize] > 0)
+            || mutant!("steps-ignore-the-budget")
     }
 
     /// Charges a step that has ended.
@@ -159,9 +185,14 @@ impl WorkBudget {
         self.bill(payer, work);
     }
 
-    /// As many bytes as take the work of a whole turn.
+    /// Whether this turn has less than the full budget.
+    pub(super) fn is_short(&self) -> bool {
+        self.work_max < self.full_work_max
+    }
+
+    /// As many bytes as take the work of a full turn.
     pub(super) fn bytes_of_a_turn(&self) -> usize {
-        self.work_max.saturating_mul(BYTES_PER_UNIT)
+        self.full_work_max.saturating_mul(BYTES_PER_UNIT)
     }
 
     /// The work of this turn so far.
@@ -196,7 +227,7 @@ mod tests {
         let mut budget = WorkBudget::default();
         let mut totals = [0; CLASSES];
         for _ in 0..TURNS {
-            budget.begin_turn(TURN, steps.map(|step| step > 0));
+            budget.begin_turn(TURN, TurnLength::Full, steps.map(|step| step > 0));
             for (class, job) in JOBS.into_iter().enumerate() {
                 while steps[class] > 0 && budget.allows(job) {
                     budget.charge(job, steps[class] - STEP_WORK);
@@ -223,21 +254,21 @@ mod tests {
     #[test]
     fn an_overdraft_is_forgiven_if_no_other_class_waits() {
         let mut budget = WorkBudget::default();
-        budget.begin_turn(TURN, [false; CLASSES]);
+        budget.begin_turn(TURN, TurnLength::Full, [false; CLASSES]);
         budget.charge(Job::Applying, 100 * TURN);
         assert!(!budget.allows(Job::Checkpoints), "the turn is spent");
         assert_eq!(budget.costliest_job(), Some((Job::Applying, 100 * TURN + STEP_WORK)));
 
-        budget.begin_turn(TURN, [true, false, false, true]);
+        budget.begin_turn(TURN, TurnLength::Full, [true, false, false, true]);
         assert_eq!((budget.allows(Job::Applying), budget.allows(Job::Checkpoints)), (false, true));
-        budget.begin_turn(TURN, [true, false, false, false]);
+        budget.begin_turn(TURN, TurnLength::Full, [true, false, false, false]);
         assert!(budget.allows(Job::Applying));
     }
 
     #[test]
     fn a_second_step_beyond_the_budget_is_noticed() {
         let mut budget = WorkBudget::default();
-        budget.begin_turn(TURN, [false; CLASSES]);
+        budget.begin_turn(TURN, TurnLength::Full, [false; CLASSES]);
         budget.charge(Job::Applying, TURN);
         assert!(budget.is_kept());
         budget.charge(Job::Tables, TURN);

@@ -6,19 +6,30 @@
 //!
 //! The window is as small as keeps the core busy. It grows when the store has nothing to apply although parts are held: then
 //! a disk or a link is the limit, and needs more in flight. Otherwise it shrinks.
+//!
+//! Jitter also makes it grow, and light clients pay for that. So in short turns the window is capped at the
+//! bandwidth-delay product of the store's disk and links. The disks of followers are not measured, so a long wait for a
+//! commit lifts the cap.
 
 use std::collections::VecDeque;
 
 use crate::store::budget::WorkBudget;
+use crate::store::health::latencies::Latencies;
 use crate::store::part::{PartBody, PartRequest};
 use crate::store::replica::{Replica, position_of};
-use crate::types::ids::ShardId;
+use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::SHARD_UNCOMMITTED_BYTES_MAX;
 
 /// The smallest window is this fraction of the bytes of a turn: 128 KiB, or two turns of short keys.
 const WINDOW_MIN_DIVISOR: usize = 4;
-/// A part is large from this fraction of the smallest window on: 1 KiB.
-const LARGE_PART_DIVISOR: usize = 128;
+/// The same in short turns: 32 KiB.
+const SHORT_WINDOW_MIN_DIVISOR: usize = 16;
+/// The bandwidth for the cap in short turns. A core applies short keys about as fast.
+const CAP_BYTES_PER_MICRO: u64 = 48;
+/// A wait for a commit of this length is no jitter. It lifts the cap for twice its length.
+const SLOW_COMMIT_MICROS_MIN: u64 = 10_000;
+/// A part is large from this fraction of the bytes of a turn on: 1 KiB.
+const LARGE_PART_DIVISOR: usize = 512;
 /// The window grows by this fraction of what it has admitted. The new room is used at once, so it gains half in a round trip.
 const GROWTH_DIVISOR: usize = 3;
 /// It shrinks by this fraction of itself, each time that as much has passed and the core has stayed busy.
@@ -38,6 +49,9 @@ pub(super) struct BulkWindow {
     /// Shards take turns. No queue is empty.
     held: VecDeque<(ShardId, VecDeque<PartRequest>)>,
     held_bytes: usize,
+    /// Since when parts are held although the store has nothing to apply.
+    starved_since: Option<Micros>,
+    uncapped_until: Micros,
 }
 
 fn bytes_of(part: &PartRequest) -> usize {
@@ -45,7 +59,7 @@ fn bytes_of(part: &PartRequest) -> usize {
 }
 
 fn window_bytes_min(budget: &WorkBudget) -> usize {
-    budget.bytes_of_a_turn() / WINDOW_MIN_DIVISOR
+    budget.bytes_of_a_turn() / if budget.is_short() { SHORT_WINDOW_MIN_DIVISOR } else { WINDOW_MIN_DIVISOR }
 }
 
 impl BulkWindow {
@@ -58,7 +72,7 @@ impl BulkWindow {
     /// Whether a part needs room in the window.
     #[inline]
     pub(super) fn is_large(part: &PartRequest, budget: &WorkBudget) -> bool {
-        bytes_of(part) > window_bytes_min(budget) / LARGE_PART_DIVISOR
+        bytes_of(part) > budget.bytes_of_a_turn() / LARGE_PART_DIVISOR
     }
 
     /// Returns a large part if it may go on now. Otherwise holds it.
@@ -103,17 +117,30 @@ impl BulkWindow {
 
     /// Adapts the window's size, after the store has applied what it could.
     #[inline]
-    pub(super) fn adapt(&mut self, has_backlog: bool, budget: &WorkBudget) {
+    pub(super) fn adapt(&mut self, now: Micros, has_backlog: bool, budget: &WorkBudget, latencies: &Latencies) {
         if self.admitted_bytes == 0 {
             return;
         }
+
+        // A part was admitted, so a wait for commits has ended.
+        let waited_micros = self.starved_since.take().map_or(0, |since| now.0 - since.0);
+        if waited_micros >= SLOW_COMMIT_MICROS_MIN {
+            self.uncapped_until = self.uncapped_until.max(now.plus(2 * waited_micros));
+        }
+
         let window_bytes = window_bytes_min(budget) + self.extra_bytes;
         if self.has_held() && !has_backlog {
+            self.starved_since = Some(now);
             let gain = std::mem::take(&mut self.admitted_bytes).min(window_bytes) / GROWTH_DIVISOR;
             self.extra_bytes = (self.extra_bytes + gain).min(HELD_BYTES_MAX);
         } else if self.admitted_bytes >= window_bytes {
             self.extra_bytes = self.extra_bytes.saturating_sub(window_bytes / SHRINK_DIVISOR);
             self.admitted_bytes = 0;
+        }
+
+        if budget.is_short() && self.uncapped_until <= now {
+            let delay_micros = latencies.base_sync_micros() + latencies.timing().round_trip_micros;
+            self.extra_bytes = self.extra_bytes.min((delay_micros * CAP_BYTES_PER_MICRO) as usize);
         }
     }
 

@@ -328,7 +328,8 @@ impl Store {
         self.schedule.touch(&mut self.replicas[position]);
     }
 
-    fn dispatch_effects(&mut self, position: usize) {
+    /// Appends the records of a group, and sends its messages. Those that depend on the records wait for the fsync.
+    fn drain_effects(&mut self, position: usize) {
         let mut effects = std::mem::take(&mut self.effects);
         let Effects { records, send_now, send_after, reads, checkpoints, notices } = &mut effects;
         notices.drain(..).for_each(|notice| self.notice(position, notice));
@@ -341,6 +342,14 @@ impl Store {
         let works: Vec<CheckpointWork> = std::mem::take(checkpoints);
         self.effects = effects;
         works.into_iter().for_each(|work| self.checkpoint_work(position, work));
+    }
+
+    fn dispatch_effects(&mut self, position: usize) {
+        if !self.effects.is_empty() {
+            self.drain_effects(position);
+        }
+
+        // Even without effects, the group may have a new leader, new committed entries or another deadline.
         let replica = &mut self.replicas[position];
         if let Some(leader) = replica.take_leader_change() {
             self.output.events.push(ReplicaEvent::Follows { shard: replica.shard, leader });

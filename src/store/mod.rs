@@ -112,7 +112,7 @@ use crate::types::limits::STORE_SCANS_BYTES_MAX;
 use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
 use applying::Backlog;
-use budget::{Job, WorkBudget};
+use budget::{Job, TurnLength, WorkBudget};
 use bulk::BulkWindow;
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
@@ -401,9 +401,14 @@ impl Store {
     }
 
     /// Begins a turn that may do this much work. Until the first call there is no limit.
-    pub fn begin_turn(&mut self, work_max: usize) {
+    pub fn begin_turn(&mut self, work_max: usize, length: TurnLength) {
         let waits = [self.has_backlog(), self.reads.has_long(), self.schedule.has_sweeps(), self.has_background_work()];
-        self.budget.begin_turn(work_max, waits);
+        self.budget.begin_turn(work_max, length, waits);
+    }
+
+    /// Pauses or resumes the jobs of the budget.
+    pub fn pause_jobs(&mut self, is_paused: bool) {
+        self.budget.set_paused(is_paused);
     }
 
     /// The budget of this turn.
@@ -460,7 +465,7 @@ impl Store {
         if self.wal.poisoned().is_none() {
             self.release_synced();
             self.apply_backlog();
-            self.bulk.adapt(self.has_backlog(), &self.budget);
+            self.bulk.adapt(self.now, self.has_backlog(), &self.budget, &self.latencies);
         }
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();

@@ -22,7 +22,7 @@ const MEMORY_PER_ENTRY_BYTE: u64 = 8;
 const ANSWERED_MICROS_MAX: u64 = 1_000_000;
 
 impl Store {
-    /// Queues a part that changes something, or returns the answer that refuses or redirects it.
+    /// Queues a part that changes something, or returns its result if it gets no entry: mostly a refusal or a redirect.
     pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartResult> {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartResult::Refused { code });
@@ -67,13 +67,13 @@ impl Store {
         }
 
         // The shard's log must have a namespace before any part that uses it.
-        let time = self.clock.at(self.now, &self.cluster);
+        let clock = self.clock.at(self.now, &self.cluster);
         let replica = &mut self.replicas[position];
-        let is_admitted = match replica.namespace_proposals.admit(time, &replica.group, &replica.machine, &body) {
+        let is_admitted = match replica.namespace_proposals.admit(clock, &replica.group, &replica.machine, &body) {
             Admission::Now => true,
             Admission::Later => false,
             Admission::AfterList => {
-                let is_proposed = replica.propose_namespaces(time, &mut self.effects);
+                let is_proposed = replica.propose_namespaces(clock, &mut self.effects);
                 self.handle_effects(position);
                 is_proposed
             }

@@ -158,7 +158,7 @@ impl Store {
         }
 
         // A sole voter that has applied its log needs nobody's confirmation.
-        if replica.group.read_index().is_some() {
+        if replica.group.sole_voter_read_index().is_some() {
             return self.read_state(position, ticket, body, ReadConsistency::Linearizable, None);
         }
 

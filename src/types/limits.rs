@@ -218,6 +218,8 @@ pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
 /// The work budget of a turn, in keys touched: about a millisecond (`store/budget.rs`).
 pub const TURN_WORK_MAX: usize = 4_096;
+/// The work budget of a turn while a store has light clients.
+pub const SHORT_TURN_WORK_MAX: usize = TURN_WORK_MAX / 4;
 /// Keys in one request of `dkc delete --prefix`. They are all of one shard, so applying them is one step.
 pub const DELETE_REQUEST_KEYS: usize = TURN_WORK_MAX;
 /// How long a stopping server gives the requests that it has accepted.

@@ -619,7 +619,7 @@ impl Links {
     }
 
     /// Takes what has arrived.
-    pub fn take_arrived(&mut self) -> Vec<LinkEvent> {
+    pub fn take_events(&mut self) -> Vec<LinkEvent> {
         std::mem::take(&mut self.arrived)
     }
 

@@ -82,7 +82,7 @@ impl Peer {
             }
         }
         self.links.flush(now);
-        for event in self.links.take_arrived() {
+        for event in self.links.take_events() {
             match event {
                 LinkEvent::RoundTrip(node, micros) => self.round_trips.push((node, micros)),
                 event => self.arrived.push_back(event),

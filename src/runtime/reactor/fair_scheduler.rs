@@ -2,8 +2,9 @@
 //!
 //! A store does one thing at a time, so a request waits at least for what the store is doing when it arrives. The engine
 //! bounds its own work (`store/budget.rs`). While there is a *light* client, one that sends a small request now and then and
-//! reads its answers, two rules also bound the work on sockets:
+//! reads its answers, these rules apply:
 //!
+//! - Turns are *short*: the engine gets a smaller budget, and answers light requests before it spends the budget.
 //! - A connection that has used its share of a turn and wants more, or asks for something that takes long, is
 //!   *deferred*: for a while it is served after all others, and a turn ends once it has lasted [`TURN_MICROS_MAX`].
 //! - A large reply is sent in pieces, and for each piece the connection queues as a deferred one.
@@ -14,6 +15,7 @@
 //!
 //! Reads do not wait for the log. So a store lets requests gather behind a log write only while nobody reads.
 
+use crate::store::budget::TurnLength;
 use crate::store::part::PartBody;
 use crate::types::ids::Micros;
 use crate::types::limits::LIGHT_CLIENT_MICROS;
@@ -21,6 +23,8 @@ use crate::types::limits::LIGHT_CLIENT_MICROS;
 /// Fairness: how long a loop iteration lasts, approximately, before connections that have used their share wait for the
 /// next one.
 const TURN_MICROS_MAX: u64 = 200;
+/// A part with more increments is not that of a light client.
+const LIGHT_PART_KEYS_MAX: u32 = 32;
 /// For how long a store leaves its sockets unread while increments gather behind a log write, at most.
 const GATHER_MICROS_MAX: u64 = 300;
 
@@ -36,6 +40,25 @@ impl FairScheduler {
     /// A light request has arrived.
     pub(crate) fn note_light_request(&mut self, now: Micros) {
         self.light_until = now.plus(LIGHT_CLIENT_MICROS);
+    }
+
+    /// A part of another store's gateway may be that of a light client, unless it is a long read or a batch.
+    pub(crate) fn note_remote_part(&mut self, now: Micros, part: &PartBody) {
+        match part.unscoped() {
+            PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_) => {}
+            PartBody::Increment { count, .. } if *count > LIGHT_PART_KEYS_MAX => {}
+            _ => self.note_light_request(now),
+        }
+    }
+
+    /// Whether a light request has arrived in the turn that `began`.
+    pub(crate) fn has_light_request(&self, began: Micros) -> bool {
+        self.light_until == began.plus(LIGHT_CLIENT_MICROS)
+    }
+
+    /// The length of a turn that begins now.
+    pub(crate) fn turn_length(&self, now: Micros) -> TurnLength {
+        if now < self.light_until { TurnLength::Short } else { TurnLength::Full }
     }
 
     /// A part of a request has arrived, or passes through.
@@ -68,6 +91,19 @@ mod tests {
         scheduler.note_light_request(now);
         assert_eq!(scheduler.turn_deadline(now), Some(now.plus(TURN_MICROS_MAX)));
         assert_eq!(scheduler.turn_deadline(now.plus(LIGHT_CLIENT_MICROS)), None);
+    }
+
+    #[test]
+    fn only_small_parts_of_other_stores_shorten_the_turns() {
+        let mut scheduler = FairScheduler::default();
+        let now = Micros(1_000_000);
+        for (count, length) in [(1_000, TurnLength::Full), (1, TurnLength::Short)] {
+            let part = PartBody::Increment { count, encoded: Vec::new(), want_values: false, stamp: None };
+            scheduler.note_remote_part(now, &part);
+            assert_eq!(scheduler.turn_length(now.plus(1)), length);
+        }
+        assert!(scheduler.has_light_request(now) && !scheduler.has_light_request(now.plus(1)));
+        assert_eq!(scheduler.turn_length(now.plus(LIGHT_CLIENT_MICROS)), TurnLength::Full);
     }
 
     #[test]

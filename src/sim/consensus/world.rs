@@ -391,7 +391,7 @@ impl World {
     pub(super) fn read_at(&mut self, at: usize, group: usize) -> Result<Option<ReadToken>, String> {
         self.next += 1;
         let (token, committed) = (ReadToken(self.next), self.models[group].committed());
-        let known = self.stores[at].replicas[group].as_ref().and_then(|replica| replica.group.read_index());
+        let known = self.stores[at].replicas[group].as_ref().and_then(|replica| replica.group.sole_voter_read_index());
         if let Some(index) = known.filter(|index| *index < self.models[group].seen) {
             let seen = self.models[group].seen;
             return Err(format!("a read would be answered as of {index} without asking, and one was as of {seen}"));

@@ -21,6 +21,7 @@ use crate::sim::lineage::check_cover;
 use crate::sim::physics::{DiskQueue, LinkSpeed};
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
+use crate::store::budget::TurnLength;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
@@ -265,6 +266,7 @@ impl World {
             return Ok(());
         };
         let pass_micros = self.pass_micros();
+        let turn_length = self.turn_length(site);
         let mut outbox = Outbox::new(self.nodes[site / self.stores].levels.adopted);
         outbox.traffic.get_or_insert_default();
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
@@ -275,6 +277,7 @@ impl World {
         let mut pongs = Vec::new();
         let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
+        core.turn_length = turn_length;
         core.begin_turn(now, Some(wall_clock));
         self.model.clocks.note(core.store.clock(), now);
         let mut latest_clock = core.store.clock();
@@ -306,6 +309,9 @@ impl World {
         }
         core.tick(now);
         self.model.clocks.note(core.store.clock(), now);
+        if turn_length == TurnLength::Short && core.has_jobs_waiting() {
+            core.run_without_jobs(now, &mut outbox);
+        }
         core.run(now, &mut outbox);
         (0..idle_steps).for_each(|_| core.run_background_work(now, &mut outbox));
         if !core.store.budget().is_kept() {
@@ -635,6 +641,14 @@ impl World {
             return TURN_WORK_MAX;
         }
         [4, 16, 64, TURN_WORK_MAX][mix(!seed ^ mix(self.now.0) ^ node as u64) as usize % 4]
+    }
+
+    /// In a quarter of the worlds, each store has light clients in most seconds.
+    fn turn_length(&self, site: usize) -> TurnLength {
+        let HashSecret([of_world, seed]) = self.config.secret;
+        let of_second = mix(seed ^ mix(self.now.0 / 1_000_000) ^ site as u64);
+        let is_short = (of_world >> 40).is_multiple_of(4) && !of_second.is_multiple_of(4);
+        if is_short { TurnLength::Short } else { TurnLength::Full }
     }
 
     /// Worlds are too small for forwarding, so most starts of a node forward at any size.

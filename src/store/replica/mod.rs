@@ -499,6 +499,10 @@ impl Replica {
 
     /// How many waiting parts the next entry takes, and their bytes. Applying the entry must be a short step.
     fn next_entry_size(&self, bytes_target: usize) -> (usize, usize) {
+        if self.waiting.len() == 1 {
+            return (1, self.waiting[0].encoded.len());
+        }
+
         let mut tables = Vec::new();
         let mut keys = 0;
         let mut bytes = 0;

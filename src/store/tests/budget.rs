@@ -3,8 +3,9 @@
 use crate::cluster::FoundingMap;
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Group, Message};
-use crate::sim::host::{ClusterHost, location};
+use crate::sim::host::{ClusterHost, Outbox, location};
 use crate::store::StoreConfig;
+use crate::store::budget::TurnLength;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::store::peer::PeerMessage;
@@ -13,7 +14,7 @@ use crate::store::tests::store::increments;
 use crate::types::clock::WallClock;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, Micros, ShardId};
+use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ShardId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{ENTRY_KEYS_TARGET, PAGE_KEYS_MAX, TURN_WORK_MAX};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
@@ -24,8 +25,13 @@ const PART_KEYS: usize = 1_000;
 
 /// A shard with this many replicas, and its leader.
 fn start(replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
+    start_shards(1, replicas, tune)
+}
+
+/// Like [`start`], with further shards beside [`SHARD`].
+fn start_shards(shards: u32, replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
     let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
-    let map = FoundingMap::formatted(9, &founders, 1, replicas);
+    let map = FoundingMap::formatted(9, &founders, shards, replicas);
     let wal = WalConfig::with_segments_of(16 << 20);
     let mut cluster =
         ClusterHost::of_stores(map, replicas, FormatLevel::SPLITS, |config| tune(StoreConfig { wal, ..config }));
@@ -129,6 +135,78 @@ fn a_slow_disk_gets_a_large_window() {
         writes += 1;
     }
     assert!(writes <= 20, "{writes} log writes");
+}
+
+/// How many log writes of the followers 4 MB take in short turns, if each write takes this long.
+fn follower_writes_in_short_turns(write_micros: u64) -> usize {
+    let (mut cluster, leader) = start(3, |config| config);
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    cluster.hosts[leader].turn_length = TurnLength::Short;
+    followers.into_iter().for_each(|node| cluster.hosts[node].is_log_stalled = true);
+    (0..200).for_each(|_| cluster.ask_shard(leader, SHARD, part(0..20, 1_000)));
+
+    let mut writes = 0;
+    while cluster.replies.len() < 200 {
+        cluster.settle();
+        cluster.now = cluster.now.plus(write_micros);
+        for node in followers {
+            cluster.hosts[node].finish_log_write(cluster.now);
+        }
+        writes += 1;
+        assert!(writes < 1_000, "the load does not end");
+    }
+    writes
+}
+
+#[test]
+fn beside_light_clients_only_slow_disks_get_a_large_window() {
+    let [fast, slow] = [100, 20_000].map(follower_writes_in_short_turns);
+    assert!(fast >= 80 && slow <= 30, "{fast} fast and {slow} slow log writes");
+}
+
+#[test]
+fn a_short_turn_applies_less_and_can_answer_before_it_applies() {
+    let (mut cluster, _) = start(1, |config| config);
+    send_bulk(&mut cluster, 0, 18);
+    await_backlog(&mut cluster);
+    let applied = group(&cluster, 0).applied();
+    let now = cluster.now;
+    let mut outbox = Outbox::new(FormatLevel::SPLITS);
+
+    cluster.hosts[0].turn_length = TurnLength::Short;
+    cluster.hosts[0].begin_turn(now, None);
+    cluster.hosts[0].run_without_jobs(now, &mut outbox);
+    assert_eq!(group(&cluster, 0).applied(), applied);
+    cluster.hosts[0].run(now, &mut outbox);
+    assert_eq!(group(&cluster, 0).applied(), applied.next());
+}
+
+#[test]
+fn a_shard_that_a_read_waits_for_is_applied_first_and_starves_no_other() {
+    let (mut cluster, _) = start_shards(4, 1, |config| config);
+    let map = std::sync::Arc::clone(&cluster.hosts[0].config.founding_map);
+    let key_of = |shard| {
+        let (first, last) = map.range_of(shard).expect("it was founded");
+        let is_owned = |key: &char| (first..=last).contains(&KeyHash::of(map.routing_seed, &[*key as u8]));
+        ('0'..='z').find(is_owned).expect("each shard has some").to_string()
+    };
+    for shard in (1..=4).cycle().take(40).map(ShardId) {
+        cluster.ask_shard(0, shard, increments(&vec![(&key_of(shard)[..], 1); PART_KEYS], None));
+    }
+    await_backlog(&mut cluster);
+
+    let mut keys = PackedKeys::default();
+    keys.push(key_of(SHARD).as_bytes());
+    cluster.replies.clear();
+    cluster.hosts[0].turn_length = TurnLength::Short;
+    cluster.ask_shard(0, SHARD, PartBody::Get { keys, reading: ReadConsistency::Linearizable });
+    cluster.settle();
+
+    // With equal turns, the other shards would apply three entries for each entry of the shard.
+    let ahead = cluster.replies.iter().take_while(|reply| !matches!(reply.body, PartResult::Counts { .. }));
+    let (own, others): (Vec<_>, Vec<_>) = ahead.enumerate().partition(|(_, reply)| reply.shard == SHARD);
+    assert!(own.len() >= 6 && others.len() < own.len(), "{} and {} entries", own.len(), others.len());
+    assert!(others.iter().any(|(position, _)| *position >= 2), "the other shards have stopped");
 }
 
 #[test]

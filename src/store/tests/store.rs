@@ -527,7 +527,7 @@ fn tops_take_turns_with_everything_else() {
     }
     subject.increment(&[("a", 1)]);
     for left in (0..3).rev() {
-        subject.store.begin_turn(1);
+        subject.store.begin_turn(1, crate::store::budget::TurnLength::Full);
         subject.store.step(subject.now, Input::RunLongReads);
         let output = subject.store.take_output();
         assert_eq!((output.replies.len(), subject.store.has_reads_waiting()), (1, left > 0));

@@ -31,7 +31,7 @@ fn await_reply(since: Micros, from: &mut Peer, to: &mut Peer, sends_micros: u64)
             from.turn(now);
         }
         from.links.tick(now);
-        from.arrived.extend(from.links.take_arrived());
+        from.arrived.extend(from.links.take_events());
         if from.arrived.iter().any(|event| matches!(event, LinkEvent::Reply(_))) {
             return Some(micros);
         }
