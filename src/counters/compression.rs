@@ -282,6 +282,11 @@ impl Compressor {
         Some(sample)
     }
 
+    /// Does the remaining steps of the namespace's training. Returns whether there is a new symbol table.
+    pub(super) fn finish_training(&self, meter: &Meter) -> bool {
+        std::iter::from_fn(|| self.continue_training(meter)).any(|has_new_symbols| has_new_symbols)
+    }
+
     /// Does a step of the namespace's training, if one is under way. Returns whether there is a new symbol table.
     fn continue_training(&self, meter: &Meter) -> Option<bool> {
         let reviews = &mut *self.namespace.reviews.borrow_mut();

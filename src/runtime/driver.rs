@@ -247,8 +247,8 @@ impl Driver {
             self.flush(now, has_light_client, core);
         }
 
-        // `Core::run` only queues messages and replies (`driver/host.rs`). Then each mailbox and each socket is written
-        // once, with all that the engine has for it.
+        // `Core::run` only queues messages and replies (`driver/host.rs`). Then each mailbox and each socket gets one
+        // write, with all that the engine has for it.
         core.run(now, self);
         self.flush(now, has_light_client, core);
 

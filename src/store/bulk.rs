@@ -8,8 +8,7 @@
 //! a disk or a link is the limit, and needs more in flight. Otherwise it shrinks.
 //!
 //! Jitter also makes it grow, and light clients pay for that. So in short turns the window is capped at the
-//! bandwidth-delay product of the store's disk and links. The disks of followers are not measured, so a long wait for a
-//! commit lifts the cap.
+//! bandwidth-delay product of a commit.
 
 use std::collections::VecDeque;
 
@@ -17,7 +16,7 @@ use crate::store::budget::WorkBudget;
 use crate::store::health::latencies::Latencies;
 use crate::store::part::{PartBody, PartRequest};
 use crate::store::replica::{Replica, position_of};
-use crate::types::ids::{Micros, ShardId};
+use crate::types::ids::{Index, Micros, ShardId};
 use crate::types::limits::SHARD_UNCOMMITTED_BYTES_MAX;
 
 /// The smallest window is this fraction of the bytes of a turn: 128 KiB, or two turns of short keys.
@@ -26,8 +25,8 @@ const WINDOW_MIN_DIVISOR: usize = 4;
 const SHORT_WINDOW_MIN_DIVISOR: usize = 16;
 /// The bandwidth for the cap in short turns. A core applies short keys about as fast.
 const CAP_BYTES_PER_MICRO: u64 = 48;
-/// A wait for a commit of this length is no jitter. It lifts the cap for twice its length.
-const SLOW_COMMIT_MICROS_MIN: u64 = 10_000;
+/// The delay of a commit is the shortest of this many samples, so that jitter does not count.
+const DELAY_SAMPLES: usize = 4;
 /// A part is large from this fraction of the bytes of a turn on: 1 KiB.
 const LARGE_PART_DIVISOR: usize = 512;
 /// The window grows by this fraction of what it has admitted. The new room is used at once, so it gains half in a round trip.
@@ -49,9 +48,42 @@ pub(super) struct BulkWindow {
     /// Shards take turns. No queue is empty.
     held: VecDeque<(ShardId, VecDeque<PartRequest>)>,
     held_bytes: usize,
-    /// Since when parts are held although the store has nothing to apply.
-    starved_since: Option<Micros>,
-    uncapped_until: Micros,
+    commit_delay: CommitDelay,
+}
+
+/// The time from the proposal of a large part to its commit. One entry is timed at a time, as TCP times one segment.
+#[derive(Default)]
+struct CommitDelay {
+    /// The shard of a part that was just admitted.
+    next_shard: Option<ShardId>,
+    timed: Option<(ShardId, Index, Micros)>,
+    samples_micros: [u64; DELAY_SAMPLES],
+}
+
+impl CommitDelay {
+    #[inline]
+    fn observe(&mut self, now: Micros, replicas: &[Replica]) {
+        let leader_of = |shard| Some(&replicas[position_of(replicas, shard)?].group).filter(|group| group.is_leader());
+        let next_shard = self.next_shard.take();
+        if let Some((shard, index, since)) = self.timed {
+            if leader_of(shard).is_some_and(|group| group.commit() < index) {
+                return;
+            }
+            self.timed = None;
+            self.samples_micros.rotate_right(1);
+            self.samples_micros[0] = now.0 - since.0;
+        }
+        if let Some(shard) = next_shard {
+            let group = leader_of(shard).filter(|group| group.commit() < group.last());
+            self.timed = group.map(|group| (shard, group.last(), now));
+        }
+    }
+
+    /// The samples include the disks of followers. But they may all be of a near shard, so the farthest node counts too.
+    fn micros(&self, latencies: &Latencies) -> u64 {
+        let sampled = self.samples_micros.into_iter().fold(u64::MAX, u64::min);
+        sampled.max(latencies.base_sync_micros() + latencies.timing().round_trip_micros)
+    }
 }
 
 fn bytes_of(part: &PartRequest) -> usize {
@@ -117,20 +149,12 @@ impl BulkWindow {
 
     /// Adapts the window's size, after the store has applied what it could.
     #[inline]
-    pub(super) fn adapt(&mut self, now: Micros, has_backlog: bool, budget: &WorkBudget, latencies: &Latencies) {
+    pub(super) fn adapt(&mut self, has_backlog: bool, budget: &WorkBudget, latencies: &Latencies) {
         if self.admitted_bytes == 0 {
             return;
         }
-
-        // A part was admitted, so a wait for commits has ended.
-        let waited_micros = self.starved_since.take().map_or(0, |since| now.0 - since.0);
-        if waited_micros >= SLOW_COMMIT_MICROS_MIN {
-            self.uncapped_until = self.uncapped_until.max(now.plus(2 * waited_micros));
-        }
-
         let window_bytes = window_bytes_min(budget) + self.extra_bytes;
         if self.has_held() && !has_backlog {
-            self.starved_since = Some(now);
             let gain = std::mem::take(&mut self.admitted_bytes).min(window_bytes) / GROWTH_DIVISOR;
             self.extra_bytes = (self.extra_bytes + gain).min(HELD_BYTES_MAX);
         } else if self.admitted_bytes >= window_bytes {
@@ -138,10 +162,16 @@ impl BulkWindow {
             self.admitted_bytes = 0;
         }
 
-        if budget.is_short() && self.uncapped_until <= now {
-            let delay_micros = latencies.base_sync_micros() + latencies.timing().round_trip_micros;
+        if budget.is_short() {
+            let delay_micros = self.commit_delay.micros(latencies);
             self.extra_bytes = self.extra_bytes.min((delay_micros * CAP_BYTES_PER_MICRO) as usize);
         }
+    }
+
+    /// Times commits. Has to be called after the store has proposed the admitted parts.
+    #[inline]
+    pub(super) fn time_commits(&mut self, now: Micros, replicas: &[Replica]) {
+        self.commit_delay.observe(now, replicas);
     }
 
     fn has_room(&mut self, replicas: &[Replica], budget: &WorkBudget) -> bool {
@@ -155,5 +185,6 @@ impl BulkWindow {
     fn note_admitted(&mut self, part: &PartRequest) {
         self.used_bytes += bytes_of(part);
         self.admitted_bytes += bytes_of(part);
+        self.commit_delay.next_shard = Some(part.shard);
     }
 }

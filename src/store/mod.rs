@@ -465,7 +465,7 @@ impl Store {
         if self.wal.poisoned().is_none() {
             self.release_synced();
             self.apply_backlog();
-            self.bulk.adapt(self.now, self.has_backlog(), &self.budget, &self.latencies);
+            self.bulk.adapt(self.has_backlog(), &self.budget, &self.latencies);
         }
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
@@ -475,6 +475,7 @@ impl Store {
         // Each step may have poisoned the log. A poisoned store must propose and send nothing.
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
+            self.bulk.time_commits(self.now, &self.replicas);
             self.maintain_sessions();
             self.flush_groups();
         }

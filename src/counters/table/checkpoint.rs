@@ -186,7 +186,10 @@ impl TableRestore {
         let page = Page::of_counters(&self.table.shared, place, changed, keys, counters)?;
         let plain_bytes = page.plain_bytes();
         self.append(extent, page);
-        if self.table.count_new_keys(keys as u64, plain_bytes) {
+
+        // Restored pages may never grow, and so never be encoded again. They cannot wait for a training in steps.
+        let shared = &self.table.shared;
+        if self.table.count_new_keys(keys as u64, plain_bytes) || shared.compressor.finish_training(&shared.meter) {
             self.update_latest_symbols();
         }
         Ok(extent.start())

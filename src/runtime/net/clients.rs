@@ -394,8 +394,8 @@ impl Clients {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
         }
 
-        // Short turns for light clients would slow the catching up.
-        visit.is_light &= self.catching_up_until <= now;
+        // Short turns for light clients would slow the catching up. Nor does a bulk load get them for a small batch.
+        visit.is_light &= self.catching_up_until.max(connection.heavy_until) <= now;
 
         // After `RESET`, the limits before a login hold again.
         if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())

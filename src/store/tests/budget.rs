@@ -160,8 +160,8 @@ fn follower_writes_in_short_turns(write_micros: u64) -> usize {
 
 #[test]
 fn beside_light_clients_only_slow_disks_get_a_large_window() {
-    let [fast, slow] = [100, 20_000].map(follower_writes_in_short_turns);
-    assert!(fast >= 80 && slow <= 30, "{fast} fast and {slow} slow log writes");
+    let [fast, slow] = [100, 8_000].map(follower_writes_in_short_turns);
+    assert!(fast >= 80 && slow <= 40, "{fast} fast and {slow} slow log writes");
 }
 
 #[test]

@@ -27,8 +27,8 @@ use std::time::{Duration, Instant};
 /// How long keys wait for more, if the input pauses.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// A batch has the keys of one log entry, because other clients wait while a store applies it. As many keys are in
-/// flight as under a named session.
+/// Requests in flight, or two groups if that is more. A batch has only the keys of one log entry, because other clients
+/// wait while a store applies it.
 const REQUESTS_IN_FLIGHT: usize = WINDOW * REQUEST_KEYS / ENTRY_KEYS_TARGET;
 /// A group is sent when it has about this many bytes. So memory does not grow with the number of shards.
 const GROUP_BYTES_MAX: usize = 32 << 20;
