@@ -25,8 +25,8 @@ const WINDOW_MIN_DIVISOR: usize = 4;
 const SHORT_WINDOW_MIN_DIVISOR: usize = 16;
 /// The bandwidth for the cap in short turns. A core applies short keys about as fast.
 const CAP_BYTES_PER_MICRO: u64 = 48;
-/// The delay of a commit is the shortest of this many samples, so that jitter does not count.
-const DELAY_SAMPLES: usize = 4;
+/// The delay of a commit is the shortest sample of two such intervals, so that queues and jitter do not count.
+const DELAY_INTERVAL_MICROS: u64 = 500_000;
 /// A part is large from this fraction of the bytes of a turn on: 1 KiB.
 const LARGE_PART_DIVISOR: usize = 512;
 /// The window grows by this fraction of what it has admitted. The new room is used at once, so it gains half in a round trip.
@@ -57,7 +57,9 @@ struct CommitDelay {
     /// The shard of a part that was just admitted.
     next_shard: Option<ShardId>,
     timed: Option<(ShardId, Index, Micros)>,
-    samples_micros: [u64; DELAY_SAMPLES],
+    /// The shortest samples of the current and of the previous interval.
+    shortest_micros: [Option<u64>; 2],
+    interval_ends_at: Micros,
 }
 
 impl CommitDelay {
@@ -70,8 +72,7 @@ impl CommitDelay {
                 return;
             }
             self.timed = None;
-            self.samples_micros.rotate_right(1);
-            self.samples_micros[0] = now.0 - since.0;
+            self.add_sample(now, now.0 - since.0);
         }
         if let Some(shard) = next_shard {
             let group = leader_of(shard).filter(|group| group.commit() < group.last());
@@ -79,9 +80,18 @@ impl CommitDelay {
         }
     }
 
+    fn add_sample(&mut self, now: Micros, micros: u64) {
+        let [current, previous] = &mut self.shortest_micros;
+        if self.interval_ends_at <= now {
+            self.interval_ends_at = now.plus(DELAY_INTERVAL_MICROS);
+            *previous = current.take();
+        }
+        *current = Some(current.map_or(micros, |shortest| shortest.min(micros)));
+    }
+
     /// The samples include the disks of followers. But they may all be of a near shard, so the farthest node counts too.
     fn micros(&self, latencies: &Latencies) -> u64 {
-        let sampled = self.samples_micros.into_iter().fold(u64::MAX, u64::min);
+        let sampled = self.shortest_micros.into_iter().flatten().min().unwrap_or(0);
         sampled.max(latencies.base_sync_micros() + latencies.timing().round_trip_micros)
     }
 }
@@ -186,5 +196,21 @@ impl BulkWindow {
         self.used_bytes += bytes_of(part);
         self.admitted_bytes += bytes_of(part);
         self.commit_delay.next_shard = Some(part.shard);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commit_delay_ignores_a_short_queue_and_follows_a_lasting_change() {
+        let mut delay = CommitDelay::default();
+        let samples = [(0, 1_000), (100, 9_000), (600, 8_000), (1_200, 9_000), (1_300, 500)];
+        let delays = samples.map(|(at_millis, micros)| {
+            delay.add_sample(Micros(at_millis * 1_000), micros);
+            delay.micros(&Latencies::new(None))
+        });
+        assert_eq!(delays, [1_000, 1_000, 1_000, 8_000, 500]);
     }
 }
