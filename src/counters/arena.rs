@@ -379,6 +379,12 @@ impl Arena {
             && usize::from(self.plain.room) >= bytes
     }
 
+    /// Whether the arena would have begun its last block with plain keys.
+    #[inline]
+    pub(super) fn is_nearly_full(&self) -> bool {
+        usize::from(self.plain.blocks) >= PAGE_BLOCKS_MAX
+    }
+
     /// Whether the arena is so fragmented that it should be repacked.
     pub(super) fn is_fragmented(&self) -> bool {
         self.plain.gaps as usize * 8 > self.plain.bytes()

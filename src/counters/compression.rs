@@ -366,9 +366,14 @@ fn sample(pages: &[Page], first: usize, bytes: usize) -> PackedKeys {
     for page in (first..).take(pages.len().min(SAMPLE_PAGES_MAX)).map(|number| &pages[number % pages.len()]) {
         let new = page.len().div_ceil(NEW_KEYS_DIVISOR);
         let stride = 1 + 2 * page.plain_bytes() / NEW_KEYS_DIVISOR / share;
-        let mut add = |offset| sample.push(page.key(offset).decode(&mut buffer));
-        page.offsets().take(page.len() - new).step_by(stride * (NEW_KEYS_DIVISOR - 1)).for_each(&mut add);
-        page.offsets().skip(page.len() - new).step_by(stride).for_each(&mut add);
+        let old = page.len() - new;
+        let mut next = 0;
+        for (position, offset) in page.offsets().enumerate() {
+            if position == next {
+                sample.push(page.key(offset).decode(&mut buffer));
+                next = if position < old { old.min(next + stride * (NEW_KEYS_DIVISOR - 1)) } else { next + stride };
+            }
+        }
         if sample.bytes.len() >= bytes {
             break;
         }

@@ -44,6 +44,9 @@ const GROUP_BUCKETS: usize = 16;
 /// How many keys of a page may collide in the index. With more than that, the keys were chosen by an attacker.
 const COLLISIONS_MAX: usize = 64;
 
+/// A page is nearly full when less than this fraction of its keys is missing.
+const SPARE_KEYS_DIVISOR: usize = 48;
+
 /// The bits of a hash that an index of 4,096 buckets uses: the tag and the bucket.
 const INDEX_BITS: u64 = 0x7f << 57 | 0xfff;
 
@@ -388,6 +391,12 @@ impl Page {
         self.arena.remove(offset, key.len());
     }
 
+    /// Whether the page has room for only a few dozen more keys.
+    #[inline]
+    pub(super) fn is_nearly_full(&self, shared: &TableContext) -> bool {
+        self.len() + shared.keys_max / SPARE_KEYS_DIVISOR > shared.keys_max || self.arena.is_nearly_full()
+    }
+
     /// Whether the arena is so fragmented that it should be repacked.
     pub(super) fn is_fragmented(&self) -> bool {
         self.arena.is_fragmented()
@@ -490,7 +499,8 @@ impl Page {
     ) -> [Page; N] {
         let mut buffer = KEY_BUFFER;
         for symbols in [symbols, None] {
-            shared.meter.charge(self.len().div_ceil(COPIED_KEYS_PER_WORK));
+            let encodes = symbols.as_ref().map(Rc::as_ptr) != self.symbols().map(Rc::as_ptr);
+            shared.meter.charge(if encodes { self.len() } else { self.len().div_ceil(COPIED_KEYS_PER_WORK) });
             let mut pages = places.map(|place| Page::with_capacity(shared, place, self.changed, keys, symbols.clone()));
             if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
                 return pages;

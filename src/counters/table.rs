@@ -11,6 +11,9 @@
 //! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
 //! thousandth of the table.
 //!
+//! **Pacing.** Pages become full at random, so some log entries would split many. Therefore a page splits when it is
+//! nearly full, if the entry has not split or repacked another. Otherwise the page waits for a later entry, until it is full.
+//!
 //! **Depth limit and subtables.** The seed of the routing hash is public, so an attacker can choose keys that share a
 //! long prefix (hash flooding). Each split that leaves all keys on one side would then double the directory for
 //! nothing. So the depth never exceeds log2(keys / page limit) + [`DIRECTORY_DEPTH_SLACK`], which uniform hashes do not
@@ -253,6 +256,8 @@ pub(super) struct Table {
     layout_version: u64,
     /// The log index of the entry that is being applied.
     applying: Index,
+    /// The last log entry that has made room in a page.
+    made_room_at: Index,
 }
 
 impl Table {
@@ -275,6 +280,7 @@ impl Table {
             saved_bytes: 0,
             layout_version: 0,
             applying: Index(0),
+            made_room_at: Index(0),
         }
     }
 
@@ -512,6 +518,10 @@ impl Table {
                 self.split_or_convert(number);
                 continue;
             }
+            if self.should_make_room(page) {
+                self.make_room(number);
+                continue;
+            }
 
             // Most inserts fill a block that is there, and so change none of the table's sums of pages.
             let before = (!page.has_spare_room(key.len(), state)).then(|| (PageSums::of(page), page.plain_bytes()));
@@ -627,8 +637,12 @@ impl Table {
             debug_assert_eq!(number, entry_ref.page, "the place is that of the key");
             let offset = self.change_page(number, |page, shared| page.set(shared, index_hash, entry_ref.offset, state));
             is_stored = offset.is_some();
+            let has_moved = offset != Some(entry_ref.offset);
             entry_ref.offset = offset.unwrap_or(entry_ref.offset);
-            if !is_stored || self.note_gaps(number) {
+            if !is_stored
+                || self.note_gaps(number)
+                || (has_moved && self.should_make_room(&self.pages[number as usize]))
+            {
                 entry_ref = self.make_room_around(entry_ref, hash);
             }
         }
@@ -685,8 +699,15 @@ impl Table {
         self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due))
     }
 
-    /// Makes room in a full page, by repacking or splitting it.
+    /// Whether to make room in a page that grows, before it is full.
+    #[inline]
+    fn should_make_room(&self, page: &Page) -> bool {
+        page.is_nearly_full(&self.shared) && self.made_room_at != self.applying
+    }
+
+    /// Makes room in a page, by repacking or splitting it.
     fn make_room(&mut self, number: u32) {
+        self.made_room_at = self.applying;
         if self.pages[number as usize].is_fragmented() {
             self.pack(number);
         } else {

@@ -9,12 +9,12 @@ use std::cell::Cell;
 pub(super) const SINGLE_UPDATE_WORK: usize = 2;
 /// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.
 pub(super) const MEMBER_WORK: usize = 2;
-/// Keys that a split or a repack copies in one unit.
+/// Keys that a split or a repack copies in one unit. Encoding a key with other symbols takes a whole unit.
 pub(super) const COPIED_KEYS_PER_WORK: usize = 3;
 /// Keys that a table scan visits in one unit. Ranking copies of keys, and copying event ids, are as fast.
 pub(super) const VISITED_KEYS_PER_WORK: usize = 8;
 /// Bytes of a sample that a review takes and encodes in one unit.
-pub(super) const REVIEWED_BYTES_PER_WORK: usize = 32;
+pub(super) const REVIEWED_BYTES_PER_WORK: usize = 16;
 /// Bytes of a sample that a round of training reads in one unit.
 pub(super) const TRAINED_BYTES_PER_WORK: usize = 6;
 /// Bytes that return to the pool in one unit.

@@ -194,3 +194,27 @@ fn a_dropped_table_gives_its_blocks_back() {
         assert!(pool.free_bytes() >= bytes && pool.bytes() == bytes);
     }
 }
+
+#[test]
+fn page_splits_are_spread_over_the_log_entries() {
+    // Returns the most splits in 128 inserts, and the number of pages. Without log entries, only full pages split.
+    let grow = |has_entries: bool| {
+        let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret([1, 2]), first_bytes);
+        let mut table = Table::new(hashing, Pool::default(), 480, None);
+        let mut prng = Prng::new(1);
+        let mut splits_max = 0;
+        for index in 1..=2_000 {
+            table.set_applying(Index(if has_entries { index } else { 0 }));
+            let pages = table.pages.len();
+            for hash in (0..128).map(|_| prng.bits()) {
+                table.insert(KeyHash(hash), &key(hash, 0), 1.into());
+            }
+            splits_max = splits_max.max(table.pages.len() - pages);
+        }
+        table.invariants();
+        (splits_max, table.pages.len())
+    };
+    let [(paced, paced_pages), (unpaced, unpaced_pages)] = [true, false].map(grow);
+    assert!(paced <= 2 && unpaced >= 3, "{paced} and {unpaced} splits in one entry");
+    assert!(paced_pages <= unpaced_pages * 104 / 100, "{paced_pages} pages instead of {unpaced_pages}");
+}

@@ -128,7 +128,7 @@ fn a_large_table_trains_in_short_steps_when_its_keys_change() {
     for number in 0..60_000 {
         update(&mut counters, Update::Add, &ARTICLES(number, 60_000), 1);
         let work = counters.take_work();
-        assert!(work <= crate::types::limits::TURN_WORK_MAX, "one key takes {work} units of work");
+        assert!(work <= 3 * crate::types::limits::TURN_WORK_MAX / 2, "one key takes {work} units of work");
         was_sample_counted |= !config.pool.symbol_bytes().is_multiple_of(size_of::<Symbols>());
     }
 

@@ -22,7 +22,9 @@ use crate::counters::table::{MemberHashes, Table};
 use crate::mutant::mutant;
 
 /// A step of a merge reads at most this many members of each slice.
-const STEP_MEMBERS_MAX: usize = 32;
+const STEP_MEMBERS_MAX: usize = 16;
+/// In a small sketch, a step reads this fraction of the members of the open slice.
+const STEP_MEMBERS_DIVISOR: usize = 32;
 /// A merge saves this many old counts for each of those members before it does a step by itself.
 const OLD_COUNTS_PER_STEP_MEMBER: usize = 16;
 /// Copying, packing or comparing this many members or keys in sequence is one unit of work.
@@ -133,7 +135,7 @@ impl Trending {
     /// How many members of each slice a step of a merge reads. Small sketches take several steps, too, so that the
     /// simulator sees unfinished merges.
     fn step_members(&self) -> usize {
-        (self.members_max / STEP_MEMBERS_MAX).clamp(1, STEP_MEMBERS_MAX)
+        (self.members_max / STEP_MEMBERS_DIVISOR).clamp(1, STEP_MEMBERS_MAX)
     }
 
     /// Merges the next range of keys.
@@ -144,7 +146,7 @@ impl Trending {
 
         // Each key is in one range, so its result is final. Only the highest results can become members.
         let (range, last_key) = next_range(&mut pending.merges[0].sources, &self.keys, step_members);
-        self.work += range.members_added;
+        self.work += range.work();
         let (mut risen, floor) = range.finish(table, pending.lowest, |key| pending.old_count(key));
         let merge = &mut pending.merges[0];
         risen.append(&mut merge.highest);
