@@ -14,6 +14,7 @@ use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
 use super::redis_front::{RedisFront, RedisShared};
 use super::security::Security;
+use super::turn_budget::TurnBudget;
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
@@ -25,6 +26,8 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use intake::{Intake, take_requests};
+
+pub use intake::Visit;
 
 /// When a connection has timed out, it is checked once more after this time before it is closed.
 const TIMEOUT_GRACE_MICROS: u64 = 20_000;
@@ -42,19 +45,8 @@ const TURN_REVOCATIONS_MAX: usize = 64;
 const SILENT_MICROS_MIN: u64 = 1_000_000;
 /// How many of these are closed for each new connection. With more than one, places become free.
 const STALE_EVICTIONS_MAX: usize = 2;
-/// How many inputs a store handles in one loop iteration, so that no kind of input starves another.
-const TURN_INPUTS_MAX: usize = 512;
-/// How many bytes of requests a store reads in one loop iteration, give or take one receive. The log is written at the
-/// end of an iteration, so it must not last long.
-const TURN_BYTES_MAX: usize = 1 << 20;
 /// From how many connections a store receives before it handles their requests.
 const RECEIVE_AHEAD_MAX: usize = 256;
-/// Fairness: how many requests of one connection are handled before the others get their turn. If a hundred connections
-/// have a thousand requests waiting on each, a new one waits for a few loop iterations and not for a hundred.
-const VISIT_INPUTS_MAX: usize = 16;
-/// Fairness: how many bytes of one connection's requests are read before the others get their turn, give or take one
-/// request.
-const VISIT_BYTES_MAX: usize = 256 << 10;
 /// Fairness: a connection is heavy if the requests of one visit and their replies are larger than this.
 const LIGHT_VISIT_BYTES_MAX: usize = 16 << 10;
 /// If unread requests wait this long for the next visit, they spend seconds in their socket, and may time out there. The
@@ -62,63 +54,6 @@ const LIGHT_VISIT_BYTES_MAX: usize = 16 << 10;
 const UNREAD_MICROS_MAX: u64 = 100_000;
 /// For how long it does that. Meanwhile light clients still come first, but do not shorten the turns.
 const CATCH_UP_MICROS: u64 = 1_000_000;
-
-/// A budget of inputs and bytes: how much a turn may still take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TurnBudget {
-    inputs: usize,
-    bytes: usize,
-}
-
-impl TurnBudget {
-    /// The budget of a whole turn.
-    #[must_use]
-    pub fn of_a_turn() -> TurnBudget {
-        TurnBudget { inputs: TURN_INPUTS_MAX, bytes: TURN_BYTES_MAX }
-    }
-
-    /// Whether another input may be taken.
-    #[must_use]
-    pub fn is_left(self) -> bool {
-        self.inputs > 0 && self.bytes > 0
-    }
-
-    /// What is left, but at least the share of one connection.
-    #[must_use]
-    pub fn or_a_share(self) -> TurnBudget {
-        TurnBudget { inputs: self.inputs.max(VISIT_INPUTS_MAX), bytes: self.bytes.max(VISIT_BYTES_MAX) }
-    }
-
-    /// The share of one connection.
-    fn share(self) -> TurnBudget {
-        TurnBudget { inputs: self.inputs.min(VISIT_INPUTS_MAX), bytes: self.bytes.min(VISIT_BYTES_MAX) }
-    }
-
-    /// Subtracts what was used of a share.
-    fn settle(&mut self, share: TurnBudget, left: TurnBudget) {
-        self.inputs -= share.inputs - left.inputs;
-        self.bytes -= share.bytes - left.bytes;
-    }
-
-    /// Uses the budget for one input of this many bytes.
-    pub fn spend(&mut self, bytes: usize) {
-        self.inputs = self.inputs.saturating_sub(1);
-        self.bytes = self.bytes.saturating_sub(bytes);
-    }
-}
-
-/// What a connection has asked for while it was handled.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Visit {
-    /// Whether a request was taken.
-    pub asked: bool,
-    /// Whether the request was light: no long read, no large batch, and no more than the connection's share of a turn.
-    /// False while the store catches up with its sockets.
-    pub is_light: bool,
-    /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
-    /// nothing is taken from it.
-    pub may_move: bool,
-}
 
 /// The connections of one store.
 pub struct Clients {

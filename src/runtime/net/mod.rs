@@ -10,7 +10,8 @@
 //! - **Receiving.** A readable connection is read into the store's shared decoder, and the gateway takes its frames
 //!   from there without a copy in between. Only a connection that is left with a large part of a frame keeps the
 //!   decoder (`partial_frames`). An idle connection owns no buffer at all.
-//! - **Sending.** Replies are queued per connection, and the driver sends each queue once, at the end of the turn.
+//! - **Sending.** Replies are queued per connection, and the driver sends each queue at the end of the turn. A short
+//!   turn also sends before its jobs.
 //! - **Backpressure.** A connection with too many unanswered requests or too many bytes of replies is not read until
 //!   there are fewer; TCP's flow control then slows the client down. A client whose replies or partial frames take too
 //!   much of the store's memory is disconnected.
@@ -38,9 +39,11 @@ mod redis_front;
 mod security;
 #[cfg(test)]
 mod tests;
+mod turn_budget;
 
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
-pub use clients::{Clients, TurnBudget, Visit};
+pub use clients::{Clients, Visit};
 pub use listen::{ListenError, Listener, bind};
 pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};
+pub use turn_budget::TurnBudget;

@@ -2,11 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use super::{TurnBudget, VISIT_BYTES_MAX, Visit};
 use crate::gateway::{Admission, ConnectionId, Gateway};
 use crate::redis;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::net::redis_front::RedisFront;
+use crate::runtime::net::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
 use crate::store::peer::handshake::PortSecurity;
 use crate::tls::is_tls;
 use crate::types::ids::Micros;
@@ -15,6 +15,19 @@ use crate::wire::frame::{Decoder, FrameError};
 /// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
 /// size of requests does not limit this.
 const VISIT_RECEIVES_MAX: usize = 64;
+
+/// What a connection has asked for while it was handled.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Visit {
+    /// Whether a request was taken.
+    pub asked: bool,
+    /// Whether the request was light: no long read, no large batch, and no more than the connection's share of a turn.
+    /// False while the store catches up with its sockets, and shortly after a heavy visit of the same connection.
+    pub is_light: bool,
+    /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
+    /// nothing is taken from it.
+    pub may_move: bool,
+}
 
 /// State while requests of a connection are taken.
 pub(super) struct Intake {
