@@ -7,7 +7,7 @@
 //! The window is as small as keeps the core busy. It grows when the store has nothing to apply although parts are held: then
 //! a disk or a link is the limit, and needs more in flight. Otherwise it shrinks.
 //!
-//! Jitter also makes it grow, and light clients pay for that. So in short turns the window is capped at the
+//! Jitter also makes it grow, and light clients pay for that. So in short turns the window is capped at its minimum plus the
 //! bandwidth-delay product of a commit.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ const WINDOW_MIN_DIVISOR: usize = 4;
 const SHORT_WINDOW_MIN_DIVISOR: usize = 16;
 /// The bandwidth for the cap in short turns. A core applies short keys about as fast.
 const CAP_BYTES_PER_MICRO: u64 = 48;
-/// The delay of a commit is the shortest sample of two such intervals, so that queues and jitter do not count.
+/// The commit delay of a shard is its shortest sample in such an interval, so that queues and jitter do not count.
 const DELAY_INTERVAL_MICROS: u64 = 500_000;
 /// A part is large from this fraction of the bytes of a turn on: 1 KiB.
 const LARGE_PART_DIVISOR: usize = 512;
@@ -57,42 +57,47 @@ struct CommitDelay {
     /// The shard of a part that was just admitted.
     next_shard: Option<ShardId>,
     timed: Option<(ShardId, Index, Micros)>,
-    /// The shortest samples of the current and of the previous interval.
-    shortest_micros: [Option<u64>; 2],
+    /// The shortest sample of each shard in the current interval.
+    shortest_micros: Vec<(ShardId, u64)>,
     interval_ends_at: Micros,
+    /// The delay of the slowest shard in the previous interval.
+    sampled_micros: u64,
 }
 
 impl CommitDelay {
     #[inline]
     fn observe(&mut self, now: Micros, replicas: &[Replica]) {
-        let leader_of = |shard| Some(&replicas[position_of(replicas, shard)?].group).filter(|group| group.is_leader());
+        let leader_of = |shard| Some(&replicas[position_of(replicas, shard)?]).filter(|led| led.group.is_leader());
         let next_shard = self.next_shard.take();
         if let Some((shard, index, since)) = self.timed {
-            if leader_of(shard).is_some_and(|group| group.commit() < index) {
-                return;
+            match leader_of(shard) {
+                Some(leader) if leader.group.commit() < index => return,
+                Some(_) => self.add_sample(now, shard, now.0 - since.0),
+                None => {}
             }
-            self.timed = None;
-            self.add_sample(now, now.0 - since.0);
         }
-        if let Some(shard) = next_shard {
-            let group = leader_of(shard).filter(|group| group.commit() < group.last());
-            self.timed = group.map(|group| (shard, group.last(), now));
-        }
+
+        // If the part still waits for its proposal, the last entry is an older one, and would give too short a sample.
+        self.timed = next_shard.and_then(|shard| {
+            let group = &leader_of(shard).filter(|leader| !leader.has_waiting())?.group;
+            (group.commit() < group.last()).then(|| (shard, group.last(), now))
+        });
     }
 
-    fn add_sample(&mut self, now: Micros, micros: u64) {
-        let [current, previous] = &mut self.shortest_micros;
+    fn add_sample(&mut self, now: Micros, shard: ShardId, micros: u64) {
+        match self.shortest_micros.iter_mut().find(|(sampled, _)| *sampled == shard) {
+            Some((_, shortest)) => *shortest = micros.min(*shortest),
+            None => self.shortest_micros.push((shard, micros)),
+        }
         if self.interval_ends_at <= now {
             self.interval_ends_at = now.plus(DELAY_INTERVAL_MICROS);
-            *previous = current.take();
+            self.sampled_micros = self.shortest_micros.drain(..).map(|(_, micros)| micros).max().unwrap_or(0);
         }
-        *current = Some(current.map_or(micros, |shortest| shortest.min(micros)));
     }
 
-    /// The samples include the disks of followers. But they may all be of a near shard, so the farthest node counts too.
+    /// The samples include the disks of followers. But they may miss a shard, so the farthest node counts too.
     fn micros(&self, latencies: &Latencies) -> u64 {
-        let sampled = self.shortest_micros.into_iter().flatten().min().unwrap_or(0);
-        sampled.max(latencies.base_sync_micros() + latencies.timing().round_trip_micros)
+        self.sampled_micros.max(latencies.base_sync_micros() + latencies.timing().round_trip_micros)
     }
 }
 
@@ -203,14 +208,23 @@ impl BulkWindow {
 mod tests {
     use super::*;
 
+    /// The delay after each sample. A sample has its time in milliseconds, its shard, and its length in microseconds.
+    fn delays<const N: usize>(samples: [(u64, u32, u64); N]) -> [u64; N] {
+        let mut delay = CommitDelay::default();
+        samples.map(|(at_millis, shard, micros)| {
+            delay.add_sample(Micros(at_millis * 1_000), ShardId(shard), micros);
+            delay.micros(&Latencies::new(None))
+        })
+    }
+
     #[test]
     fn the_commit_delay_ignores_a_short_queue_and_follows_a_lasting_change() {
-        let mut delay = CommitDelay::default();
-        let samples = [(0, 1_000), (100, 9_000), (600, 8_000), (1_200, 9_000), (1_300, 500)];
-        let delays = samples.map(|(at_millis, micros)| {
-            delay.add_sample(Micros(at_millis * 1_000), micros);
-            delay.micros(&Latencies::new(None))
-        });
-        assert_eq!(delays, [1_000, 1_000, 1_000, 8_000, 500]);
+        let samples = [(0, 1, 1_000), (100, 1, 900), (500, 1, 9_000), (600, 1, 8_000), (1_000, 1, 9_000)];
+        assert_eq!(delays(samples), [1_000, 1_000, 900, 900, 8_000]);
+    }
+
+    #[test]
+    fn the_commit_delay_is_that_of_the_slowest_shard_with_load() {
+        assert_eq!(delays([(0, 1, 300), (100, 2, 20_000), (500, 1, 300), (1_000, 1, 300)]), [300, 300, 20_000, 300]);
     }
 }
