@@ -273,11 +273,19 @@ impl Compressor {
             return None;
         }
 
-        let sample = sample(pages, inserted as usize, thresholds.sample_bytes);
-        meter.charge(sample.bytes.len() / REVIEWED_BYTES_PER_WORK);
-        if !must_train && !Sizes::of(&half(&sample, 1), self.newest().as_deref()).has_drifted_from(reviews.expected) {
-            return None;
+        let sample_if_needed = |pages, bytes| {
+            let sample = sample(pages, inserted as usize, bytes);
+            meter.charge(sample.bytes.len() / REVIEWED_BYTES_PER_WORK);
+            let sizes = || Sizes::of(&half(&sample, 1), self.newest().as_deref());
+            (must_train || sizes().has_drifted_from(reviews.expected)).then_some(sample)
+        };
+
+        // Most reviews find no drift, and one page is enough to see that.
+        if !must_train {
+            let page = &pages[inserted as usize % pages.len()];
+            sample_if_needed(std::slice::from_ref(page), thresholds.sample_bytes / SAMPLE_PAGES_MIN)?;
         }
+        let sample = sample_if_needed(pages, thresholds.sample_bytes)?;
         reviews.trained_at = inserted;
         Some(sample)
     }

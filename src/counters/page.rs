@@ -309,6 +309,9 @@ impl Page {
             return None;
         }
         let offset = self.arena.push(&shared.pool, TableEntry::new(key, state), key)?;
+        if self.index.len() == self.index.capacity() {
+            shared.meter.charge(self.len() / COPIED_KEYS_PER_WORK);
+        }
         self.add_to_index(shared, index_hash, offset);
         self.add_to_sums(offset, state);
         Some(offset)
@@ -500,7 +503,7 @@ impl Page {
         let mut buffer = KEY_BUFFER;
         for symbols in [symbols, None] {
             let encodes = symbols.as_ref().map(Rc::as_ptr) != self.symbols().map(Rc::as_ptr);
-            shared.meter.charge(if encodes { self.len() } else { self.len().div_ceil(COPIED_KEYS_PER_WORK) });
+            shared.meter.charge(self.len().div_ceil(COPIED_KEYS_PER_WORK) + if encodes { self.len() } else { 0 });
             let mut pages = places.map(|place| Page::with_capacity(shared, place, self.changed, keys, symbols.clone()));
             if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
                 return pages;

@@ -7,12 +7,12 @@
 //!
 //! Source: Fagin, Nievergelt, Pippenger, Strong, "Extendible Hashing" (ACM TODS 1979).
 //!
-//! **Growth.** A full page splits in two. No step rehashes more than one page. Only the directory (4 bytes per slot)
+//! **Growth.** A page that fills up splits in two. No step rehashes more than one page. Only the directory (4 bytes per slot)
 //! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
 //! thousandth of the table.
 //!
 //! **Pacing.** Pages become full at random, so some log entries would split many. Therefore a page splits when it is
-//! nearly full, if the entry has not split or repacked another. Otherwise the page waits for a later entry, until it is full.
+//! nearly full, if the entry has not made room in another. Otherwise the page waits for a later entry, or until it is full.
 //!
 //! **Depth limit and subtables.** The seed of the routing hash is public, so an attacker can choose keys that share a
 //! long prefix (hash flooding). Each split that leaves all keys on one side would then double the directory for
@@ -54,7 +54,7 @@ use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
 use super::page::{Page, TableContext, end};
 use super::pool::Pool;
-use super::work::Meter;
+use super::work::{INSERT_WORK, Meter};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
@@ -510,6 +510,7 @@ impl Table {
 
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
     pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
+        self.charge(INSERT_WORK);
         self.count_new_keys(1, key.len());
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));

@@ -352,6 +352,7 @@ impl CandidateSet {
         let member = table.member(entry_ref);
         self.heads.enter(None, count, key, || member);
         table.set_member(entry_ref, true);
+        table.charge(1);
         self.members.push(member);
         true
     }

@@ -52,6 +52,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use super::table::{EntryRef, MemberHashes, Table};
+use super::work::MEMBER_WORK;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
@@ -340,8 +341,9 @@ impl Trending {
         let members = open.members_mut(&mut self.work);
         if let Entry::Vacant(place) = members.entry(key.second(), same, |member| member.key.second()) {
             place.insert(SliceMember { key, low: old.wrapping_sub(unseen as i64), high: old });
+            self.work += 1;
             if open.members.len() > self.members_max {
-                self.work += open.members.len();
+                self.work += open.members.len() * MEMBER_WORK;
                 open.drop_members(table);
                 self.step_bits = self.step_bits.max(open.step_bits(self.second));
             }

@@ -1,16 +1,19 @@
 //! The work meter. It counts what a table has done, so that a store can limit the work of a turn without a clock.
 //!
-//! The unit is one increment in a batch, about 0.2 µs. Work is counted once for each chunk, page or slice, and never
-//! for each key. No answer depends on it.
+//! The unit is one increment in a batch, about 0.2 µs. Work is counted once for each chunk, page or slice, and for a
+//! key only on a slow path. No answer depends on it.
 
 use std::cell::Cell;
 
 /// An update that is looked up by itself, without the prefetching of a batch.
 pub(super) const SINGLE_UPDATE_WORK: usize = 2;
+/// What a new key costs besides its lookup. It is encoded, stored and indexed.
+pub(super) const INSERT_WORK: usize = 1;
 /// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.
 pub(super) const MEMBER_WORK: usize = 2;
-/// Keys that a split or a repack copies in one unit. Encoding a key with other symbols takes a whole unit.
-pub(super) const COPIED_KEYS_PER_WORK: usize = 3;
+/// Keys that a split or a repack copies in one unit, or that a growing index rehashes. Encoding a key with other symbols
+/// takes one more unit.
+pub(super) const COPIED_KEYS_PER_WORK: usize = 2;
 /// Keys that a table scan visits in one unit. Ranking copies of keys, and copying event ids, are as fast.
 pub(super) const VISITED_KEYS_PER_WORK: usize = 8;
 /// Bytes of a sample that a review takes and encodes in one unit.

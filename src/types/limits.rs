@@ -478,7 +478,7 @@ pub const BLOCK_BYTES: usize = 1_024;
 pub const PAGE_BLOCKS_MAX: usize = 64;
 /// Maximum size of a key that is stored in its page's blocks, bytes. A longer one is stored out of line.
 pub const KEY_INLINE_BYTES_MAX: usize = 126;
-/// Maximum number of counters in a table page; a full page splits in two. It is what an index of 4,096 buckets holds at
+/// Maximum number of counters in a table page; a page splits in two by then. It is what an index of 4,096 buckets holds at
 /// hashbrown's load limit of 7/8. One more would double the index.
 pub const PAGE_KEYS_MAX: usize = 3_584;
 /// By how many bits the depth of a table's directory may exceed log2(keys / `PAGE_KEYS_MAX`). So the directory has at

@@ -287,6 +287,7 @@ fn pages_split_and_are_repacked_as_without_compression() {
     let mut twins = [often, None].map(|compression| Counters::new(config(compression)));
     let mut prng = Prng::new(1);
     for step in 1..=16_000 {
+        twins.iter_mut().for_each(|counters| counters.begin_entry(Index(step / 100), None));
         let key = mixed_key(prng.below(7_000));
         let deadline = prng.chance(1, 3).then_some(UnixMillis(step));
         let state = (!prng.chance(1, 8)).then(|| KeyState { count: prng.bits() as i64 >> prng.below(64), deadline });

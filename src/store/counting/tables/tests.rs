@@ -273,14 +273,14 @@ fn the_tables_of_a_dropped_replica_are_freed_in_slices() {
 fn the_work_of_all_tables_is_taken_once() {
     let mut tables = tables();
     (0..100).for_each(|namespace| count(&mut tables, scope(namespace, None), None));
-    assert_eq!([tables.take_work(), tables.take_work()], [100, 0]);
+    assert_eq!([tables.take_work(), tables.take_work()], [300, 0], "each key is looked up, inserted and admitted");
 
     tables.learn(list(1, 99, &[]), None);
     assert!(tables.take_work() >= 99, "small tables are freed at once");
 }
 
 #[test]
-fn splits_of_pages_are_work() {
+fn splits_of_pages_and_growing_indexes_are_work() {
     let mut tables = Tables::new(CountersConfig { page_keys_max: 300, compression: None, ..tables().setup });
     let work_of_key = |number: u64| {
         let key = number.to_be_bytes();
@@ -289,5 +289,6 @@ fn splits_of_pages_are_work() {
         tables.take_work()
     };
     let work: Vec<usize> = (0..=300).map(work_of_key).collect();
-    assert_eq!(work[299..], [1, 101]);
+    assert_eq!(work[223..226], [2, 114, 2], "an index of 256 buckets holds 224 keys");
+    assert_eq!(work[299..], [2, 152]);
 }
