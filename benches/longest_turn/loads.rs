@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use dkc::types::consistency::ReadConsistency::Linearizable;
-use dkc::types::ids::{NamespaceId, ShardId};
+use dkc::types::ids::{KeyHash, NamespaceId, ShardId};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::{BATCH_KEYS_MAX, DELETE_REQUEST_KEYS, TOP_KEYS_MAX};
 use dkc::types::namespace::{Namespace, Periods, Scope};
@@ -12,9 +12,11 @@ use dkc::types::prng::Prng;
 use dkc::types::update::Update;
 use dkc::wire::client::{NamespacesRequest, OperateOptions, Reply, ScanRequest};
 
-use crate::node::Node;
+use crate::node::{Node, ROUTING_SEED};
 
 const PREFIX: &str = "key:";
+/// Keys of another form make a table of any size train new symbols, and encode its pages again.
+const OTHER_PREFIX: &str = "rate:login:";
 const BATCH_KEYS: usize = 1_024;
 /// Batches that a bulk load has in flight.
 const BULK_DEPTH: usize = 32;
@@ -38,14 +40,28 @@ pub(crate) struct Size {
     pub(crate) namespaces: usize,
 }
 
+fn key_of(prefix: &str, number: usize) -> Vec<u8> {
+    format!("{prefix}{number:012}").into_bytes()
+}
+
 fn keys_of(numbers: impl Iterator<Item = usize>) -> PackedKeys {
     let mut keys = PackedKeys::default();
-    numbers.for_each(|number| keys.push(format!("{PREFIX}{number:012}").as_bytes()));
+    numbers.for_each(|number| keys.push(&key_of(PREFIX, number)));
     keys
 }
 
 fn random_keys(prng: &mut Prng, count: usize, below: usize) -> PackedKeys {
     keys_of((0..count).map(|_| prng.below(below as u64) as usize))
+}
+
+/// The numbers of each shard's keys.
+fn numbers_by_shard(keys: usize, shards: u32) -> Vec<Vec<usize>> {
+    let mut by_shard = vec![Vec::new(); shards as usize];
+    for number in 0..keys {
+        let hash = KeyHash::of(ROUTING_SEED, &key_of(PREFIX, number));
+        by_shard[((u128::from(hash.0) * u128::from(shards)) >> u64::BITS) as usize].push(number);
+    }
+    by_shard
 }
 
 /// The numbers of the keys in one of the batches that cover `all`.
@@ -75,10 +91,16 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
     });
     node.measure("top-equal", |node| top(node, keys));
 
-    for (load, batch_keys) in [("old-keys", BATCH_KEYS), ("large-batches", BATCH_KEYS_MAX)] {
-        let batch = |_| (Scope::default(), random_keys(&mut prng, batch_keys, keys));
-        node.measure(load, |node| increment(node, keys.div_ceil(2 * batch_keys), BULK_DEPTH, batch));
-    }
+    // Batches by shard, as `dkc count` sends them. Each fills a log entry; batches for all shards do so only by chance.
+    let by_shard = numbers_by_shard(keys, shards);
+    let batch = |position: usize| {
+        let numbers = &by_shard[position % by_shard.len()];
+        (Scope::default(), keys_of((0..BATCH_KEYS).map(|_| numbers[prng.below(numbers.len() as u64) as usize])))
+    };
+    node.measure("old-keys", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS), BULK_DEPTH, batch));
+
+    let batch = |_| (Scope::default(), random_keys(&mut prng, BATCH_KEYS_MAX, keys));
+    node.measure("large-batches", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS_MAX), BULK_DEPTH, batch));
 
     let highest = 0..keys.min(2 * TOP_KEYS_MAX);
     node.send(highest.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
@@ -139,11 +161,12 @@ fn delete_prefix(node: &mut Node, shard: ShardId) -> usize {
 fn expiry(node: &mut Node, old: Range<usize>, new: Range<usize>) {
     let expiring = old.len() + new.len();
     let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::At(Node::wall_time(HOUR_SECONDS)));
-    for (load, keys) in [("set-deadlines", old), ("new-deadlines", new)] {
+    for (load, prefix, keys) in [("set-deadlines", PREFIX, old), ("new-deadlines", OTHER_PREFIX, new)] {
         node.measure(load, |node| {
             node.send(keys.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
                 let mut operations = Operations::default();
-                keys_of(batch_of(&keys, BATCH_KEYS, position)).iter().for_each(|key| operations.push(key, &[case]));
+                batch_of(&keys, BATCH_KEYS, position)
+                    .for_each(|number| operations.push(&key_of(prefix, number), &[case]));
                 encoder.operate(frame, id, &operations, OperateOptions::default());
             });
         });

@@ -25,6 +25,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::callgrind;
 
+pub(crate) const ROUTING_SEED: u64 = 9;
 /// The wall clock at the start: a full hour.
 const START_MICROS: u64 = 1_800_000_000_000_000;
 const MEMORY_BYTES_MAX: u64 = 64 << 30;
@@ -75,7 +76,7 @@ impl Node {
             memory_bytes_max: MEMORY_BYTES_MAX,
             ..NodeDescription::default()
         };
-        let map = FoundingMap::formatted_at(FormatLevel::NEWEST, 9, &[(here.node, 1)], shards, 1);
+        let map = FoundingMap::formatted_at(FormatLevel::NEWEST, ROUTING_SEED, &[(here.node, 1)], shards, 1);
         let config = StoreConfig {
             founders: Arc::new([description.clone()]),
             description,
