@@ -17,6 +17,7 @@ use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
+use crate::types::ids::NamespaceId;
 use crate::types::user::Right;
 use crate::wire::client::NamespacesRequest;
 
@@ -44,6 +45,8 @@ enum Step {
 pub(crate) struct PendingNamespaces {
     /// Whether the shards have to be told.
     concerns_shards: bool,
+    /// The namespace of a drop.
+    dropped: Option<NamespaceId>,
     step: Step,
     all: Option<Namespaces>,
     /// Why the change is not possible.
@@ -55,7 +58,11 @@ impl PendingNamespaces {
     pub(crate) fn start(sender: &mut PartSender<'_>, request: &NamespacesRequest) -> Self {
         let concerns_shards = !matches!(request, NamespacesRequest::List | NamespacesRequest::Create(_));
         sender.send_to_meta(change_of(request).map_or(PartBody::ListNamespaces, PartBody::ChangeCluster));
-        Self { concerns_shards, step: Step::Deciding, all: None, why_not: None, refused: Refusals::default() }
+        let dropped = match *request {
+            NamespacesRequest::Drop(id) | NamespacesRequest::DropPlain(id) => Some(id),
+            _ => None,
+        };
+        Self { concerns_shards, dropped, step: Step::Deciding, all: None, why_not: None, refused: Refusals::default() }
     }
 
     pub(crate) fn merge(&mut self, answer: PartResult) {
@@ -79,8 +86,12 @@ impl PendingNamespaces {
         let Some(all) = self.all.as_ref().filter(|_| self.concerns_shards && !self.refused.is_any()) else {
             return false;
         };
+
+        // A clear during a drop gives the namespace a later revision. The name is free only when that is settled too.
+        let is_dropping = self.dropped.is_some_and(|id| all.find(id).is_some());
         self.step = match self.step {
-            Step::Deciding => {
+            Step::Settling if !is_dropping => return false,
+            Step::Deciding | Step::Settling => {
                 sender.send_to_all_shards(&PartBody::LearnNamespaces(all.list()));
                 Step::Telling
             }
@@ -88,7 +99,7 @@ impl PendingNamespaces {
                 sender.send_to_meta(PartBody::ChangeCluster(ClusterChange::SettleNamespaces(unsettled)));
                 Step::Settling
             }
-            Step::Telling | Step::Settling => return false,
+            Step::Telling => return false,
         };
         true
     }

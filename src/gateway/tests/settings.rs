@@ -352,6 +352,25 @@ fn a_drop_keeps_the_name_until_the_stores_have_finished_it() {
 }
 
 #[test]
+fn a_drop_frees_the_name_although_a_clear_came_in_between() {
+    let mut server = Server::with(None, Bounds::NONE);
+    let Server { gateways: [operator, other], cluster, .. } = &mut server;
+    operator.send(|encoder, out| encoder.namespaces(out, 1, &NamespacesRequest::Drop(ID)));
+    operator.output().1.into_iter().for_each(|part| cluster.submit(0, part));
+    cluster.settle();
+    cluster.replies.drain(..).for_each(|reply| operator.gateway.on_reply(reply));
+
+    // Another client has listed the namespace meanwhile. Its clear is decided before the drop is settled.
+    let unsettled = |cluster: &ClusterHost| cluster.hosts[0].store.known_cluster().namespaces().unsettled();
+    let after = unsettled(cluster).expect("the drop is decided");
+    other.send(|encoder, out| encoder.namespaces(out, 1, &NamespacesRequest::Clear { id: ID, after }));
+    other.exchange(cluster, |shard| shard == ShardId::META);
+    assert!(unsettled(cluster) > Some(after));
+
+    assert_eq!(operator.exchange(cluster, |_| true), Some(Reply::Namespaces(Vec::new())));
+}
+
+#[test]
 fn a_change_that_a_shard_has_not_confirmed_is_unknown() {
     let mut server = Server::with(None, Bounds::NONE);
     server.lost = Some(map().shards[0].shard);
