@@ -127,7 +127,8 @@ fn a_client_with_a_list_of_nodes_leaves_one_that_is_cut_off() {
     let cluster = Cluster::start(Setup { proxied: true, ..Setup::default() });
     let nodes =
         format!("[(host, int(port)) for host, port in (node.split(':') for node in {:?})]", cluster.endpoints());
-    let recipe = python_in(REDIS_GUIDE).replace(r#"[("localhost", 7400)]"#, &nodes);
+    let (_, section) = REDIS_GUIDE.split_once("## Exactly once").expect("the section of the recipe");
+    let recipe = python_in(section).replace(r#"[("localhost", 7400)]"#, &nodes);
     assert!(!recipe.contains("localhost"), "the recipe has the nodes of this test");
     let script = recipe + "import sys\nfor line in sys.stdin: print(count(line.strip()), flush=True)";
     let start = || {
