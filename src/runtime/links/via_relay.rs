@@ -12,7 +12,12 @@ use super::{Links, link_to};
 use crate::runtime::reactor::source::{Purpose, Route};
 use crate::store::peer::relay_paths::Path;
 use crate::types::ids::Micros;
+use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
+
+/// How long a relay path that is no longer needed waits for its answers. New parts wait meanwhile, so it ends before their
+/// gateways refuse them.
+const DRAIN_MICROS: u64 = LEADER_WAIT_MICROS_MAX * 3 / 4;
 
 impl Links {
     /// The number of stores that this store reaches only through a relay.
@@ -52,7 +57,8 @@ impl Links {
                 tracing::info!(node, store, "another store is directly reachable again");
                 self.outgoing.remove(&route);
                 self.relay_paths.note_direct(route.to);
-                let until = *self.draining.entry(route.to).or_insert(now.plus(self.timing.quorum_micros()));
+                let drain_micros = DRAIN_MICROS.max(self.timing.quorum_micros());
+                let until = *self.draining.entry(route.to).or_insert(now.plus(drain_micros));
                 self.schedule_tick(until);
             }
         }

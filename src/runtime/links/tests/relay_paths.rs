@@ -7,6 +7,7 @@ use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::keys::PackedKeys;
+use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 
 /// How much time passes in each round.
 const ROUND_MICROS: u64 = 10_000;
@@ -113,13 +114,30 @@ fn a_large_part_and_its_reply_take_the_relay_path() {
     assert!(cluster.peers[2].arrived.is_empty(), "the relay's own store sees nothing of it");
 }
 
-#[test]
-fn the_way_back_to_the_direct_path_loses_no_part() {
+/// A cluster whose direct link works again while a part is on the relay path.
+fn draining() -> (Cluster, PartRequest) {
     let (mut cluster, _black_hole) = Cluster::with_a_broken_link(3);
     cluster.run_until(|cluster| cluster.path());
     let part = cluster.send_part(change());
     cluster.set_address(&cluster.peers[1].links.description.clone());
     cluster.run_until(|cluster| cluster.peers[0].links.draining.keys().next().copied());
+    (cluster, part)
+}
+
+#[test]
+fn a_part_without_an_answer_does_not_keep_the_relay_path() {
+    let (mut cluster, _) = draining();
+    let refused_at = cluster.now.plus(LEADER_WAIT_MICROS_MAX);
+    assert_eq!(cluster.next_reply(), PartResult::Refused { code: ErrorCode::Unknown });
+    assert!(cluster.now < refused_at, "the parts that wait for the direct path would be refused");
+    cluster.run_until(|cluster| cluster.path().filter(|path| *path == Path::Direct));
+}
+
+#[test]
+fn the_way_back_to_the_direct_path_loses_no_slow_part() {
+    let (mut cluster, part) = draining();
+    let answered_at = cluster.now.plus(LEADER_WAIT_MICROS_MAX / 2);
+    cluster.run_until(|cluster| (cluster.now >= answered_at).then_some(()));
     cluster.reply(&part);
     assert_eq!(cluster.next_reply(), PartResult::NamespacesLearned);
     cluster.run_until(|cluster| cluster.path().filter(|path| *path == Path::Direct));
