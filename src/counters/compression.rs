@@ -9,7 +9,7 @@
 //! and changes if that is much better. So no step encodes more than one page again.
 //!
 //! **Reviews.** When a hash table gets a key, and the namespace has got an eighth of that table's keys since its last review,
-//! a sample is taken from a few of the table's pages. Half of it is their newest keys,
+//! a sample is taken from one page, and from a few if that shows a change. Half of it is their newest keys,
 //! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was chosen, the
 //! review ends. Otherwise, and now and then in any case, another table is trained on one half of the sample, and both are compared on
 //! the other half. The new one must be clearly better, because pages then encode all their keys again. Without a table that saves
@@ -281,8 +281,8 @@ impl Compressor {
         };
 
         // Most reviews find no drift, and one page is enough to see that.
-        if !must_train {
-            let page = &pages[inserted as usize % pages.len()];
+        let page = &pages[inserted as usize % pages.len()];
+        if !must_train && page.len() >= TRIAL_KEYS {
             sample_if_needed(std::slice::from_ref(page), thresholds.sample_bytes / SAMPLE_PAGES_MIN)?;
         }
         let sample = sample_if_needed(pages, thresholds.sample_bytes)?;
