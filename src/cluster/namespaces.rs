@@ -46,7 +46,7 @@ pub struct Namespaces {
 struct Changes {
     /// All shards have applied the clears and drops up to this revision.
     settled: Revision,
-    /// Namespaces whose drop is not settled. Their `cleared` is the revision of the drop.
+    /// Namespaces whose drop is not settled. Their `cleared` is the revision of the drop, or of a later clear.
     dropping: Vec<NamespaceId>,
     /// Namespaces whose settings were changed, and the retention that each was created with.
     first_kept: Vec<(NamespaceId, u32)>,

@@ -6,6 +6,8 @@
 //! 2. Every shard is told.
 //! 3. For a clear or a drop, the meta shard settles it (`cluster/namespaces.rs`).
 //!
+//! A drop repeats steps 2 and 3 until its name is free.
+//!
 //! The reply comes after the last step. If this gateway does not get that far, the stores finish the change.
 
 use super::refusals::Refusals;
