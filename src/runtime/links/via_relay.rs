@@ -3,7 +3,7 @@
 //! - The main connection decides the path, and the connections of the other lanes follow it.
 //! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the connection.
 //! - With each ping a direct connection is tried. Once one opens, the relay path takes no new parts,
-//!   and is closed when those under way are answered. So the way back loses no request.
+//!   and is closed when those under way are answered. A part that outlasts that wait is `Unknown`.
 
 use std::io::ErrorKind;
 
@@ -15,8 +15,8 @@ use crate::types::ids::Micros;
 use crate::types::limits::LEADER_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
 
-/// How long a relay path that is no longer needed waits for its answers. New parts wait meanwhile, so it ends before their
-/// gateways refuse them.
+/// How long a relay path that is no longer needed waits for its answers, unless the quorum timeout is longer. New parts
+/// for shards wait meanwhile, so it is shorter than their wait for a leader.
 const DRAIN_MICROS: u64 = LEADER_WAIT_MICROS_MAX * 3 / 4;
 
 impl Links {

@@ -136,7 +136,7 @@ fn a_part_without_an_answer_does_not_keep_the_relay_path() {
 #[test]
 fn the_way_back_to_the_direct_path_loses_no_slow_part() {
     let (mut cluster, part) = draining();
-    let answered_at = cluster.now.plus(LEADER_WAIT_MICROS_MAX / 2);
+    let answered_at = cluster.now.plus(1_400_000);
     cluster.run_until(|cluster| (cluster.now >= answered_at).then_some(()));
     cluster.reply(&part);
     assert_eq!(cluster.next_reply(), PartResult::NamespacesLearned);
