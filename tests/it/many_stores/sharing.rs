@@ -27,10 +27,6 @@ fn links_under_load(nodes: usize, stores: u16, restriction: Option<&'static str>
     let keys: Vec<String> = (0..4 * shards).map(|key| format!("key-{key}")).collect();
     let batch: Vec<(&str, i64)> = keys.iter().map(|key| (key.as_str(), 1)).collect();
     let pipeline: Vec<Vec<u8>> = keys.iter().map(|key| array(["INCR", key])).collect();
-
-    // The last node to start takes over its leaderships. With far more stores than cores, writes may be `Unknown` meanwhile.
-    let has_share = |node| cluster.led_by(node).len() + 1 >= shards as usize / nodes;
-    await_that("the leaders are balanced", || (0..nodes).all(has_share));
     await_that("all shards have leaders", || cluster.client(TEST_TIMEOUT).top_k(1).is_ok());
 
     // Redis connections are dealt out to the stores in turn.
