@@ -9,6 +9,7 @@
 //! those (`MADV_HUGEPAGE`). That works where the kernel's setting is "madvise", which is the usual default. If the
 //! kernel has no huge page left, it gives small ones. To make one it may have to move other pages, on the thread that
 //! first touches it, unless `defrag` is set to `defer`. That is rarely a store's thread (`prefault.rs`).
+//! The first 2 MiB are on small pages. Otherwise the first key of each store would wait until a whole huge page is zeroed.
 //!
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
@@ -56,7 +57,7 @@ impl MappedFrames {
         self.chunks_taken += 1;
         let mut fresh = || {
             if self.reserve.is_empty() {
-                self.reserve = map(self.huge_pages);
+                self.reserve = map(self.huge_pages, self.chunks_taken == 1);
             }
             self.reserve.split_off_mut(..HUGE_PAGE_BYTES / FRAME_BYTES).expect("a reserve has whole huge pages")
         };
@@ -90,16 +91,19 @@ impl FrameSource for MappedFrames {
 
 /// Maps a reserve. Uses the heap if the kernel refuses, because of a limit on addresses or strict overcommit
 /// accounting.
-fn map(huge_pages: bool) -> Chunk {
+fn map(huge_pages: bool, is_first: bool) -> Chunk {
     match MmapMut::map_anon(RESERVE_BYTES + HUGE_PAGE_BYTES) {
         Ok(map) => {
             // Fails on a kernel without huge pages.
             let refused = huge_pages.then(|| map.advise(Advice::HugePage)).and_then(Result::err);
             refused.inspect(|error| tracing::debug!(%error, "no huge pages for counters"));
+            let skipped = map.as_ptr().align_offset(HUGE_PAGE_BYTES);
+            if is_first && let Err(error) = map.advise_range(Advice::NoHugePage, skipped, HUGE_PAGE_BYTES) {
+                tracing::debug!(%error, "cannot ask for small pages for the first counters");
+            }
             // Never unmapped, as the pool requires.
             let map: &'static mut MmapMut = Box::leak(Box::new(map));
             let bytes: &'static mut [u8] = map;
-            let skipped = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
             bytes[skipped..skipped + RESERVE_BYTES].as_chunks_mut().0
         }
         Err(error) => {
@@ -211,10 +215,33 @@ mod tests {
     #[test]
     fn reserves_are_aligned_to_huge_pages_and_begin_as_zeros() {
         for huge_pages in [false, true] {
-            let reserve = map(huge_pages);
+            let reserve = map(huge_pages, false);
             assert_eq!(reserve.as_ptr().align_offset(HUGE_PAGE_BYTES), 0);
             assert_eq!(size_of_val(reserve), RESERVE_BYTES);
             assert!(reserve.iter().step_by(16).all(|frame| frame[0] == 0));
+        }
+    }
+
+    /// The kernel's flags for the mapping of a frame.
+    fn mapping_flags(frame: Frame) -> Vec<String> {
+        let has_frame = |line: &str| {
+            let (start, end) = line.split(' ').next()?.split_once('-')?;
+            let addresses = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+            Some(addresses.contains(&frame.as_ptr().addr()))
+        };
+        let mappings = std::fs::read_to_string("/proc/self/smaps").expect("Linux has it");
+        let mut lines = mappings.lines().skip_while(|line| has_frame(line) != Some(true));
+        let flags = lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("the frame is mapped");
+        flags.split_whitespace().map(String::from).collect()
+    }
+
+    #[test]
+    fn only_the_first_counters_of_a_store_are_on_small_pages() {
+        let has_huge_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        let mut frames = MappedFrames { huge_pages: true, ..MappedFrames::default() };
+        let first_frames = std::iter::repeat_with(|| frames.take()).step_by(HUGE_PAGE_BYTES / FRAME_BYTES);
+        for (advice, frame) in ["nh", "hg", "hg"].into_iter().zip(first_frames) {
+            assert_eq!(mapping_flags(frame).contains(&advice.to_owned()), has_huge_pages, "{advice}");
         }
     }
 
