@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use dkc::cluster::FoundingMap;
 use dkc::types::consistency::ReadConsistency::Linearizable;
 use dkc::types::ids::{KeyHash, NamespaceId, ShardId};
 use dkc::types::keys::PackedKeys;
@@ -12,7 +13,7 @@ use dkc::types::prng::Prng;
 use dkc::types::update::Update;
 use dkc::wire::client::{NamespacesRequest, OperateOptions, Reply, ScanRequest};
 
-use crate::node::{Node, ROUTING_SEED};
+use crate::node::Node;
 
 const PREFIX: &str = "key:";
 /// Keys of another form make a table of any size train new symbols, and encode its pages again.
@@ -55,11 +56,11 @@ fn random_keys(prng: &mut Prng, count: usize, below: usize) -> PackedKeys {
 }
 
 /// The numbers of each shard's keys.
-fn numbers_by_shard(keys: usize, shards: u32) -> Vec<Vec<usize>> {
-    let mut by_shard = vec![Vec::new(); shards as usize];
+fn numbers_by_shard(keys: usize, map: &FoundingMap) -> Vec<Vec<usize>> {
+    let mut by_shard = vec![Vec::new(); map.shards.len()];
     for number in 0..keys {
-        let hash = KeyHash::of(ROUTING_SEED, &key_of(PREFIX, number));
-        by_shard[((u128::from(hash.0) * u128::from(shards)) >> u64::BITS) as usize].push(number);
+        let hash = KeyHash::of(map.routing_seed, &key_of(PREFIX, number));
+        by_shard[map.position_of(hash)].push(number);
     }
     by_shard
 }
@@ -91,16 +92,18 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
     });
     node.measure("top-equal", |node| top(node, keys));
 
+    for (load, batch_keys) in [("old-keys", BATCH_KEYS), ("large-batches", BATCH_KEYS_MAX)] {
+        let batch = |_| (Scope::default(), random_keys(&mut prng, batch_keys, keys));
+        node.measure(load, |node| increment(node, keys.div_ceil(2 * batch_keys), BULK_DEPTH, batch));
+    }
+
     // Batches by shard, as `dkc count` sends them. Each fills a log entry; batches for all shards do so only by chance.
-    let by_shard = numbers_by_shard(keys, shards);
+    let by_shard = numbers_by_shard(keys, &node.map);
     let batch = |position: usize| {
         let numbers = &by_shard[position % by_shard.len()];
         (Scope::default(), keys_of((0..BATCH_KEYS).map(|_| numbers[prng.below(numbers.len() as u64) as usize])))
     };
-    node.measure("old-keys", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS), BULK_DEPTH, batch));
-
-    let batch = |_| (Scope::default(), random_keys(&mut prng, BATCH_KEYS_MAX, keys));
-    node.measure("large-batches", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS_MAX), BULK_DEPTH, batch));
+    node.measure("shard-batches", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS), BULK_DEPTH, batch));
 
     let highest = 0..keys.min(2 * TOP_KEYS_MAX);
     node.send(highest.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
@@ -159,9 +162,11 @@ fn delete_prefix(node: &mut Node, shard: ShardId) -> usize {
 
 /// Gives keys a common deadline, and lets them expire.
 fn expiry(node: &mut Node, old: Range<usize>, new: Range<usize>) {
-    let expiring = old.len() + new.len();
+    let expiring = old.len() + 2 * new.len();
     let case = Case::new(Guard::Always, CountEffect::Set(1), DeadlineEffect::At(Node::wall_time(HOUR_SECONDS)));
-    for (load, prefix, keys) in [("set-deadlines", PREFIX, old), ("new-deadlines", OTHER_PREFIX, new)] {
+    let loads =
+        [("set-deadlines", PREFIX, old), ("new-deadlines", PREFIX, new.clone()), ("new-symbols", OTHER_PREFIX, new)];
+    for (load, prefix, keys) in loads {
         node.measure(load, |node| {
             node.send(keys.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
                 let mut operations = Operations::default();

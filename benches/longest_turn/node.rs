@@ -25,7 +25,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::callgrind;
 
-pub(crate) const ROUTING_SEED: u64 = 9;
+const ROUTING_SEED: u64 = 9;
 /// The wall clock at the start: a full hour.
 const START_MICROS: u64 = 1_800_000_000_000_000;
 const MEMORY_BYTES_MAX: u64 = 64 << 30;
@@ -49,6 +49,7 @@ pub(crate) struct Turn {
 /// A core, and its only client.
 pub(crate) struct Node {
     pub(crate) core: Core,
+    pub(crate) map: FoundingMap,
     /// The turns under a load so far.
     pub(crate) turns: Vec<Turn>,
     /// Whether operations on checkpoint files wait.
@@ -84,13 +85,14 @@ impl Node {
             compression: Some(Compression::for_store(MEMORY_BYTES_MAX)),
             level: FormatLevel::NEWEST,
             adopted_level: FormatLevel::NEWEST,
-            ..store_config(Arc::new(map), here)
+            ..store_config(Arc::new(map.clone()), here)
         };
         let now = Micros(0);
         let gateway = Gateway::new(gateway_config(&config), now);
         let opened = Store::open(config, Pool::borrowed(), &mut MemoryDir::default(), false, now, &mut |_| {});
         let mut node = Node {
             core: Core::new(opened.expect("an empty disk opens").0, gateway, now),
+            map,
             turns: Vec::new(),
             is_checkpoint_disk_stalled: false,
             now,
