@@ -189,7 +189,7 @@ impl Server {
         for (counters, part) in self.shards.iter_mut().zip(parts) {
             for batch in part.chunks(APPLY_CHUNK_KEYS) {
                 outcomes.clear();
-                counters.begin_entry(Index(1), time);
+                counters.begin_entry(Index(0), time);
                 counters.apply_batch(batch, &mut outcomes);
             }
         }
@@ -199,7 +199,7 @@ impl Server {
     fn count(&mut self, minute: &Minute) {
         minute.seconds().for_each(|(time, keys)| self.apply(Some(time), &self.split(&keys)));
         let next = Some(UnixSeconds(minute.start.0 + 60));
-        self.shards.iter_mut().for_each(|counters| counters.begin_entry(Index(1), next));
+        self.shards.iter_mut().for_each(|counters| counters.begin_entry(Index(0), next));
     }
 
     /// Merges the lists of all shards as a gateway does. Also returns the sum of all increments of the window.

@@ -379,10 +379,10 @@ impl Arena {
             && usize::from(self.plain.room) >= bytes
     }
 
-    /// Whether the arena would have begun its last block with plain keys.
+    /// How many blocks the arena would have begun with plain keys.
     #[inline]
-    pub(super) fn is_nearly_full(&self) -> bool {
-        usize::from(self.plain.blocks) >= PAGE_BLOCKS_MAX
+    pub(super) fn plain_blocks(&self) -> usize {
+        usize::from(self.plain.blocks)
     }
 
     /// Whether the arena is so fragmented that it should be repacked.

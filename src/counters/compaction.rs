@@ -8,8 +8,8 @@
 //!    admitted meanwhile.
 //! 2. *Raising.* The m-th best copy is selected. If it is above the boundary, it becomes the boundary. `certification`
 //!    is raised too if it was lower. This happens before any flag is cleared.
-//! 3. *Dropping.* All members are looked up again, one slice at a time, and those below the current `admission` are
-//!    dropped. Members that were admitted meanwhile need no check.
+//! 3. *Dropping.* The members whose copies were below the boundary are looked up again, one slice at a time, and those
+//!    below the current `admission` are dropped. The others need no check, because keeping a member is always right.
 //!
 //! **Why it can be interrupted anywhere.** Gathering changes nothing. The copies may be stale when the boundary is
 //! selected. But raising a boundary weakens the invariants A and B, whatever pair it is raised to, so stale copies only
@@ -19,7 +19,8 @@
 //! begins in the middle lowers `admission`, and then nothing more is dropped. If flags were cleared before the
 //! boundaries are raised, a read in between would miss the dropped keys and still call its answer exact.
 //!
-//! **What drives it.** Every few admissions do a small slice, so the set grows by less than a third meanwhile. A table scan
+//! **What drives it.** Every few admissions make a small slice due, which runs after their log entry ([`super::upkeep`]).
+//! So the set grows meanwhile by less than a third, and by the admissions of one entry. A table scan
 //! continues the compaction first. Without admissions or scans the set does not grow, so nothing has to wait for the
 //! compaction. If members rise after they were copied, there may be nothing to drop. Then the set is compacted in one
 //! go, or it would grow without limit.
@@ -33,23 +34,21 @@ use std::cmp::Ordering;
 use super::arena::TableEntry;
 use super::table::{EntryRef, MemberHashes, Probe, Table};
 use super::top::{CandidateSet, Pairs};
-use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
+use super::work::{COPIED_KEYS_PER_WORK, MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
 
 /// The progress of a compaction in slices.
 pub(super) enum Compaction {
     /// The members before position `at` of the list have been copied.
     Gathering { at: usize, pairs: Pairs },
-    /// The members before position `left` of the list still have to be checked.
-    Dropping { left: usize },
+    /// The members before position `left` of the list still have to be checked. `pairs` has their copies, by position.
+    Dropping { left: usize, pairs: Pairs },
 }
 
 impl Compaction {
     pub(super) fn heap_bytes(&self) -> usize {
-        match self {
-            Compaction::Gathering { pairs, .. } => pairs.heap_bytes(),
-            Compaction::Dropping { .. } => 0,
-        }
+        let (Compaction::Gathering { pairs, .. } | Compaction::Dropping { pairs, .. }) = self;
+        pairs.heap_bytes()
     }
 }
 
@@ -59,6 +58,8 @@ impl CandidateSet {
         match self.compaction.take() {
             None => {}
             Some(Compaction::Gathering { at, mut pairs }) => {
+                // Deletes may have shortened the list.
+                pairs.truncate(at);
                 let until = self.members.len().min(at + members);
                 table.charge((until - at) * MEMBER_WORK);
                 table.probe_members(&self.members[at..until], |member, probe| {
@@ -70,15 +71,15 @@ impl CandidateSet {
                 self.compaction = if until < self.members.len() {
                     Some(Compaction::Gathering { at: until, pairs })
                 } else {
-                    table.charge(pairs.len() / VISITED_KEYS_PER_WORK);
-                    self.raise_to(&pairs)
+                    table.charge(pairs.len() / COPIED_KEYS_PER_WORK);
+                    self.raise_to(pairs)
                 };
             }
-            Some(Compaction::Dropping { left }) => {
+            Some(Compaction::Dropping { left, pairs }) => {
                 let from = left.saturating_sub(members);
-                self.drop_slice(table, from, left);
+                self.drop_slice(table, &pairs, from, left);
                 if from > 0 {
-                    self.compaction = Some(Compaction::Dropping { left: from });
+                    self.compaction = Some(Compaction::Dropping { left: from, pairs });
                 } else {
                     self.end_compaction(table);
                 }
@@ -88,7 +89,7 @@ impl CandidateSet {
 
     /// Raises the boundaries according to the gathered pairs. If a larger read has raised the target meanwhile, there
     /// is nothing to drop.
-    fn raise_to(&mut self, pairs: &Pairs) -> Option<Compaction> {
+    fn raise_to(&mut self, pairs: Pairs) -> Option<Compaction> {
         let (count, key) = pairs.select(self.target).filter(|_| self.target < pairs.len())?;
         let key = key.into();
         if !mutant!("flags-cleared-first") {
@@ -96,22 +97,27 @@ impl CandidateSet {
         } else if !self.admission.is_above(count, key) {
             self.admission = super::top::Boundary::new(count, key);
         }
-        Some(Compaction::Dropping { left: self.members.len() })
+        Some(Compaction::Dropping { left: self.members.len(), pairs })
     }
 
     /// Drops the members in positions `from..to` of the list that are below the boundary. Those from `to` on were
     /// already checked, or were admitted since.
-    fn drop_slice(&mut self, table: &mut Table, from: usize, to: usize) {
+    fn drop_slice(&mut self, table: &mut Table, pairs: &Pairs, from: usize, to: usize) {
+        // A delete moves another member to the position of a copy. At worst, that member stays until the next compaction.
         let admission = &self.admission;
+        let was_below = |(count, key)| admission.is_above_plain(count, key);
+        let positions: Vec<usize> = (from..to).filter(|&at| was_below(pairs.pair(at))).collect();
+        let members: Vec<MemberHashes> = positions.iter().map(|&at| self.members[at]).collect();
+
         // Members with equal hashes are dropped one at a time, so all lookups come before the first flag is cleared.
-        let mut verdicts: Vec<Option<EntryRef>> = Vec::with_capacity(to - from);
-        table.charge((to - from) * MEMBER_WORK);
-        table.probe_members(&self.members[from..to], |member, probe| {
+        let mut verdicts: Vec<Option<EntryRef>> = Vec::with_capacity(members.len());
+        table.charge((to - from) / VISITED_KEYS_PER_WORK + members.len() * MEMBER_WORK);
+        table.probe_members(&members, |member, probe| {
             let below = |entry: &TableEntry<'_>| admission.is_above(entry.count, entry.key);
             let dropped = with_same_hashes(table, member, probe).find(|(_, entry)| below(entry));
             verdicts.push(dropped.map(|(entry_ref, _)| entry_ref));
         });
-        for (at, dropped) in (from..to).zip(verdicts).rev() {
+        for (at, dropped) in positions.into_iter().zip(verdicts).rev() {
             // If two members in one slice have equal hashes, both lookups may have found the same one.
             if let Some(entry_ref) = dropped.filter(|entry_ref| table.entry(*entry_ref).member) {
                 table.set_member(entry_ref, false);

@@ -24,8 +24,9 @@ mod training;
 
 use std::rc::Rc;
 
-use super::page::{Page, TableContext};
-use super::work::{Meter, REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK};
+use super::page::Page;
+use super::pool::Pool;
+use super::work::{Meter, REVIEWED_BYTES_PER_WORK, TRAINED_BYTES_PER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::ENTRY_KEYS_TARGET;
@@ -224,30 +225,40 @@ impl Compressor {
             && reviews.new_bytes >= thresholds.namespace_bytes_min
     }
 
+    /// Whether a hash table that would take `plain_bytes` without compression is large enough for a review.
+    #[cold]
+    pub(super) fn may_review(&self, pool: &Pool, plain_bytes: usize) -> bool {
+        let is_large_enough = |thresholds: Compression| {
+            plain_bytes >= thresholds.table_bytes_min
+                && self.namespace_bytes(plain_bytes) >= thresholds.namespace_bytes_min
+                && (self.newest().is_some() || pool.bytes() - pool.free_bytes() >= thresholds.store_bytes_min)
+        };
+        self.is_training() || self.thresholds.is_some_and(is_large_enough)
+    }
+
+    /// Whether the namespace has a training under way.
+    pub(super) fn is_training(&self) -> bool {
+        self.namespace.reviews.borrow().training.is_some()
+    }
+
+    /// Hashing gives the tables of a namespace about the same size.
+    fn namespace_bytes(&self, table_bytes: usize) -> usize {
+        table_bytes * Rc::strong_count(&self.namespace)
+    }
+
     /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without compression.
     /// Returns whether there is a new symbol table.
-    #[cold]
-    pub(super) fn review(&self, context: &TableContext, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
-        let TableContext { pool, meter, .. } = context;
+    pub(super) fn review(&self, meter: &Meter, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
         let Some(thresholds) = self.thresholds else { return false };
         if let Some(has_new_symbols) = self.continue_training(meter) {
             return has_new_symbols;
-        }
-
-        // Hashing gives the tables of a namespace about the same size.
-        let namespace_bytes = plain_bytes * Rc::strong_count(&self.namespace);
-        if plain_bytes < thresholds.table_bytes_min || namespace_bytes < thresholds.namespace_bytes_min {
-            return false;
-        }
-        if self.newest().is_none() && pool.bytes() - pool.free_bytes() < thresholds.store_bytes_min {
-            return false;
         }
 
         // A small namespace may get no further keys, and a sample would be much of its memory. So it trains in one go.
         let reviews = &mut *self.namespace.reviews.borrow_mut();
         let Some(sample) = self.sample_to_train(thresholds, reviews, meter, pages, keys) else { return false };
         let mut training = Training { sample, symbols: Symbols::EMPTY, rounds: 0 };
-        if namespace_bytes >= STEPWISE_NAMESPACE_BYTES_MIN && !thresholds.is_restless {
+        if self.namespace_bytes(plain_bytes) >= STEPWISE_NAMESPACE_BYTES_MIN && !thresholds.is_restless {
             reviews.training = Some(self.namespace.hold(training));
             return false;
         }
@@ -328,24 +339,30 @@ impl Compressor {
 
     /// The symbol table for a page that is about to be split or repacked. It is the newest one, unless the page's own is
     /// clearly better for its keys.
-    pub(super) fn choose_for(&self, page: &Page) -> Option<Rc<Symbols>> {
-        let keeps_own = self.trial(page).is_some_and(|(own, newest)| own + own / IMPROVEMENT_DIVISOR < newest);
+    pub(super) fn choose_for(&self, page: &Page, meter: &Meter) -> Option<Rc<Symbols>> {
+        let keeps_own = self.trial(page, meter).is_some_and(|(own, newest)| own + own / IMPROVEMENT_DIVISOR < newest);
         if keeps_own && !self.is_restless() { page.symbols().cloned() } else { self.newest() }
     }
 
     /// Whether to recompress a page now, because the newest symbol table compresses its keys much better.
-    pub(super) fn is_outdated(&self, page: &Page) -> bool {
+    pub(super) fn is_outdated(&self, page: &Page, meter: &Meter) -> bool {
         let divisor = if page.symbols().is_some() { OUTDATED_DIVISOR } else { SAVING_DIVISOR };
         let is_much_better = |(own, newest)| newest + newest / divisor < own || self.is_restless();
-        self.newest().is_some() && self.trial(page).is_some_and(is_much_better)
+        self.newest().is_some() && self.trial(page, meter).is_some_and(is_much_better)
+    }
+
+    /// Whether a page is encoded as a new page would be.
+    pub(super) fn has_newest(&self, page: &Page) -> bool {
+        page.symbols().map(Rc::as_ptr) == self.newest().as_ref().map(Rc::as_ptr)
     }
 
     /// The size of some keys of a page as they are stored, and with the newest symbol table. `None` if the page has that table.
-    fn trial(&self, page: &Page) -> Option<(u64, u64)> {
-        let symbols = self.newest();
-        if page.symbols().map(Rc::as_ptr) == symbols.as_ref().map(Rc::as_ptr) {
+    fn trial(&self, page: &Page, meter: &Meter) -> Option<(u64, u64)> {
+        if self.has_newest(page) {
             return None;
         }
+        let symbols = self.newest();
+        meter.charge(page.len() / VISITED_KEYS_PER_WORK);
         let (mut buffer, mut codes) = (KEY_BUFFER, KEY_BUFFER);
         let (mut own, mut newest) = (0, 0);
         for stored in page.offsets().step_by(1 + page.len() / TRIAL_KEYS).map(|offset| page.key(offset)) {

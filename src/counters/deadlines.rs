@@ -121,6 +121,11 @@ impl PageDeadlines {
         self.bound = earliest;
     }
 
+    /// Number of keys with a deadline.
+    pub(super) fn len(self) -> usize {
+        self.count as usize
+    }
+
     pub(super) fn is_empty(self) -> bool {
         self.count == 0
     }
@@ -204,7 +209,7 @@ impl Counters {
         key: &[u8],
         change: impl FnOnce(Option<KeyState>) -> Option<KeyState>,
     ) -> Option<KeyState> {
-        self.candidates.note_increments(&mut self.table, 1);
+        self.candidates.note_increments(1);
         let found = self.table.find(hash, key);
         let found = self.delete_if_due(hash, key, found);
         let before = found.map(|entry_ref| self.table.entry(entry_ref).state());
@@ -214,6 +219,7 @@ impl Counters {
             (None, Some(entry_ref)) => _ = self.remove(hash, key, entry_ref),
             (None, None) => {}
         }
+        self.end_batch();
         before
     }
 

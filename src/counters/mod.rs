@@ -18,6 +18,7 @@
 //! | `checkpoint` | saves pages to a checkpoint, and restores counters from one |
 //! | `divide` | divides the counters between the two children of a shard that splits |
 //! | `event_ids` | the event ids of a table, which are kept beside its counters |
+//! | `upkeep` | the work that a log entry leaves for the time before the next entry |
 //! | `work` | the work meter, and the weights of all kinds of work |
 //! | `simple` | a simple reference implementation, for tests and benches |
 //!
@@ -32,8 +33,8 @@
 //! hash index. Only one thing depends on the secret of the process: the scan order of keys that were chosen so that
 //! their hashes collide. Compression changes no answer, and the scan order only if a page's codes need more room than its keys.
 //!
-//! **Bounded work.** An increment touches one page. It may have to split or repack that page, which takes about 0.1 ms.
-//! It takes longer if the keys are encoded again, and a few new keys per doubling of the table train a symbol table.
+//! **Bounded work.** An increment touches one page. If that page is full, it splits or is repacked, which takes about
+//! 0.1 ms. Most pages split earlier, between two log entries ([`Counters::run_upkeep_step`]).
 //! Compacting the candidate set looks up twice as many keys as the set keeps. The exception is [`Counters::top`] after
 //! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::top_step`] does the
 //! same in bounded steps.
@@ -73,6 +74,7 @@ mod table;
 mod tests;
 mod top;
 mod trending;
+mod upkeep;
 mod work;
 
 use std::ops::RangeInclusive;
@@ -261,7 +263,7 @@ pub struct CountersConfig {
     pub candidates_if_large: usize,
     /// The memory pool.
     pub pool: Pool,
-    /// Members of the candidate set that one slice of a compaction looks at. A set of up to four times as many is
+    /// Members of the candidate set that one slice of a compaction looks at. Only a set of up to four times as many may be
     /// compacted in one go.
     pub top_slice_members: usize,
     /// The maximum number of keys in a page. It changes no answer, only the extent of pages and the scan order.
@@ -346,6 +348,9 @@ impl Counters {
     /// The increments of another log entry are applied from now on. The index is for [`PageView::last_change`], the time
     /// for [`Counters::top_recent`]: entries without one are not in its answers.
     pub fn begin_entry(&mut self, index: Index, time: Option<UnixSeconds>) {
+        if index != self.table.applying() {
+            self.finish_upkeep();
+        }
         self.table.set_applying(index);
         self.entry_millis = None;
         if let Some(time) = time {
@@ -360,7 +365,7 @@ impl Counters {
             return self.apply_batch(batch, outcomes);
         }
         self.table.charge(batch.len() * SINGLE_UPDATE_WORK);
-        self.candidates.note_increments(&mut self.table, batch.len());
+        self.candidates.note_increments(batch.len());
         self.delete_due(batch);
         for increment in batch {
             let entry_ref = self.table.find(increment.hash, increment.key);
@@ -374,6 +379,7 @@ impl Counters {
                 Update::SaturateInheriting(own) => self.saturate(increment, entry_ref, own.or(Bounds::NONE)),
             });
         }
+        self.end_batch();
     }
 
     fn add_within(
@@ -425,11 +431,11 @@ impl Counters {
     /// Applies increments in order and appends an outcome for each. A due key is deleted first.
     pub fn apply_batch(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
         self.table.charge(batch.len());
-        self.candidates.note_increments(&mut self.table, batch.len());
+        self.candidates.note_increments(batch.len());
         self.delete_due(batch);
         if let [increment] = batch {
             outcomes.push(self.apply(increment, self.table.find(increment.hash, increment.key)));
-            return;
+            return self.end_batch();
         }
         let mut lookups = Lookups::of(batch.len());
         for step in lookups.steps() {
@@ -440,6 +446,7 @@ impl Counters {
                 outcomes.push(self.apply(increment, entry_ref));
             }
         }
+        self.end_batch();
     }
 
     /// Applies the first increment of a key.

@@ -25,6 +25,7 @@ use super::work::{COPIED_KEYS_PER_WORK, Meter};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
+use crate::types::limits::PAGE_BLOCKS_MAX;
 use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
 
@@ -34,6 +35,7 @@ pub(super) struct TableContext {
     pub(super) hashing: Hashing,
     /// The maximum number of keys in a page.
     pub(super) keys_max: usize,
+    pub(super) nearly_full: NearlyFull,
     pub(super) compressor: Compressor,
     pub(super) meter: Meter,
 }
@@ -44,8 +46,25 @@ const GROUP_BUCKETS: usize = 16;
 /// How many keys of a page may collide in the index. With more than that, the keys were chosen by an attacker.
 const COLLISIONS_MAX: usize = 64;
 
-/// A page is nearly full when less than this fraction of its keys is missing.
-const SPARE_KEYS_DIVISOR: usize = 48;
+/// Every page keeps this fraction of its room for the next log entry.
+const SPARE_DIVISOR: usize = 48;
+/// A page of a small table keeps more, up to this fraction.
+const SMALL_TABLE_SPARE_DIVISOR: usize = 4;
+
+/// The size above which a page may become full within one log entry of the usual size.
+#[derive(Clone, Copy)]
+pub(super) struct NearlyFull {
+    keys: usize,
+    blocks: usize,
+}
+
+impl NearlyFull {
+    /// The fewer pages a table has, the more keys of an entry each gets. So together they keep half a page more.
+    pub(super) fn of(keys_max: usize, pages: usize) -> NearlyFull {
+        let less_spare = |max: usize| max - max / SPARE_DIVISOR - max / SMALL_TABLE_SPARE_DIVISOR.max(2 * pages);
+        NearlyFull { keys: less_spare(keys_max), blocks: less_spare(PAGE_BLOCKS_MAX) }
+    }
+}
 
 /// The bits of a hash that an index of 4,096 buckets uses: the tag and the bucket.
 const INDEX_BITS: u64 = 0x7f << 57 | 0xfff;
@@ -394,10 +413,10 @@ impl Page {
         self.arena.remove(offset, key.len());
     }
 
-    /// Whether the page has room for only a few dozen more keys.
+    /// Whether the page should split before the next log entry.
     #[inline]
     pub(super) fn is_nearly_full(&self, shared: &TableContext) -> bool {
-        self.len() + shared.keys_max / SPARE_KEYS_DIVISOR > shared.keys_max || self.arena.is_nearly_full()
+        self.len() > shared.nearly_full.keys || self.arena.plain_blocks() > shared.nearly_full.blocks
     }
 
     /// Whether the arena is so fragmented that it should be repacked.
@@ -412,12 +431,12 @@ impl Page {
 
     /// Repacks the table entries, without gaps and with counts as narrow as possible. All offsets change.
     pub(super) fn pack(&mut self, shared: &TableContext) {
-        self.repack(shared, self.place(), shared.compressor.choose_for(self));
+        self.repack(shared, self.place(), shared.compressor.choose_for(self, &shared.meter));
     }
 
     /// Makes the page the first page of a subtable: from now on its positions are secret hashes. All offsets change.
     pub(super) fn begin_subtable(&mut self, shared: &TableContext, subtable: u32) {
-        self.repack(shared, (Some(subtable), 0, 0), shared.compressor.choose_for(self));
+        self.repack(shared, (Some(subtable), 0, 0), shared.compressor.choose_for(self, &shared.meter));
     }
 
     /// Encodes the keys with the newest symbol table. All offsets change, but not when the page is full or fragmented.
@@ -478,7 +497,7 @@ impl Page {
         // Room for about half of the keys on each side.
         let keys = self.len() / 2 + self.len() / 32;
         let places = [self.prefix, upper_prefix].map(|prefix| (self.subtable, prefix, depth));
-        let symbols = shared.compressor.choose_for(self);
+        let symbols = shared.compressor.choose_for(self, &shared.meter);
         let [lower, upper] = self.rebuild(shared, places, keys, symbols, |halves, offset, key| {
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             halves[usize::from(is_upper(bits, key))].copy(shared, self, offset, key, bits)
@@ -503,7 +522,8 @@ impl Page {
         let mut buffer = KEY_BUFFER;
         for symbols in [symbols, None] {
             let encodes = symbols.as_ref().map(Rc::as_ptr) != self.symbols().map(Rc::as_ptr);
-            shared.meter.charge(self.len().div_ceil(COPIED_KEYS_PER_WORK) + if encodes { self.len() } else { 0 });
+            let copied = self.len() + self.deadlines.len();
+            shared.meter.charge(copied.div_ceil(COPIED_KEYS_PER_WORK) + if encodes { self.len() } else { 0 });
             let mut pages = places.map(|place| Page::with_capacity(shared, place, self.changed, keys, symbols.clone()));
             if self.offsets().all(|offset| add(&mut pages, offset, self.key(offset).decode(&mut buffer)).is_some()) {
                 return pages;

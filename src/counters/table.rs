@@ -11,8 +11,8 @@
 //! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
 //! thousandth of the table.
 //!
-//! **Pacing.** Pages become full at random, so some log entries would split many. Therefore a page splits when it is
-//! nearly full, if the entry has not made room in another. Otherwise the page waits for a later entry, or until it is full.
+//! **Upkeep.** Pages become full at random, so some log entries would split many. Therefore a page that is nearly full
+//! splits between two entries ([`upkeep`]). Only a page that becomes full within one entry splits at once.
 //!
 //! **Depth limit and subtables.** The seed of the routing hash is public, so an attacker can choose keys that share a
 //! long prefix (hash flooding). Each split that leaves all keys on one side would then double the directory for
@@ -44,6 +44,7 @@ mod divide;
 pub(super) mod dropped;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,15 +53,15 @@ use super::arena::{AddResult, TableEntry};
 use super::compression::{Compression, Compressor, KeyRef};
 use super::deadlines::{PageDeadlines, TableDeadlines};
 use super::hashing::{Hashing, index_hash};
-use super::page::{Page, TableContext, end};
+use super::page::{NearlyFull, Page, TableContext, end};
 use super::pool::Pool;
 use super::work::{INSERT_WORK, Meter};
-use crate::mutant::mutant;
 use crate::types::ids::{Index, KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
 use crate::types::operation::KeyState;
 use crate::types::totals::Totals;
+use upkeep::{PageTask, Upkeep};
 
 /// Where a table entry is stored. It becomes invalid when table entries move: after an insert, or when a count outgrows
 /// its width.
@@ -252,12 +253,11 @@ pub(super) struct Table {
     page_bytes: usize,
     /// Total of [`Page::saved_bytes`] over all pages.
     saved_bytes: usize,
-    /// Counts how often keys have changed their page, or pages were packed or encoded again.
+    /// Counts how often keys have changed their page, or pages were packed.
     layout_version: u64,
     /// The log index of the entry that is being applied.
     applying: Index,
-    /// The last log entry that has made room in a page.
-    made_room_at: Index,
+    upkeep: Upkeep,
 }
 
 impl Table {
@@ -265,7 +265,8 @@ impl Table {
     pub(super) fn new(hashing: Hashing, pool: Pool, keys_max: usize, compression: Option<Compression>) -> Table {
         assert!((1..=usize::from(u16::MAX)).contains(&keys_max), "a page holds at least one key");
         let compressor = Compressor::new(&pool.symbols(), hashing.routing_seed(), compression);
-        let shared = TableContext { pool, hashing, keys_max, compressor, meter: Meter::default() };
+        let nearly_full = NearlyFull::of(keys_max, 1);
+        let shared = TableContext { pool, hashing, keys_max, nearly_full, compressor, meter: Meter::default() };
         let first = Page::empty(&shared.pool, None, 0, 0);
         Table {
             shared,
@@ -280,8 +281,14 @@ impl Table {
             saved_bytes: 0,
             layout_version: 0,
             applying: Index(0),
-            made_room_at: Index(0),
+            upkeep: Upkeep::default(),
         }
+    }
+
+    /// The log index of the entry that is being applied, or was applied last.
+    #[inline]
+    pub(super) fn applying(&self) -> Index {
+        self.applying
     }
 
     /// Sets the log index that pages record as their last change from now on.
@@ -511,16 +518,12 @@ impl Table {
     /// Adds a key that [`Table::find`] did not find. This makes every earlier [`EntryRef`] invalid.
     pub(super) fn insert(&mut self, hash: KeyHash, key: &[u8], state: KeyState) -> EntryRef {
         self.charge(INSERT_WORK);
-        self.count_new_keys(1, key.len());
+        self.upkeep.needs_review |= self.count_new_keys(1, key.len());
         loop {
             let (number, index_hash) = self.locate(hash, || self.shared.hashing.secret_hash(key));
             let page = &self.pages[number as usize];
             if page.subtable().is_none() && page.has_many_collisions(&self.shared, index_hash) {
                 self.split_or_convert(number);
-                continue;
-            }
-            if self.should_make_room(page) {
-                self.make_room(number);
                 continue;
             }
 
@@ -535,35 +538,20 @@ impl Table {
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
                 self.keys_max = self.keys_max.max(self.totals.keys);
-                if let Some((_, plain_bytes)) = before
-                    && has_grown_a_step(plain_bytes, self.pages[number as usize].plain_bytes())
-                    && self.update_symbols(number)
+
+                let page = &self.pages[number as usize];
+                if page.is_nearly_full(&self.shared) {
+                    self.upkeep.add(PageTask::MakeRoom(number));
+                }
+                if before.is_some_and(|(_, plain_bytes)| has_grown_a_step(plain_bytes, page.plain_bytes()))
+                    && (self.upkeep.needs_review || !self.shared.compressor.has_newest(page))
                 {
-                    return self.find(hash, key).expect("encoding loses no key");
+                    self.upkeep.add(PageTask::UpdateSymbols(number));
                 }
                 return EntryRef { page: number, offset };
             }
             self.make_room(number);
         }
-    }
-
-    /// Tells the compressor of new keys. Returns whether it has made a new symbol table. No page changes.
-    #[inline]
-    fn count_new_keys(&self, keys: u64, bytes: usize) -> bool {
-        let compressor = &self.shared.compressor;
-        compressor.count_new_keys(keys, bytes, self.totals.keys)
-            && compressor.review(&self.shared, &self.pages, self.totals.keys, self.page_bytes + self.saved_bytes)
-    }
-
-    /// Encodes the keys of a page again if its symbol table is outdated. Returns whether it did; then all offsets have changed.
-    #[cold]
-    fn update_symbols(&mut self, number: u32) -> bool {
-        let is_outdated = self.shared.compressor.is_outdated(&self.pages[number as usize]);
-        if is_outdated {
-            self.layout_version += u64::from(!mutant!("lookups-outlive-new-symbols"));
-            self.change_page(number, Page::encode_again);
-        }
-        is_outdated
     }
 
     /// Changes a page, and keeps the table's sums of bytes and deadlines up to date.
@@ -594,6 +582,7 @@ impl Table {
         self.deadlines.replace(PageDeadlines::NONE, page.deadlines());
         self.fragmented.extend(page.is_fragmented().then_some(number));
         self.pages.push(page);
+        self.shared.nearly_full = NearlyFull::of(self.shared.keys_max, self.pages.len());
         number
     }
 
@@ -620,10 +609,9 @@ impl Table {
         let entry_ref = self.set(entry_ref, hash, KeyState { count, ..self.entry(entry_ref).state() }).entry_ref;
         // Counts widen all over a table, so waiting would save no repack.
         if self.pages[entry_ref.page as usize].is_fragmented() {
-            self.make_room_around(entry_ref, hash)
-        } else {
-            entry_ref
+            self.upkeep.add(PageTask::MakeRoom(entry_ref.page));
         }
+        entry_ref
     }
 
     /// Replaces the count and the deadline of a key. This makes every earlier [`EntryRef`] invalid.
@@ -640,11 +628,10 @@ impl Table {
             is_stored = offset.is_some();
             let has_moved = offset != Some(entry_ref.offset);
             entry_ref.offset = offset.unwrap_or(entry_ref.offset);
-            if !is_stored
-                || self.note_gaps(number)
-                || (has_moved && self.should_make_room(&self.pages[number as usize]))
-            {
+            if !is_stored || self.note_gaps(number) {
                 entry_ref = self.make_room_around(entry_ref, hash);
+            } else if has_moved && self.pages[number as usize].is_nearly_full(&self.shared) {
+                self.upkeep.add(PageTask::MakeRoom(number));
             }
         }
         CountChange { entry_ref, old, new: state.count, member }
@@ -700,15 +687,8 @@ impl Table {
         self.change_page(self.page_number(cursor), |page, _| page.visit_deadlines(now, due))
     }
 
-    /// Whether to make room in a page that grows, before it is full.
-    #[inline]
-    fn should_make_room(&self, page: &Page) -> bool {
-        page.is_nearly_full(&self.shared) && self.made_room_at != self.applying
-    }
-
     /// Makes room in a page, by repacking or splitting it.
     fn make_room(&mut self, number: u32) {
-        self.made_room_at = self.applying;
         if self.pages[number as usize].is_fragmented() {
             self.pack(number);
         } else {

@@ -55,7 +55,7 @@
 //!   it. A table that nobody reads is never refilled.
 //! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
 //!   that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table is
-//!   much larger.
+//!   much larger. Background work continues it too.
 //! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
 //!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
 //!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
@@ -103,7 +103,8 @@ use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX, TOP_LARGER_INCREMENTS,
+    ENTRY_KEYS_TARGET, TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX,
+    TOP_LARGER_INCREMENTS, TOP_SLICE_MEMBERS,
 };
 use boundary::prefix;
 use heads::{Heads, ReadStep, SetView};
@@ -127,6 +128,9 @@ const GROWTH_SLICES_PER_PAGE: usize = 16;
 const ADMISSION_SLICE_MEMBERS: usize = 8;
 /// Admissions pool their slices up to this many members, because the lookups of a larger slice overlap better.
 const POOLED_SLICE_MEMBERS: usize = 128;
+/// Admissions leave their slices to the upkeep, up to this many slices of background work. That covers a log entry of the
+/// usual size. A larger entry does the rest itself, or the set would grow with the entry.
+const OWED_SLICES_MAX: usize = ADMISSION_SLICE_MEMBERS * ENTRY_KEYS_TARGET / TOP_SLICE_MEMBERS;
 
 /// How many candidates each of `shards` shards certifies, so that together they answer for the top [`TOP_CANDIDATES`] /
 /// 2 of all keys without a table scan. Keys are distributed over the shards at random: of the top K, one of S shards
@@ -206,6 +210,9 @@ pub(super) struct CandidateSet {
     owed_members: usize,
     /// How many members one slice of background work looks at.
     slice_members: usize,
+    /// A set of up to this size is compacted in one go. That covers the usual set of a small table, because the copies
+    /// for a compaction in slices could take more memory than such a table.
+    unsliced_members_max: usize,
     /// The k of the last read that has started a rebuild; 0 once a read of that size was answered.
     waiting_k: usize,
     /// The smallest k that could not be certified since the running rebuild began. Reads of this many keys have to wait
@@ -243,6 +250,7 @@ impl CandidateSet {
             compacted_from: 0,
             owed_members: 0,
             slice_members,
+            unsliced_members_max: candidates.saturating_mul(2).clamp(slice_members, slice_members.saturating_mul(4)),
             waiting_k: 0,
             uncertified_k: usize::MAX,
             fallen_max: 0,
@@ -267,7 +275,8 @@ impl CandidateSet {
 
     /// Gives an empty set the size for a large table.
     fn into_large(self) -> CandidateSet {
-        CandidateSet::new(self.candidates_if_large, self.slice_members)
+        let large = CandidateSet::new(self.candidates_if_large, self.slice_members);
+        CandidateSet { unsliced_members_max: self.unsliced_members_max, ..large }
     }
 
     /// The set of a child of the shard. The child's table has kept the flags of its members.
@@ -299,27 +308,58 @@ impl CandidateSet {
             || self.heads.may_be_entered(old, new)
     }
 
-    /// Counts the increments that are about to be applied, and lets the set grow with the table.
+    /// Counts the increments that are about to be applied.
     #[inline]
-    pub(super) fn note_increments(&mut self, table: &mut Table, increments: usize) {
+    pub(super) fn note_increments(&mut self, increments: usize) {
         self.increments += increments as u64;
-        if table.len() >= self.grows_at_keys && self.increments >= self.growth_slice_at {
+    }
+
+    /// Whether increments have made a slice of the compaction or of the growth due.
+    #[inline]
+    pub(super) fn needs_upkeep(&self, table: &Table) -> bool {
+        self.owes_a_slice() || self.should_grow(table)
+    }
+
+    /// Does a slice that is due.
+    pub(super) fn run_upkeep_step(&mut self, table: &mut Table) {
+        if self.owes_a_slice() {
+            self.run_owed_slice(table);
+        } else if self.should_grow(table) {
             self.grow(table);
         }
     }
 
+    #[inline]
+    fn owes_a_slice(&self) -> bool {
+        self.owed_members >= self.slice_members.min(POOLED_SLICE_MEMBERS)
+    }
+
+    fn run_owed_slice(&mut self, table: &mut Table) {
+        let members = self.slice_members.min(POOLED_SLICE_MEMBERS);
+        self.compact_slice(table, members);
+        self.owed_members = if self.compaction.is_some() { self.owed_members - members } else { 0 };
+    }
+
+    #[inline]
+    fn should_grow(&self, table: &Table) -> bool {
+        table.len() >= self.grows_at_keys && self.increments >= self.growth_slice_at
+    }
+
     /// Does one slice of the growth.
-    #[cold]
     fn grow(&mut self, table: &mut Table) {
         if self.candidates < self.candidates_if_large {
             self.candidates = self.candidates_if_large;
+            self.growth_slice_at = self.increments;
             self.target = self.target.max(self.candidates);
             if self.certification.is_finite() && !mutant!("set-grows-without-a-rebuild") {
                 self.rewind();
             }
         }
         self.run_slice(table);
-        self.growth_slice_at = self.increments + (table.page_keys_max() / GROWTH_SLICES_PER_PAGE) as u64;
+
+        // A large entry is followed by several slices, but by no more than a page of increments earns.
+        let due_since = self.growth_slice_at.max(self.increments.saturating_sub(table.page_keys_max() as u64));
+        self.growth_slice_at = due_since + table.page_keys_max().div_ceil(GROWTH_SLICES_PER_PAGE) as u64;
         self.grows_at_keys = if self.needs_maintenance() { 0 } else { u64::MAX };
     }
 
@@ -361,9 +401,8 @@ impl CandidateSet {
     fn limit_size(&mut self, table: &mut Table) {
         if self.compaction.is_some() {
             self.owed_members += self.slice_members.clamp(4, ADMISSION_SLICE_MEMBERS);
-            if self.owed_members >= self.slice_members.min(POOLED_SLICE_MEMBERS) {
-                let members = std::mem::take(&mut self.owed_members);
-                self.compact_slice(table, members);
+            while self.owed_members > OWED_SLICES_MAX * self.slice_members {
+                self.run_owed_slice(table);
             }
         } else if self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
@@ -375,7 +414,7 @@ impl CandidateSet {
         if self.rebuild.is_none() && self.increments >= self.enlarged_until {
             self.target = self.candidates;
         }
-        if self.members.len() <= 4 * self.slice_members {
+        if self.members.len() <= self.unsliced_members_max {
             self.compact(table);
         } else {
             self.compacted_from = self.members.len();
@@ -399,7 +438,9 @@ impl CandidateSet {
             self.members.remove(member);
         }
         let members = self.members.len();
-        if let Some(Compaction::Gathering { at: end, .. } | Compaction::Dropping { left: end }) = &mut self.compaction {
+        if let Some(Compaction::Gathering { at: end, .. } | Compaction::Dropping { left: end, .. }) =
+            &mut self.compaction
+        {
             *end = members.min(*end);
         }
         self.last_answer.take_if(|_| !mutant!("answers-keep-deleted-keys"));
@@ -520,7 +561,12 @@ impl CandidateSet {
     /// Does one slice of background work: a slice of the running compaction, or a page of the running rebuild. Returns
     /// whether there is more to do.
     pub(super) fn run_maintenance_slice(&mut self, table: &mut Table) -> bool {
-        self.scanned_keys += self.run_slice(table) as u64;
+        let visited = self.run_slice(table);
+        let is_only_growth = self.grows_at_keys == 0 && self.uncertified_k == usize::MAX;
+        self.scanned_keys += if is_only_growth { 0 } else { visited as u64 };
+        if self.grows_at_keys == 0 && !self.needs_maintenance() {
+            self.grows_at_keys = u64::MAX;
+        }
         self.needs_maintenance()
     }
 
@@ -581,7 +627,7 @@ impl CandidateSet {
         for entry_ref in found {
             if table.entry(entry_ref).count >= self.admission.count {
                 let admitted = self.admit(table, entry_ref);
-                if admitted && self.target <= 2 * self.slice_members {
+                if admitted && self.target <= self.unsliced_members_max / 2 {
                     self.limit_size(table);
                 }
             }

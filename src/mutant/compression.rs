@@ -16,8 +16,4 @@ pub const COMPRESSION: &[Mutant] = &[
         name: "reserve-by-compressed-size",
         what: "the disk reserve for a checkpoint goes by the compressed keys",
     },
-    Mutant {
-        name: "lookups-outlive-new-symbols",
-        what: "a lookup uses an offset from before its page was encoded again",
-    },
 ];

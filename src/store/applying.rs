@@ -1,7 +1,7 @@
 //! Applying committed entries within the budget of a turn.
 //!
 //! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed
-//! entries left are the *backlog*. They take turns, an entry each. Replicas that reads wait for get most turns.
+//! entries left are the *backlog*. They take turns, a step each. Replicas that reads wait for get most turns.
 //! What depends on a pause:
 //!
 //! | concern | rule |
@@ -60,7 +60,7 @@ impl Backlog {
         }
     }
 
-    /// Takes out the replica that applies the next entry, and returns its position.
+    /// Takes out the replica that runs the next step, and returns its position.
     fn pop(&mut self, replicas: &mut [Replica]) -> Option<usize> {
         if self.awaited_steps < AWAITED_STEPS_MAX
             && let Some(shard) = self.awaited.pop_front()
@@ -112,16 +112,16 @@ impl Store {
         }
     }
 
-    /// Applies up to this many committed entries of a replica, and handles all that follows from them.
-    fn apply(&mut self, position: usize, entries_max: usize) {
-        self.apply_entries(position, entries_max);
+    /// Applies committed entries of a replica in up to this many steps, and handles all that follows from them.
+    fn apply(&mut self, position: usize, steps_max: usize) {
+        self.apply_entries(position, steps_max);
         self.handle_effects(position);
         if self.replicas[position].split.is_some() {
             self.split_if_applied(position);
         }
     }
 
-    fn apply_entries(&mut self, position: usize, entries_max: usize) {
+    fn apply_entries(&mut self, position: usize, steps_max: usize) {
         // A change of the role takes effect before the entries that came with it.
         let notices = std::mem::take(&mut self.effects.notices);
         notices.into_iter().for_each(|notice| self.notice(position, notice));
@@ -137,14 +137,11 @@ impl Store {
         #[cfg(not(any(test, feature = "sim")))]
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.cluster.map().routing_seed;
-        let applied =
-            replica.apply_committed(seed, entries_max, &mut self.budget, &mut self.output.replies, &mut watch);
+        let applied = replica.apply_committed(seed, steps_max, &mut self.budget, &mut self.output.replies, &mut watch);
 
         // Entries change the memory in use, and may leave work for the background jobs.
-        if replica
-            .machine
-            .counting()
-            .is_some_and(|shard| shard.tables.has_memory_to_free() || shard.tables.has_trend_work())
+        let tables = replica.machine.counting().map(|shard| &shard.tables);
+        if tables.is_some_and(|tables| tables.needs_upkeep() || tables.has_memory_to_free() || tables.has_trend_work())
         {
             self.checkpoints.unfinished_tables.insert(replica.shard);
         }

@@ -30,7 +30,7 @@ pub enum TurnLength {
 /// A kind of work that is done in steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
-    /// Applying committed entries.
+    /// Applying committed entries, and the upkeep of tables that they wait for.
     Applying,
     /// TopK reads, scans and range reads.
     LongReads,
@@ -40,7 +40,7 @@ pub enum Job {
     Snapshots,
     /// Encoding a checkpoint.
     Checkpoints,
-    /// Table scans for TopK, trends, repacking, dividing, and freeing dropped tables.
+    /// Upkeep, table scans for TopK, trends, repacking, dividing, and freeing dropped tables.
     Tables,
     /// Freeing dropped replicas, and defragmenting.
     Memory,

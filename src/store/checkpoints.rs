@@ -170,7 +170,7 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
-    /// Scans one page of a table for its highest counts, repacks a page, or frees a few pages of a dropped table.
+    /// Does a step of upkeep, scans a page for its highest counts, repacks a page, or frees a few pages of a dropped table.
     pub(super) fn maintain_tables(
         &mut self,
         replicas: &mut [Replica],

@@ -492,8 +492,8 @@ pub const TOP_FIRST_MARGIN: usize = 4;
 pub const TOP_CANDIDATES: usize = 2_048;
 /// How many candidates the top-k set of a shard certifies, at least, if there are many shards.
 pub const TOP_CANDIDATES_MIN: usize = 128;
-/// How many members of a top-k set one step of background work covers. A set of up to four times as many is compacted
-/// at once.
+/// How many members of a top-k set one step of background work covers. Only a set of up to four times as many
+/// may be compacted at once.
 pub const TOP_SLICE_MEMBERS: usize = TOP_CANDIDATES / 2;
 /// Maximum number of candidates of a shard's top-k set, however often falling counts force it to scan the table.
 pub const TOP_CANDIDATES_MAX: usize = 1 << 16;

@@ -189,7 +189,8 @@ impl TableRestore {
 
         // Restored pages may never grow, and so never be encoded again. They cannot wait for a training in steps.
         let shared = &self.table.shared;
-        if self.table.count_new_keys(keys as u64, plain_bytes) || shared.compressor.finish_training(&shared.meter) {
+        let has_new_symbols = self.table.count_new_keys(keys as u64, plain_bytes) && self.table.review();
+        if has_new_symbols || shared.compressor.finish_training(&shared.meter) {
             self.update_latest_symbols();
         }
         Ok(extent.start())

@@ -22,6 +22,12 @@ fn key(hash: u64, number: u64) -> [u8; 16] {
     key
 }
 
+fn finish_upkeep(table: &mut Table) {
+    while table.needs_upkeep() {
+        table.run_upkeep_step();
+    }
+}
+
 /// Inserts a key for each of the given hashes, checks the table after every insert, and returns it.
 fn filled(start: u64, last: u64, keys_max: usize, hashes: impl Iterator<Item = u64>) -> Table {
     let mut table = empty(start, last, keys_max);
@@ -31,6 +37,7 @@ fn filled(start: u64, last: u64, keys_max: usize, hashes: impl Iterator<Item = u
         let entry_ref = table.insert(KeyHash(hash), &key, (number as i64).into());
         assert_eq!(table.find(KeyHash(hash), &key), Some(entry_ref));
         assert_eq!(table.entry(entry_ref), TableEntry::new(&key, (number as i64).into()));
+        finish_upkeep(&mut table);
         table.invariants();
     }
     table
@@ -140,6 +147,7 @@ fn wider_counts_move_and_pages_are_packed() {
             );
             assert_eq!(table.find(first_bytes(0, key), key), Some(entry_ref));
         }
+        finish_upkeep(&mut table);
         table.invariants();
     }
     assert!(table.layout_version > 0, "pages were packed");
@@ -172,6 +180,7 @@ fn lookups_end_right_although_the_table_changes_meanwhile() {
                 }
             }
             assert_eq!(next, keys.len());
+            finish_upkeep(&mut table);
             table.invariants();
         }
         assert_eq!(table.len(), count);
@@ -196,25 +205,27 @@ fn a_dropped_table_gives_its_blocks_back() {
 }
 
 #[test]
-fn page_splits_are_spread_over_the_log_entries() {
-    // Returns the most splits in 128 inserts, and the number of pages. Without log entries, only full pages split.
-    let grow = |has_entries: bool| {
+fn pages_split_between_log_entries_and_hardly_earlier_than_they_must() {
+    // Returns the splits within entries of 128 inserts, and the number of pages. Without upkeep, only full pages split.
+    let grow = |has_upkeep: bool| {
         let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret([1, 2]), first_bytes);
         let mut table = Table::new(hashing, Pool::default(), 480, None);
         let mut prng = Prng::new(1);
-        let mut splits_max = 0;
-        for index in 1..=2_000 {
-            table.set_applying(Index(if has_entries { index } else { 0 }));
+        let mut splits = 0;
+        for _ in 0..2_000 {
             let pages = table.pages.len();
             for hash in (0..128).map(|_| prng.bits()) {
                 table.insert(KeyHash(hash), &key(hash, 0), 1.into());
             }
-            splits_max = splits_max.max(table.pages.len() - pages);
+            splits += table.pages.len() - pages;
+            if has_upkeep {
+                finish_upkeep(&mut table);
+            }
         }
         table.invariants();
-        (splits_max, table.pages.len())
+        (splits, table.pages.len())
     };
-    let [(paced, paced_pages), (unpaced, unpaced_pages)] = [true, false].map(grow);
-    assert!(paced <= 2 && unpaced >= 3, "{paced} and {unpaced} splits in one entry");
-    assert!(paced_pages <= unpaced_pages * 104 / 100, "{paced_pages} pages instead of {unpaced_pages}");
+    let [(splits, pages), (_, pages_min)] = [true, false].map(grow);
+    assert_eq!(splits, 0);
+    assert!(pages <= pages_min * 104 / 100, "{pages} pages instead of {pages_min}");
 }

@@ -56,6 +56,14 @@ pub(super) fn filled(config: &CountersConfig, keys: impl Iterator<Item = Vec<u8>
     counters
 }
 
+/// Like [`filled`], but the keys after the first `earlier` are one log entry. So their pages fill up completely.
+fn filled_by_one_entry(config: &CountersConfig, earlier: usize, mut keys: impl Iterator<Item = Vec<u8>>) -> Counters {
+    let mut counters = filled(config, keys.by_ref().take(earlier));
+    counters.begin_entry(Index(1), None);
+    keys.for_each(|key| update(&mut counters, Update::Add, &key, 1));
+    counters
+}
+
 /// The counters after a checkpoint with plain keys and a start with another configuration.
 fn restored(counters: &Counters, config: &CountersConfig) -> Counters {
     let mut restore = CountersRestore::new(config.clone());
@@ -317,32 +325,17 @@ fn equal_counts_are_ordered_by_plain_keys() {
     assert!(stored.into_iter().map(KeyRef::to_vec).eq(keys));
 }
 
-/// Each batch has old keys between new ones, so some lookups are under way when a page is encoded again.
-#[test]
-fn lookups_of_a_batch_survive_new_symbols() {
-    let mut counters = Counters::new(config(Some(Compression::restless(20))));
-    let keys: Vec<Vec<u8>> = (0..3_000).map(|number| ADDRESSES(number, 0)).collect();
-    let batch: Vec<Increment<'_>> = (0..keys.len())
-        .flat_map(|number| [&keys[number], &keys[number / 2]])
-        .map(|key| Increment { hash: KeyHash::of(0, key), key, delta: 1 })
-        .collect();
-    counters.apply_batch(&batch, &mut Vec::new());
-    counters.invariants();
-    assert_eq!(counters.totals(), Totals { keys: 3_000, sum: 6_000 });
-}
-
 #[test]
 fn bugs_of_compression_are_noticed() {
     mutant::assert_caught("pages-fill-by-codes", a_full_page_of_codes_fits_without_compression);
     mutant::assert_caught("codes-copied-to-new-symbols", equal_counts_are_ordered_by_plain_keys);
-    mutant::assert_caught("lookups-outlive-new-symbols", lookups_of_a_batch_survive_new_symbols);
     mutant::assert_caught("ties-ordered-by-codes", equal_counts_are_ordered_by_plain_keys);
 }
 
 #[test]
 fn a_full_page_of_codes_fits_without_compression() {
-    let counters =
-        filled(&config(Some(Compression::DEFAULT)), (0..9_000).map(|number| format!("{number:0120}").into()));
+    let keys = (0..9_000).map(|number| format!("{number:0120}").into());
+    let counters = filled_by_one_entry(&config(Some(Compression::DEFAULT)), 2_000, keys);
     assert!(counters.saved_bytes() > 0);
     assert_eq!(restored(&counters, &config(None)).digest(), counters.digest());
 }
@@ -353,7 +346,7 @@ fn a_page_whose_codes_do_not_fit_stays_plain() {
     let in_quarter = |quarter: u64| move |key: &Vec<u8>| KeyHash::of(0, key).0 >> 62 == quarter;
     let lower = (0..).map(|number| format!("{number:0200}").into_bytes()).filter(in_quarter(0)).take(2_000);
     let upper = (0..).map(|number| random_bytes(number, 30)).filter(in_quarter(3)).take(2_048);
-    let plain = filled(&config(None), lower.chain(upper));
+    let plain = filled_by_one_entry(&config(None), 0, lower.chain(upper));
     assert_eq!(plain.pages().map(PageView::len).collect::<Vec<_>>(), [2_000, 2_048]);
     let mut counters = restored(&plain, &config(Some(Compression::DEFAULT)));
     counters.invariants();

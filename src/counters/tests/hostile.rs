@@ -186,7 +186,7 @@ fn every_answer_is_what_a_sort_of_everything_gives() {
                 }
             }
             if prng.chance(1, 150) {
-                compared.counters.candidates.note_increments(&mut compared.counters.table, 1 << 20);
+                compared.counters.candidates.note_increments(1 << 20);
             }
             let set = &compared.counters.candidates;
             if set.compaction.is_some() {

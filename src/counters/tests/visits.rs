@@ -64,7 +64,7 @@ fn only_a_large_table_certifies_a_large_read() {
 
     let mut large = tied(small_config(), 2_000);
     assert_top_without_scan(&mut large, 0..20);
-    large.candidates.note_increments(&mut large.table, 2 * TOP_LARGER_INCREMENTS as usize);
+    large.candidates.note_increments(2 * TOP_LARGER_INCREMENTS as usize);
     (0..500).for_each(|number| update(&mut large, Update::Add, number, number as i64));
     assert_top_without_scan(&mut large, (480..500).rev());
     large.invariants();

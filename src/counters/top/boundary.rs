@@ -33,7 +33,7 @@ impl Boundary {
 
     /// Like [`Boundary::is_above`], for loops over plain keys whose counts may all be equal.
     #[inline(always)]
-    pub(super) fn is_above_plain(&self, count: i64, key: &[u8]) -> bool {
+    pub(in crate::counters) fn is_above_plain(&self, count: i64, key: &[u8]) -> bool {
         count < self.count || count == self.count && self.key.as_deref().is_some_and(|own| sorts_after(key, own))
     }
 

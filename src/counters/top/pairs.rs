@@ -31,7 +31,14 @@ impl Pairs {
         self.counts.len()
     }
 
-    pub(super) fn pair(&self, position: usize) -> (i64, &[u8]) {
+    /// Keeps the first `len` pairs.
+    pub(in crate::counters) fn truncate(&mut self, len: usize) {
+        self.counts.truncate(len);
+        self.keys.ends.truncate(len);
+        self.keys.bytes.truncate(self.keys.ends.last().map_or(0, |&end| end as usize));
+    }
+
+    pub(in crate::counters) fn pair(&self, position: usize) -> (i64, &[u8]) {
         (self.counts[position], self.keys.key(position))
     }
 

@@ -98,7 +98,7 @@ fn a_larger_read_is_answered_again_without_a_scan_until_its_set_shrinks() {
         assert!(set.members.len() < 2 * 125);
     }
     assert!(set.try_top(&table, 100).is_some(), "compaction has kept the larger set");
-    set.note_increments(&mut table, 1 << 20);
+    set.note_increments(1 << 20);
     for number in 1_300..1_600 {
         add(&mut set, &mut table, number, 2_000);
     }
@@ -191,7 +191,7 @@ fn a_set_whose_counts_keep_falling_grows_up_to_a_thousandth_of_the_keys() {
     }
     assert_eq!(set.target, 40);
     assert!(scans[1] <= 200 / 20 && scans[0] > scans[1], "{scans:?}");
-    set.note_increments(&mut table, 2 * TOP_LARGER_INCREMENTS as usize);
+    set.note_increments(2 * TOP_LARGER_INCREMENTS as usize);
     for number in 40_000..40_100 {
         add(&mut set, &mut table, number, number as i64);
     }

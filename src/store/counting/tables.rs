@@ -315,6 +315,27 @@ impl Tables {
         !self.dropped.is_empty() || self.default.counters.needs_repack() || !self.marks.fragmented.is_empty()
     }
 
+    /// Whether steps have to run before the next entry: those of a division, or the upkeep after the last entry.
+    #[inline]
+    pub(crate) fn needs_upkeep(&self) -> bool {
+        let is_dividing = self.is_dividing() && !mutant!("children-apply-before-they-have-their-tables");
+        is_dividing || self.default.counters.needs_upkeep() || !self.marks.with_upkeep.is_empty()
+    }
+
+    /// Does one such step. Returns false if there is none.
+    pub(crate) fn run_upkeep_step(&mut self) -> bool {
+        if self.run_division_step() {
+            return true;
+        }
+        let default = self.default.counters.needs_upkeep().then_some(DEFAULT_TABLE);
+        let Some(key) = default.or_else(|| self.marks.with_upkeep.pop_first()) else { return false };
+        if let Some(table) = self.get_mut(key) {
+            table.counters.run_upkeep_step();
+        }
+        self.account(key);
+        true
+    }
+
     /// Repacks one fragmented page. Returns false if there is none.
     pub(crate) fn repack_page(&mut self) -> bool {
         let key = self.marks.fragmented.first().copied().unwrap_or(DEFAULT_TABLE);
@@ -453,7 +474,7 @@ impl Tables {
             self.work += self.dropped.free_slice();
             return true;
         }
-        if self.run_division_step() || self.repack_page() {
+        if self.run_upkeep_step() || self.repack_page() {
             return true;
         }
         let default = self.default.counters.needs_maintenance().then_some(DEFAULT_TABLE);

@@ -582,34 +582,30 @@ impl Replica {
         self.waiting.iter().chain(proposed).any(|part| matches!(part.body, PartBody::ChangeCluster(_)))
     }
 
-    /// Applies up to `entries_max` committed entries while the budget allows, and answers the parts in them. `watch` is
-    /// called with each entry. The meta shard never pauses: the cluster state must not wait behind counting.
+    /// Applies committed entries in up to `steps_max` steps while the budget allows, and answers the parts in them. `watch`
+    /// is called with each entry. The meta shard never pauses: the cluster state must not wait behind counting.
     pub(super) fn apply_committed(
         &mut self,
         routing_seed: u64,
-        entries_max: usize,
+        steps_max: usize,
         budget: &mut WorkBudget,
         replies: &mut Vec<PartReply>,
         watch: &mut dyn FnMut(ShardId, &Entry),
     ) -> Result<(), ApplyError> {
-        // The child of a split first takes its tables. Each step counts as an entry.
-        let mut entries = 0;
-        while let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.is_dividing()) {
-            if mutant!("children-apply-before-they-have-their-tables") {
-                break;
-            }
-            if entries == entries_max || !budget.allows(Job::Applying) || self.group.unapplied_bytes() == 0 {
-                return Ok(());
-            }
-            entries += 1;
-            shard.tables.run_division_step();
-            budget.charge(Job::Applying, shard.take_work());
-        }
+        let mut steps = 0;
+        while self.shard == ShardId::META || (steps < steps_max && budget.allows(Job::Applying)) {
+            steps += 1;
 
-        while (self.shard == ShardId::META || (entries < entries_max && budget.allows(Job::Applying)))
-            && let Some(entry) = self.group.next_committed()
-        {
-            entries += 1;
+            // The tables first split the pages that the last entry has nearly filled. After a split of the shard they divide.
+            if self.group.unapplied_bytes() > 0
+                && let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.needs_upkeep())
+            {
+                shard.tables.run_upkeep_step();
+                budget.charge(Job::Applying, shard.take_work());
+                continue;
+            }
+
+            let Some(entry) = self.group.next_committed() else { break };
             self.machine.apply(routing_seed, &entry, &mut self.applied)?;
             watch(self.shard, &entry);
             if let Some(shard) = self.machine.counting_mut() {

@@ -85,6 +85,27 @@ fn a_turn_applies_as_much_as_its_budget_whatever_the_backlog() {
 }
 
 #[test]
+fn a_page_splits_in_another_step_than_the_entry_that_fills_it() {
+    let (mut cluster, _) = start(1, |config| StoreConfig { page_keys_max: PAGE_KEYS_MAX, ..config });
+    let progress = |cluster: &ClusterHost| {
+        let store = &cluster.hosts[0].store;
+        let replica = &store.replicas[store.position_of(SHARD).expect("it is here")];
+        (replica.group.applied(), replica.machine.counting().expect("it counts").tables.page_count())
+    };
+    (0..30).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 1)));
+
+    // A budget of one step.
+    cluster.hosts[0].work_max = 8;
+    while cluster.replies.len() < 30 {
+        let (applied, pages) = progress(&cluster);
+        assert!(cluster.turn(0));
+        let (applied_after, pages_after) = progress(&cluster);
+        assert!(pages_after == pages || (applied_after, pages_after) == (applied, pages + 1), "{pages_after} pages");
+    }
+    assert!(progress(&cluster).1 >= 9);
+}
+
+#[test]
 fn a_sole_voter_answers_a_read_only_after_all_that_was_committed() {
     let test = || {
         let (mut cluster, _) = start(1, |config| config);

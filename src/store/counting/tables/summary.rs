@@ -61,6 +61,8 @@ impl Sizes {
 pub(super) struct Marks {
     /// Keys have deadlines.
     pub(super) expiring: BTreeSet<TableKey>,
+    /// The last entry has made upkeep due.
+    pub(super) with_upkeep: BTreeSet<TableKey>,
     /// Pages wait to be repacked.
     pub(super) fragmented: BTreeSet<TableKey>,
     /// A table scan or a compaction of the TopK candidates is under way.
@@ -78,6 +80,7 @@ impl Marks {
             if counters.is_some_and(holds) { set.insert(key) } else { set.remove(&key) }
         };
         mark(&mut self.expiring, |counters| counters.deadline_count() > 0);
+        mark(&mut self.with_upkeep, Counters::needs_upkeep);
         mark(&mut self.fragmented, Counters::needs_repack);
         mark(&mut self.scanning, Counters::needs_maintenance);
         mark(&mut self.with_trend_work, Counters::has_trend_work);

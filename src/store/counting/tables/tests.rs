@@ -282,6 +282,7 @@ fn the_work_of_all_tables_is_taken_once() {
 #[test]
 fn splits_of_pages_and_growing_indexes_are_work() {
     let mut tables = Tables::new(CountersConfig { page_keys_max: 300, compression: None, ..tables().setup });
+    tables.begin_entry(Index(1), None);
     let work_of_key = |number: u64| {
         let key = number.to_be_bytes();
         let increment = Increment { hash: KeyHash::of(7, &key), key: &key, delta: 1 };
