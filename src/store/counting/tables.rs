@@ -322,7 +322,7 @@ impl Tables {
         is_dividing || self.default.counters.needs_upkeep() || !self.marks.with_upkeep.is_empty()
     }
 
-    /// Does one such step. Returns false if there is none.
+    /// Runs one step of a shard split, or of the upkeep of a table. Returns false if neither has work.
     pub(crate) fn run_upkeep_step(&mut self) -> bool {
         if self.run_division_step() {
             return true;
