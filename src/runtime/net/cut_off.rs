@@ -16,13 +16,10 @@ use crate::wire::frame::{Decoder, FrameKind};
 const CHECKS_PER_FAILOVER: u64 = 10;
 /// A replica has contact if it has heard its leader within this time.
 const CONTACT_MICROS_MAX: u64 = 1_000_000;
-/// After this many checks without contact, each check sends a probe, until the store is cut off.
+/// After this many checks without contact, each check sends a probe.
 const PROBE_AFTER_CHECKS: u32 = 4;
 /// After this many checks without contact, the store is cut off. An election takes a fraction of that time.
 const CUT_OFF_AFTER_CHECKS: u32 = 12;
-/// A store that is cut off sends a probe only once in this many checks. The gateway retries each probe for the time of a
-/// failover, so two are still under way.
-const CUT_OFF_PROBE_CHECKS: u32 = CHECKS_PER_FAILOVER as u32 / 2;
 
 /// Whether a store is cut off.
 #[derive(Default)]
@@ -52,8 +49,7 @@ impl CutOffDetector {
                 "this store reaches no leader: its Redis clients are refused and disconnected until it does"
             );
         }
-        let interval = if self.is_cut_off() { CUT_OFF_PROBE_CHECKS } else { 1 };
-        if self.failed_checks >= PROBE_AFTER_CHECKS && self.failed_checks.is_multiple_of(interval) {
+        if self.failed_checks >= PROBE_AFTER_CHECKS {
             self.probe(now, gateway);
         }
     }
