@@ -6,7 +6,7 @@
 //!
 //! **Pages.** All keys of a page are encoded with one symbol table, which the page keeps alive. A page changes to the newest
 //! table when it is split or repacked, if that suits its keys. A growing page also tries the newest table twice per doubling,
-//! and changes if that is much better. So no step encodes more than one page again.
+//! and changes if that is much better. So no step encodes more than one page again. A shard split changes no symbols.
 //!
 //! **Reviews.** When a hash table gets a key, and the namespace has got an eighth of that table's keys since its last review,
 //! a sample is taken from one page, and from a few if that shows a change. Half of it is their newest keys,

@@ -479,12 +479,15 @@ impl Page {
         assert!(self.depth < u64::BITS, "64 bits of a hash have told all keys apart");
         let depth = self.depth + 1;
         let bit = 1 << (u64::BITS - depth);
-        self.partition(shared, (self.prefix | bit, depth), |bits, _| bits.position & bit != 0)
+        let symbols = shared.compressor.choose_for(self, &shared.meter);
+        self.partition(shared, (self.prefix | bit, depth), symbols, |bits, _| bits.position & bit != 0)
     }
 
-    /// Moves the keys with hashes from `upper_first` on to another page with the same positions, and returns that.
+    /// Moves the keys with hashes from `upper_first` on to another page with the same positions, and returns that. Both
+    /// pages keep the symbols: a shard split divides a page of every table, and the children's writes wait for it.
     pub(super) fn divide(&mut self, shared: &TableContext, upper_first: KeyHash) -> Page {
-        self.partition(shared, (self.prefix, self.depth), |_, key| shared.hashing.hash(key) >= upper_first)
+        let symbols = self.symbols().cloned();
+        self.partition(shared, (self.prefix, self.depth), symbols, |_, key| shared.hashing.hash(key) >= upper_first)
     }
 
     /// Moves some keys to a new page with this prefix. Both pages get the depth.
@@ -492,12 +495,12 @@ impl Page {
         &mut self,
         shared: &TableContext,
         (upper_prefix, depth): (u64, u32),
+        symbols: Option<Rc<Symbols>>,
         is_upper: impl Fn(Bits, &[u8]) -> bool,
     ) -> Page {
         // Room for about half of the keys on each side.
         let keys = self.len() / 2 + self.len() / 32;
         let places = [self.prefix, upper_prefix].map(|prefix| (self.subtable, prefix, depth));
-        let symbols = shared.compressor.choose_for(self, &shared.meter);
         let [lower, upper] = self.rebuild(shared, places, keys, symbols, |halves, offset, key| {
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             halves[usize::from(is_upper(bits, key))].copy(shared, self, offset, key, bits)

@@ -355,12 +355,12 @@ impl CandidateSet {
                 self.rewind();
             }
         }
+        self.grows_at_keys = 0;
         self.run_slice(table);
 
         // A large entry is followed by several slices, but by no more than a page of increments earns.
         let due_since = self.growth_slice_at.max(self.increments.saturating_sub(table.page_keys_max() as u64));
         self.growth_slice_at = due_since + table.page_keys_max().div_ceil(GROWTH_SLICES_PER_PAGE) as u64;
-        self.grows_at_keys = if self.needs_maintenance() { 0 } else { u64::MAX };
     }
 
     /// Bytes allocated.
@@ -561,12 +561,10 @@ impl CandidateSet {
     /// Does one slice of background work: a slice of the running compaction, or a page of the running rebuild. Returns
     /// whether there is more to do.
     pub(super) fn run_maintenance_slice(&mut self, table: &mut Table) -> bool {
+        let is_growing = self.grows_at_keys == 0;
         let visited = self.run_slice(table);
-        let is_only_growth = self.grows_at_keys == 0 && self.uncertified_k == usize::MAX;
+        let is_only_growth = is_growing && self.uncertified_k == usize::MAX;
         self.scanned_keys += if is_only_growth { 0 } else { visited as u64 };
-        if self.grows_at_keys == 0 && !self.needs_maintenance() {
-            self.grows_at_keys = u64::MAX;
-        }
         self.needs_maintenance()
     }
 
@@ -578,12 +576,17 @@ impl CandidateSet {
     /// Continues the running compaction, or else visits the page at the cursor of the running rebuild. Returns how many keys
     /// the rebuild has visited.
     fn run_slice(&mut self, table: &mut Table) -> usize {
-        let Some(cursor) = self.rebuild.filter(|_| self.compaction.is_none()) else {
-            self.compact_slice(table, self.slice_members);
-            return 0;
-        };
-        self.visit_page(table, cursor);
-        table.page_at(cursor).len()
+        let cursor = self.rebuild.filter(|_| self.compaction.is_none());
+        match cursor {
+            Some(cursor) => self.visit_page(table, cursor),
+            None => self.compact_slice(table, self.slice_members),
+        }
+
+        // The growth ends with its last slice.
+        if self.grows_at_keys == 0 && !self.needs_maintenance() {
+            self.grows_at_keys = u64::MAX;
+        }
+        cursor.map_or(0, |cursor| table.page_at(cursor).len())
     }
 
     fn begin_rebuild(&mut self, table: &Table, target: usize) {

@@ -225,7 +225,8 @@ fn pages_split_between_log_entries_and_hardly_earlier_than_they_must() {
         table.invariants();
         (splits, table.pages.len())
     };
-    let [(splits, pages), (_, pages_min)] = [true, false].map(grow);
+    let [(splits, pages), (splits_without_upkeep, pages_min)] = [true, false].map(grow);
     assert_eq!(splits, 0);
+    assert!(splits_without_upkeep >= 500, "{splits_without_upkeep}");
     assert!(pages <= pages_min * 104 / 100, "{pages} pages instead of {pages_min}");
 }

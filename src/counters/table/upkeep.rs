@@ -59,7 +59,8 @@ impl Table {
     pub(super) fn count_new_keys(&self, keys: u64, bytes: usize) -> bool {
         let compressor = &self.shared.compressor;
         compressor.count_new_keys(keys, bytes, self.totals.keys)
-            && compressor.may_review(&self.shared.pool, self.page_bytes + self.saved_bytes)
+            && (self.upkeep.needs_review
+                || compressor.may_review(&self.shared.pool, self.page_bytes + self.saved_bytes))
     }
 
     /// Does a step of a review. Returns whether it has made a new symbol table. No page changes.

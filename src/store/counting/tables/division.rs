@@ -16,8 +16,6 @@ use crate::types::ids::KeyHash;
 
 /// The work of making the two halves of a table, besides its pages.
 const TABLE_WORK: usize = 48;
-/// Dividing a page key by key handles this many keys in one unit of work.
-const DIVIDED_KEYS_PER_WORK: usize = 2;
 
 /// What a child has yet to take from its parent.
 pub(super) struct Division {
@@ -44,10 +42,11 @@ impl Table {
         [Table::new(lower, lower_ids, periods, born, None), Table::new(upper, upper_ids, periods, born, None)]
     }
 
-    /// The work of [`Table::divide`]. Only one page is divided key by key.
+    /// The work of [`Table::divide`]. Only one page is divided key by key. Each of its keys takes one unit: it is
+    /// decoded, hashed for the cut and for the index, and copied.
     fn division_work(&self, page_keys_max: usize) -> usize {
         let keys = (self.counters.len() + self.ids.len()).min(page_keys_max as u64) as usize;
-        TABLE_WORK + keys / DIVIDED_KEYS_PER_WORK + self.counters.page_count() + self.ids.page_count()
+        TABLE_WORK + keys + self.counters.page_count() + self.ids.page_count()
     }
 }
 
