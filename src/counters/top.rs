@@ -621,12 +621,14 @@ impl CandidateSet {
         // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
         let visited = table.entries_at(cursor);
         let mut buffer = KEY_BUFFER;
+        let mut decoded = 0;
         let found: Vec<EntryRef> = visited
             .filter(|(_, entry)| entry.count >= self.admission.count && !entry.member)
+            .inspect(|_| decoded += 1)
             .filter(|(_, entry)| !self.admission.is_above_plain(entry.count, entry.key.decode(&mut buffer)))
             .map(|(entry_ref, _)| entry_ref)
             .collect();
-        table.charge(1 + table.page_at(cursor).len() / VISITED_KEYS_PER_WORK + found.len());
+        table.charge(1 + (table.page_at(cursor).len() + decoded) / VISITED_KEYS_PER_WORK + found.len());
         for entry_ref in found {
             if table.entry(entry_ref).count >= self.admission.count {
                 let admitted = self.admit(table, entry_ref);

@@ -16,6 +16,13 @@ impl Counters {
         self.table.needs_upkeep() || self.candidates.needs_upkeep(&self.table)
     }
 
+    /// Whether the next step of upkeep may rewrite a page or train symbols. The steps of the candidate set are smaller.
+    #[inline]
+    #[must_use]
+    pub fn has_large_step(&self) -> bool {
+        self.table.needs_upkeep()
+    }
+
     /// Does one step of the upkeep that the last entry has made due. It changes no answer.
     #[cold]
     pub fn run_upkeep_step(&mut self) {

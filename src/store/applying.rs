@@ -60,6 +60,14 @@ impl Backlog {
         }
     }
 
+    /// Whether the next step is a large step of upkeep.
+    fn begins_with_large_step(&self, replicas: &[Replica]) -> bool {
+        let awaited = self.awaited.front().filter(|_| self.awaited_steps < AWAITED_STEPS_MAX);
+        let position = awaited.or(self.queue.front()).and_then(|&shard| position_of(replicas, shard));
+        let replica = position.map(|position| &replicas[position]).filter(|replica| replica.backlog.bytes > 0);
+        replica.and_then(|replica| replica.machine.counting()).is_some_and(|shard| shard.tables.has_large_step())
+    }
+
     /// Takes out the replica that runs the next step, and returns its position.
     fn pop(&mut self, replicas: &mut [Replica]) -> Option<usize> {
         if self.awaited_steps < AWAITED_STEPS_MAX
@@ -106,6 +114,10 @@ impl Store {
     #[inline]
     pub(super) fn apply_backlog(&mut self) {
         while !self.backlog.is_empty() && self.budget.allows(Job::Applying) && self.wal.poisoned().is_none() {
+            // The replica keeps its place, so its large step is the first step of the next turn.
+            if !self.budget.allows_large_step() && self.backlog.begins_with_large_step(&self.replicas) {
+                break;
+            }
             if let Some(position) = self.backlog.pop(&mut self.replicas) {
                 self.apply(position, 1);
             }

@@ -14,6 +14,11 @@ impl Store {
             && (self.checkpoints.has_work() || self.memory.can_reclaim(self.config.memory_bytes_max))
     }
 
+    /// Whether upkeep waits for another turn.
+    pub(super) fn has_deferred_upkeep(&self) -> bool {
+        self.shutdown.is_none() && !self.checkpoints.deferred_upkeep.is_empty()
+    }
+
     /// Gives each background job a step, as far as the budget allows.
     pub(super) fn run_background_jobs(&mut self) {
         self.continue_repairs();

@@ -17,6 +17,8 @@ const BYTES_PER_UNIT: usize = 128;
 const STEP_WORK: usize = 8;
 /// Each class but [`Class::Applying`] gets this fraction of a turn. Applying gets what they do not wait for.
 const SHARE_DIVISOR: i64 = 4;
+/// A large step begins only within this fraction of a turn.
+const LARGE_STEP_DIVISOR: usize = 8;
 
 /// Whether a turn is tuned for throughput or for latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +164,14 @@ impl WorkBudget {
     pub fn allows(&self, job: Job) -> bool {
         (self.spent < self.work_max && !self.is_paused && self.credits[job.class() as usize] > 0)
             || mutant!("steps-ignore-the-budget")
+    }
+
+    /// Whether a large step of upkeep may begin. Rewriting a page can take a whole budget, so it does not follow much
+    /// applying or other work on tables. Other jobs do not count, or they could starve the entries that wait for the step.
+    #[inline]
+    pub(super) fn allows_large_step(&self) -> bool {
+        let spent = self.spent_by_job[Job::Applying as usize] + self.spent_by_job[Job::Tables as usize];
+        spent <= self.work_max / LARGE_STEP_DIVISOR
     }
 
     /// Charges a step that has ended.

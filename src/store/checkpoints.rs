@@ -30,6 +30,8 @@ pub(super) struct Checkpoints {
     reserve_for_bytes: u64,
     /// Shards with a table scan for the highest counts under way, or with memory to free.
     pub(super) unfinished_tables: BTreeSet<ShardId>,
+    /// Shards that only have a large step of upkeep left. It waits for a turn with room, or for the shard's next entry.
+    pub(super) deferred_upkeep: BTreeSet<ShardId>,
     last_maintained: ShardId,
 }
 
@@ -41,6 +43,7 @@ impl Checkpoints {
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
             unfinished_tables: BTreeSet::new(),
+            deferred_upkeep: BTreeSet::new(),
             last_maintained: ShardId(0),
         }
     }
@@ -60,6 +63,14 @@ impl Checkpoints {
     /// Whether there is work that can be done now.
     pub(super) fn has_work(&self) -> bool {
         self.scheduler.can_write_now() || self.transfers.is_decoding() || !self.unfinished_tables.is_empty()
+    }
+
+    /// Lets one shard try its deferred upkeep again. A turn has room for only one large step.
+    #[inline]
+    pub(super) fn retry_upkeep(&mut self) {
+        if let Some(shard) = self.deferred_upkeep.pop_first() {
+            self.unfinished_tables.insert(shard);
+        }
     }
 
     /// When there is work again. A store that drains makes no checkpoints of its own.
@@ -187,8 +198,13 @@ impl Checkpoints {
             return;
         };
         let replica = &mut replicas[position];
-        if !replica.machine.counting_mut().is_some_and(|counting| counting.tables.run_maintenance_slice(scanned_keys)) {
+        let mut tables = replica.machine.counting_mut().map(|counting| &mut counting.tables);
+        if !tables.as_mut().is_some_and(|tables| tables.run_maintenance_slice(budget.allows_large_step(), scanned_keys))
+        {
             self.unfinished_tables.remove(&shard);
+            if tables.is_some_and(|tables| tables.needs_upkeep()) {
+                self.deferred_upkeep.insert(shard);
+            }
         }
         budget.charge(Job::Tables, replica.machine.take_work());
         memory.update(replica);

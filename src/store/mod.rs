@@ -404,6 +404,9 @@ impl Store {
     pub fn begin_turn(&mut self, work_max: usize, length: TurnLength) {
         let waits = [self.has_backlog(), self.reads.has_long(), self.schedule.has_sweeps(), self.has_background_work()];
         self.budget.begin_turn(work_max, length, waits);
+
+        // Deferred upkeep claims no share, because it cannot run in a busy turn.
+        self.checkpoints.retry_upkeep();
     }
 
     /// Pauses or resumes the jobs of the budget.
@@ -489,7 +492,7 @@ impl Store {
         let mut output = std::mem::take(&mut self.output);
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
-        output.has_background_work = self.has_background_work();
+        output.has_background_work = self.has_background_work() || self.has_deferred_upkeep();
 
         // The runtime sleeps until the earliest deadline. A timer that is missing here would never run in an idle
         // store.

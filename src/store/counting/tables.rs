@@ -322,6 +322,13 @@ impl Tables {
         is_dividing || self.default.counters.needs_upkeep() || !self.marks.with_upkeep.is_empty()
     }
 
+    /// Whether the next [`Tables::run_upkeep_step`] is a large step of a table.
+    pub(crate) fn has_large_step(&self) -> bool {
+        let default = Some(&self.default).filter(|table| table.counters.needs_upkeep());
+        let next = default.or_else(|| self.others.get(self.marks.with_upkeep.first()?));
+        !self.is_dividing() && next.is_some_and(|table| table.counters.has_large_step())
+    }
+
     /// Runs one step of a shard split, or of the upkeep of a table. Returns false if neither has work.
     pub(crate) fn run_upkeep_step(&mut self) -> bool {
         if self.run_division_step() {
@@ -468,13 +475,14 @@ impl Tables {
         self.iter().map(|(_, table)| table.counters.page_count() + table.ids.page_count()).sum()
     }
 
-    /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do.
-    pub(crate) fn run_maintenance_slice(&mut self, scanned_keys: &mut u64) -> bool {
+    /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do,
+    /// besides a large step of upkeep that is not allowed.
+    pub(crate) fn run_maintenance_slice(&mut self, allows_large_step: bool, scanned_keys: &mut u64) -> bool {
         if !self.dropped.is_empty() {
             self.work += self.dropped.free_slice();
             return true;
         }
-        if self.run_upkeep_step() || self.repack_page() {
+        if ((allows_large_step || !self.has_large_step()) && self.run_upkeep_step()) || self.repack_page() {
             return true;
         }
         let default = self.default.counters.needs_maintenance().then_some(DEFAULT_TABLE);

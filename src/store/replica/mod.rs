@@ -600,6 +600,9 @@ impl Replica {
             if self.group.unapplied_bytes() > 0
                 && let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.needs_upkeep())
             {
+                if shard.tables.has_large_step() && !budget.allows_large_step() {
+                    break;
+                }
                 shard.tables.run_upkeep_step();
                 budget.charge(Job::Applying, shard.take_work());
                 continue;

@@ -7,6 +7,7 @@ use crate::sim::host::{ClusterHost, Outbox, location};
 use crate::store::StoreConfig;
 use crate::store::budget::TurnLength;
 use crate::store::checkpoint::CheckpointConfig;
+use crate::store::counting::tables::Tables;
 use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::store::peer::PeerMessage;
 use crate::store::tests::expiry::operations;
@@ -54,6 +55,11 @@ fn group(cluster: &ClusterHost, node: usize) -> &Group {
     cluster.group(node, SHARD).expect("each node has a replica")
 }
 
+fn tables(cluster: &ClusterHost) -> &Tables {
+    let store = &cluster.hosts[0].store;
+    &store.replicas[store.position_of(SHARD).expect("it is here")].machine.counting().expect("it counts").tables
+}
+
 fn get(reading: ReadConsistency) -> PartBody {
     let mut keys = PackedKeys::default();
     keys.push(b"0");
@@ -87,11 +93,7 @@ fn a_turn_applies_as_much_as_its_budget_whatever_the_backlog() {
 #[test]
 fn a_page_splits_in_another_step_than_the_entry_that_fills_it() {
     let (mut cluster, _) = start(1, |config| StoreConfig { page_keys_max: PAGE_KEYS_MAX, ..config });
-    let progress = |cluster: &ClusterHost| {
-        let store = &cluster.hosts[0].store;
-        let replica = &store.replicas[store.position_of(SHARD).expect("it is here")];
-        (replica.group.applied(), replica.machine.counting().expect("it counts").tables.page_count())
-    };
+    let progress = |cluster: &ClusterHost| (group(cluster, 0).applied(), tables(cluster).page_count());
     (0..30).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 1)));
 
     // A budget of one step.
@@ -103,6 +105,30 @@ fn a_page_splits_in_another_step_than_the_entry_that_fills_it() {
         assert!(pages_after == pages || (applied_after, pages_after) == (applied, pages + 1), "{pages_after} pages");
     }
     assert!(progress(&cluster).1 >= 9);
+}
+
+#[test]
+fn a_page_does_not_split_late_in_a_turn_but_in_the_next_one() {
+    // With one part at a time the background splits the pages. With many, the next entry waits for that.
+    for depth in [1, 10] {
+        let tune = |config| StoreConfig { page_keys_max: PAGE_KEYS_MAX, compression: None, ..config };
+        let (mut cluster, _) = start(1, tune);
+
+        // An entry takes more than half of this budget, and less than all of it.
+        cluster.hosts[0].work_max = 3 * PART_KEYS;
+        for first in (0..30).step_by(depth) {
+            for nth in first..first + depth {
+                cluster.ask_shard(0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 1));
+            }
+            for _ in 0..20 * depth {
+                let (was_due, pages) = (tables(&cluster).needs_upkeep(), tables(&cluster).page_count());
+                cluster.turn(0);
+                assert!(was_due || tables(&cluster).page_count() == pages, "a split has followed its entry");
+            }
+            assert_eq!((cluster.replies.len(), tables(&cluster).needs_upkeep()), (first + depth, false));
+        }
+        assert!(tables(&cluster).page_count() >= 9);
+    }
 }
 
 #[test]

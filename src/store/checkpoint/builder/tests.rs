@@ -74,7 +74,7 @@ fn trends_are_saved_in_bounded_steps_as_of_one_entry() {
         if matches!(builder.stage, Stage::Ending(..)) {
             minute += 1;
             count(&mut machine, 1 + minute as u32 % NAMESPACES, minute, 10);
-            shard(&mut machine).tables.run_maintenance_slice(&mut 0);
+            shard(&mut machine).tables.run_maintenance_slice(true, &mut 0);
         }
     }
 
@@ -92,7 +92,7 @@ fn background_work_finishes_the_trends_of_all_tables() {
     let mut machine = at_the_full_hour();
     let tables = &mut shard(&mut machine).tables;
     assert!(tables.has_trend_work());
-    while tables.run_maintenance_slice(&mut 0) {}
+    while tables.run_maintenance_slice(true, &mut 0) {}
     assert!(!tables.has_trend_work() && tables.iter().all(|(_, table)| !table.counters.has_trend_work()));
 }
 

@@ -149,7 +149,7 @@ fn a_clear_forgets_ids_at_once_and_frees_them_in_slices() {
     shard.send(100, &part(OTHER, Update::Add, None, &hot_key(500)));
     shard.apply(&batch(Some(100), &clear(2)));
     assert!(shard.state().memory_bytes() > empty + 500 * 32);
-    assert!((0..1_000).take_while(|_| shard.state().tables.run_maintenance_slice(&mut 0)).count() > 10);
+    assert!((0..1_000).take_while(|_| shard.state().tables.run_maintenance_slice(true, &mut 0)).count() > 10);
     assert_eq!(shard.state().memory_bytes(), empty);
     assert_eq!(shard.send(100, &part(OTHER, Update::Add, None, &hot_key(1))), (1, true, ErrorCode::Ok));
 }
