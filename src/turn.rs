@@ -5,7 +5,7 @@
 //! | 1 | calls [`Core::begin_turn`] |
 //! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
 //! | 3 | calls [`Core::tick`], [`Core::run_without_jobs`] if a light request has arrived, and [`Core::run`] |
-//! | 4 | calls [`Core::run_background_work`] after all urgent work, and while [`Core::may_continue_background_work`] |
+//! | 4 | calls [`Core::run_background_work`] after all urgent work, and again while that does a step and [`Core::may_continue_background_work`] |
 //! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
 //!
 //! Effects leave through a [`Host`], in the order of [`Core::run`]. It is a trait, and no returned struct, so that the

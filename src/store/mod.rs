@@ -405,7 +405,7 @@ impl Store {
         let waits = [self.has_backlog(), self.reads.has_long(), self.schedule.has_sweeps(), self.has_background_work()];
         self.budget.begin_turn(work_max, length, waits);
 
-        // Deferred upkeep claims no share, because it cannot run in a busy turn.
+        // Deferred upkeep does not count for the shares of this turn, because it cannot run in a busy turn.
         self.checkpoints.retry_upkeep();
     }
 

@@ -30,7 +30,6 @@ use std::collections::BTreeMap;
 
 use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
-use crate::counters::Counters;
 use crate::mutant::mutant;
 use crate::raft::{Envelope, PeerView};
 use crate::store::Store;
@@ -44,7 +43,6 @@ use crate::store::replica::{Replica, position_of};
 use crate::types::ids::{EntryId, FormatLevel, Index, Micros, ReplicaId, ShardId};
 use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
-use crate::types::namespace::PartScope;
 use crate::wal::{GroupState, Record, Wal};
 
 /// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during one.
@@ -186,9 +184,9 @@ impl Store {
             let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
             has_room && self.followers(replica).keeps_up(peer.replica)
         };
-        // The split divides table 0 at once, and would finish its merge in the same step.
-        let counters = replica.machine.counting().and_then(|shard| shard.counters_of(PartScope::DEFAULT));
-        let is_merging = counters.is_some_and(Counters::is_merging_trends);
+        // A division has to finish the merges of trends while requests wait. A table merges only once an hour, so the
+        // split can wait instead.
+        let is_merging = replica.machine.counting().is_some_and(|shard| shard.tables.is_merging_trends());
         // Requests wait until a child has its tables. Several divisions at once would lengthen that wait for each.
         let is_dividing = |other: &Replica| other.machine.counting().is_some_and(|shard| shard.tables.is_dividing());
         is_allowed

@@ -44,3 +44,38 @@ fn children_count_and_expire_in_tables_that_they_take_in_steps() {
     test();
     assert_caught("children-apply-before-they-have-their-tables", test);
 }
+
+#[test]
+fn a_split_waits_for_the_hourly_merge_of_a_namespace_while_the_shard_serves() {
+    let mut rig = Rig::new(1, 1);
+    let create = NamespacesRequest::Create(Namespace { name: "set".into(), ..Namespace::default() });
+    let Reply::Namespaces(all) = rig.ask(|encoder, out, id| encoder.namespaces(out, id, &create)) else {
+        panic!("it is created");
+    };
+    rig.scope = all.iter().max_by_key(|namespace| namespace.id).expect("it is listed").scope();
+    let splits = |rig: &mut Rig| {
+        rig.cluster.input(0, Input::Peer(location(0), PeerMessage::Control(ControlMessage::Split(SHARD))));
+        rig.pass(SECOND);
+        rig.cluster.group(0, SHARD).is_none()
+    };
+
+    for count in 1..=6 {
+        assert_eq!(rig.increment("key"), Ok(count));
+        rig.pass(600 * SECOND);
+    }
+
+    // A table's first increment after the full hour begins its merge. Table 0 finishes it, and the namespace does not.
+    let namespace = std::mem::take(&mut rig.scope);
+    assert_eq!(rig.increment("key"), Ok(1));
+    rig.pass(SECOND);
+    rig.scope = namespace;
+    rig.cluster.has_background_work = false;
+    assert_eq!(rig.increment("key"), Ok(7));
+    assert!(!splits(&mut rig));
+
+    rig.cluster.has_background_work = true;
+    assert_eq!(rig.increment("key"), Ok(8));
+    rig.pass(SECOND);
+    assert!(splits(&mut rig));
+    assert_eq!(rig.increment("key"), Ok(9));
+}

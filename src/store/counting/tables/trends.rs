@@ -25,6 +25,11 @@ impl Tables {
         Some(self.run_trend_step_of(key))
     }
 
+    /// Whether any table has an unfinished merge.
+    pub(crate) fn is_merging_trends(&self) -> bool {
+        self.merging_table().is_some()
+    }
+
     fn merging_table(&self) -> Option<TableKey> {
         let default = self.default.counters.is_merging_trends().then_some(DEFAULT_TABLE);
         default.or(self.marks.merging.first().copied())
