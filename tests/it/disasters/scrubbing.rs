@@ -1,6 +1,7 @@
 //! Scrubbing of a real server: it finds and repairs flipped bits, and raises no false alarm.
 
 use std::fs::{self, OpenOptions};
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +18,10 @@ use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, 
 
 /// A byte in the first record of a log segment, in the first envelope of a checkpoint, and in the text of a small file.
 const FLIPPED_BYTE: u64 = 80;
+/// More log than a test writes, so only a repair replaces a file. An ordinary checkpoint could recycle a damaged file
+/// before the scrubber reads it.
+const NO_CHECKPOINTS: &str = "--checkpoint-log=4GiB";
+const FREQUENT_CHECKPOINTS: &str = "--checkpoint-log=16MiB";
 
 /// A single server that can be restarted at its address.
 struct Subject {
@@ -27,9 +32,9 @@ struct Subject {
 }
 
 impl Subject {
-    fn start(stores: &'static str, scrub_every: &'static str) -> Subject {
+    fn start(stores: &'static str, scrub_every: &'static str, checkpoints: &'static str) -> Subject {
         let (folder, address) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
-        let settings = vec!["--stores", stores, "--shards=2", "--checkpoint-log=16MiB", "--scrub-every", scrub_every];
+        let settings = vec!["--stores", stores, "--shards=2", checkpoints, "--scrub-every", scrub_every];
         let server = Server::start_again(folder.path(), &address.address.to_string(), &settings);
         Subject { server, address, settings, folder }
     }
@@ -78,7 +83,11 @@ impl Subject {
 }
 
 fn flip(path: &Path) {
-    let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
+    let file = match OpenOptions::new().read(true).write(true).open(path) {
+        // SIGSTOP does not stop a rename that is in flight, so a freed segment may be gone.
+        Err(error) if error.kind() == ErrorKind::NotFound => return,
+        opened => opened.unwrap(),
+    };
     let mut byte = [0];
     file.read_exact_at(&mut byte, FLIPPED_BYTE).unwrap();
     file.write_all_at(&[byte[0] ^ 1], FLIPPED_BYTE).unwrap();
@@ -120,7 +129,7 @@ impl Load {
 }
 
 fn flipped_bits_are_repaired(scrub_every: &'static str, is_busy: bool) {
-    let mut subject = Subject::start("1", scrub_every);
+    let mut subject = Subject::start("1", scrub_every, NO_CHECKPOINTS);
     let load = Load::start(&subject.server, 16);
     let damage = |subject: &Subject| {
         // A young server has only a log. Its repair makes the checkpoints.
@@ -151,7 +160,7 @@ fn idle_and_busy_servers_repair_their_files_at_full_size() {
 
 #[test]
 fn a_damaged_node_file_is_written_again_and_reported() {
-    let subject = Subject::start("1", "100ms");
+    let subject = Subject::start("1", "100ms", NO_CHECKPOINTS);
     let path = subject.folder.path().join("node.toml");
     let intact = fs::read(&path).unwrap();
     // The warning ends after a pass without damage, so the damage has to go on.
@@ -168,7 +177,7 @@ fn a_damaged_node_file_is_written_again_and_reported() {
 
 /// Each life has this many passes over each of two stores, and this many checkpoints at least.
 fn no_damage_is_reported(lives: u64, passes: u64, checkpoints: u64) {
-    let mut subject = Subject::start("2", "100ms");
+    let mut subject = Subject::start("2", "100ms", FREQUENT_CHECKPOINTS);
     let load = Load::start(&subject.server, 1_000);
     for life in 1..=lives {
         for pass in 1..=passes {
