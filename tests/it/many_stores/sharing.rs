@@ -7,7 +7,7 @@ use dkc::runtime::config::commands::shards_for;
 use dkc::runtime::links::LinkShape;
 use dkc::types::error::ErrorCode;
 
-use crate::admin::metric;
+use crate::admin::{get, metric};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that};
@@ -92,11 +92,17 @@ fn top_tens_cost_the_shards_no_more_if_their_clients_are_spread_over_the_stores(
     let keys: Vec<(String, i64)> = (0..1_000).map(|key| (key.to_string(), 1)).collect();
     server.connect().increment(&keys).unwrap();
 
+    // The kernel's scheduler decides how many requests meet in a round, so a few pairs are too small a sample.
     let (mut together, mut spread) = (0.0, 0.0);
-    for _ in 0..3 {
+    for _ in 0..20 {
         together += rounds(server, 1);
         spread += rounds(server, 16);
     }
-    println!("rounds for 43,200 requests: {together} at one store, {spread} at 16");
+    println!("rounds: {together} at one store, {spread} at 16");
     assert!(together > 0.0 && spread <= 1.5 * together);
+
+    let (_, metrics) = get(server.admin.as_ref().unwrap(), "/metrics");
+    let runners: Vec<&str> =
+        metrics.lines().filter(|line| line.starts_with("dkc_top_rounds_total{") && !line.ends_with(" 0")).collect();
+    assert_eq!(runners.len(), 1, "one store runs all rounds of a kind: {runners:?}");
 }
