@@ -25,9 +25,14 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
 
 /// The sum of the samples of a metric.
 pub(crate) fn metric(address: &str, name: &str) -> f64 {
+    samples(address, name).iter().sum()
+}
+
+/// The values of a metric, one for each set of labels.
+pub(crate) fn samples(address: &str, name: &str) -> Vec<f64> {
     let (_, metrics) = get(address, "/metrics");
     let samples = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
-    samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
+    samples.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).collect()
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dkc::runtime::config::commands::shards_for;
 use dkc::runtime::links::LinkShape;
 use dkc::types::error::ErrorCode;
 
-use crate::admin::{get, metric};
+use crate::admin::{metric, samples};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that};
@@ -101,8 +101,7 @@ fn top_tens_cost_the_shards_no_more_if_their_clients_are_spread_over_the_stores(
     println!("rounds: {together} at one store, {spread} at 16");
     assert!(together > 0.0 && spread <= 1.5 * together);
 
-    let (_, metrics) = get(server.admin.as_ref().unwrap(), "/metrics");
-    let runners: Vec<&str> =
-        metrics.lines().filter(|line| line.starts_with("dkc_top_rounds_total{") && !line.ends_with(" 0")).collect();
-    assert_eq!(runners.len(), 1, "one store runs all rounds of a kind: {runners:?}");
+    let by_store = samples(server.admin.as_ref().unwrap(), "dkc_top_rounds_total");
+    let runners = by_store.iter().filter(|rounds| **rounds > 0.0).count();
+    assert_eq!(runners, 1, "one store runs all rounds of a kind: {by_store:?}");
 }
