@@ -85,7 +85,7 @@ impl Subject {
 fn flip(path: &Path) {
     let file = match OpenOptions::new().read(true).write(true).open(path) {
         // SIGSTOP does not stop a rename that is in flight, so a freed segment may be gone.
-        Err(error) if error.kind() == ErrorKind::NotFound => return,
+        Err(error) if error.kind() == ErrorKind::NotFound && path.extension() == Some("wal".as_ref()) => return,
         opened => opened.unwrap(),
     };
     let mut byte = [0];
