@@ -60,16 +60,27 @@ fn peer_address(wanted: &JoinSettings, listen: Option<&Listen>) -> Option<String
     wanted.peers.clone().or(listen).or_else(|| peers_above(&wanted.at))
 }
 
+/// Refuses an invitation that has expired by this machine's clock.
+///
+/// The cluster cannot check the expiry of an invitation that has the secret. For other invitations, this check gives
+/// the error before the directory is formatted, and also if no contact replies.
+fn check_expiry(file: &InvitationFile, path: &Path) -> Result<(), NodeError> {
+    if !file.is_expired() {
+        return Ok(());
+    }
+    Err(NodeError::Impossible(format!(
+        "the invitation {} has expired; make another one with `dkc-server invite`. If the invitation is new, check the \
+         clocks of this machine and of the inviting node",
+        path.display()
+    )))
+}
+
 fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node, ServeError> {
     let file = InvitationFile::read(&wanted.file).map_err(|error| match error {
         error @ NodeError::Io { .. } => ServeError::NoInvitation(config.data_dir.clone(), error),
         error => error.into(),
     })?;
-    if file.is_expired() {
-        let path = wanted.file.display();
-        let what = format!("the invitation {path} has expired; make another one with `dkc-server invite`");
-        return Err(NodeError::Impossible(what).into());
-    }
+    check_expiry(&file, &wanted.file)?;
     // A node with more stores than its peers would split the cluster's shards for ever, and lead most of them.
     let shape = config.shape.or_stores(config.new_shape().stores.min(file.stores()));
     let own = ClusterMember { node: NodeId(0), stores: shape.stores, clients: wanted.at.clone(), peers, met: None };
@@ -114,6 +125,7 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
         );
         return Err(NodeError::Impossible(what));
     }
+    check_expiry(&file, &wanted.file)?;
     // The first request may have been applied, so the node keeps its identity if it can prove it.
     let proof = record.pending.as_ref().map_or_else(random_proof, |pending| Ok(JoinProof(pending.proof)))?;
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
@@ -192,6 +204,7 @@ mod tests {
 
     use crate::cluster::codec::Encode;
     use crate::cluster::state::ClusterCommand;
+    use crate::node_file::checksum::{strip_checksum, with_checksum};
     use crate::runtime::config::Invocation;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::server::join::*;
@@ -333,6 +346,25 @@ mod tests {
             assert_ne!(first.join, second.join);
             assert_eq!(Node { join: first.join.clone(), ..second }, first);
         }
+    }
+
+    #[test]
+    fn an_expired_invitation_with_the_secret_is_refused_by_the_node_itself() {
+        let folder = tempfile::tempdir().expect("a temporary directory");
+        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
+        let level = FormatLevel::RETENTION;
+        let cluster = ClusterFile { level, ..ClusterFile::new(&addresses, 1, 4, 1).expect("possible") };
+        let open_with_expiry = |unix_seconds: i64| {
+            let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None, None);
+            let text = file.expect("random numbers").to_text();
+            let mut fields: toml::Table = strip_checksum(text.as_bytes()).expect("intact").parse().expect("TOML");
+            fields["expires_unix_seconds"] = unix_seconds.into();
+            std::fs::write(folder.path().join("db4.toml"), with_checksum(&fields.to_string())).expect("written");
+            open(folder.path(), "db4:7400").map_err(|error| error.to_string())
+        };
+        assert!(open_with_expiry(1).expect_err("the first invitation").contains("has expired"));
+        open_with_expiry(i64::MAX).expect("formatted");
+        assert!(open_with_expiry(1).expect_err("another invitation").contains("has expired"));
     }
 
     #[test]

@@ -60,7 +60,13 @@ fn expect_refusal(cluster: &mut Cluster, node: usize, data: &Path, reason: &str)
 /// Starts a node from an empty disk.
 pub(crate) fn start_empty(cluster: &mut Cluster, node: usize) {
     let disk = tempfile::tempdir().expect("a temporary directory");
-    let reason = if cluster.was_invited(node) { "the invitation was used already" } else { "has no node.toml" };
+    // An invitation is valid for a day. A node checks that by its own clock, before it asks the cluster.
+    let is_a_day_ahead = cluster.wrong_clocks.get(&node).is_some_and(|(_, seconds)| *seconds >= 86_400.0);
+    let reason = match (cluster.was_invited(node), is_a_day_ahead) {
+        (true, true) => "check the clocks of this machine",
+        (true, false) => "the invitation was used already",
+        (false, _) => "has no node.toml",
+    };
     expect_refusal(cluster, node, disk.path(), reason);
 }
 

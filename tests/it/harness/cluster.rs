@@ -345,9 +345,7 @@ impl Cluster {
         }
         let skew = self.faketime.map(|library| (library, 0.1 * (number as f64 - 1.0)));
         if let Some((library, seconds)) = self.wrong_clocks.get(&number).copied().or(skew) {
-            assert!(Path::new(library).is_file(), "there is no {library}");
-            command.env("LD_PRELOAD", library).env("FAKETIME", format!("{seconds:+.1}"));
-            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            super::server::shift_clock(&mut command, library, seconds);
         }
         let checkpoint_log = if self.checkpoints { "64MiB" } else { "64GiB" };
         let size = |flag, size| if self.default_sizes { Vec::new() } else { vec![flag, size] };

@@ -133,6 +133,13 @@ pub(crate) fn faketime() -> Result<&'static str, &'static str> {
     PATH.as_deref().ok_or("libfaketime is missing; install it, or set DKC_FAKETIME to the path of libfaketimeMT.so.1")
 }
 
+/// Makes the wall clock of a program wrong by `seconds`. `library` is the path of libfaketime.
+pub(crate) fn shift_clock(command: &mut Command, library: &str, seconds: f64) {
+    assert!(Path::new(library).is_file(), "there is no {library}");
+    command.env("LD_PRELOAD", library).env("FAKETIME", format!("{seconds:+.1}"));
+    command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+}
+
 /// Asks again and again until something is true.
 pub(crate) fn await_that(what: &str, mut is_true: impl FnMut() -> bool) {
     let since = Instant::now();

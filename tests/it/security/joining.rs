@@ -10,7 +10,7 @@ use dkc::sessions::secrets::Secrets;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::{SECURE, failure, files, killed_at_rename};
-use crate::harness::server::{Server, stdout};
+use crate::harness::server::{Server, faketime, shift_clock, stdout};
 
 /// The user `nobody`.
 const OWNER: u32 = 65_534;
@@ -67,6 +67,38 @@ fn an_invitation_gives_the_secret_to_one_node() {
         let is_text = path.to_string_lossy().contains(".toml");
         assert!(!is_text || !fs::read_to_string(&path).unwrap().contains(&secret), "{}", path.display());
     }
+}
+
+#[test]
+fn the_error_for_an_expired_invitation_names_the_clocks() {
+    let library = match faketime() {
+        Ok(library) => library,
+        Err(advice) => return dkc::skip::skip(advice),
+    };
+    let days_ahead = |days: i32, mut command: Command| {
+        shift_clock(&mut command, library, f64::from(days * 86_400));
+        command
+    };
+    let refusal = |mut command: Command| failure(&command.output().unwrap());
+    let mut cluster = Cluster::with_admin(1, SECURE);
+    let old = cluster.save("old.toml", &days_ahead(-2, cluster.subcommand(0, &["invite"])).output().unwrap());
+    let new = cluster.save("new.toml", &cluster.run(0, &["invite"]));
+
+    // The node cannot tell an old invitation from a clock that is ahead. It refuses both before it formats anything.
+    for (days, invitation) in [(0, &old), (2, &new)] {
+        let error = refusal(days_ahead(days, join(&mut cluster, 1, invitation, &[])));
+        assert!(error.contains("has expired") && error.contains("check the clocks of this machine"), "{error}");
+        assert!(!cluster.data_dir(1).join("node.toml").exists());
+    }
+
+    // If the node's clock is behind, the cluster refuses the old invitation.
+    let error = refusal(days_ahead(-2, join(&mut cluster, 1, &old, &[])));
+    assert!(error.contains("has expired") && error.contains("check the clock of the inviting node"), "{error}");
+    assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
+
+    // With the right clock, the new invitation is still valid.
+    let _joined = Server::await_ready(&mut join(&mut cluster, 1, &new, &[]));
+    assert_eq!(nodes(&cluster), 2);
 }
 
 #[test]

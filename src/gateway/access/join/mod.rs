@@ -35,7 +35,10 @@ pub(crate) enum JoinError {
         "no node of this cluster has made this invitation, or the secret was rotated since; make another one with `dkc-server invite`"
     )]
     Forged,
-    #[error("the invitation has expired; make another one with `dkc-server invite`")]
+    #[error(
+        "the invitation has expired; make another one with `dkc-server invite`. If the invitation is new, check the clock \
+         of the inviting node"
+    )]
     Expired,
     #[error("this node does not know the cluster's time yet, so it cannot check the invitation")]
     NoClock,
