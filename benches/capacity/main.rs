@@ -24,6 +24,7 @@ use dkc::types::limits::DEAD_AFTER_MICROS_MIN;
 use cluster::Cluster;
 use loads::{BATCH_KEYS, Clients, Load};
 
+const RUNS: [&str; 5] = ["grown", "founded", "cores", "parts", "resize"];
 /// Keys of each shard where their number does not matter. A TopK asks a shard for fewer.
 const FEW_KEYS: usize = 32;
 
@@ -102,6 +103,10 @@ fn report(cluster: &Cluster, event: &str) -> usize {
 fn main() {
     let mut words = std::env::args().skip(1).filter(|word| !word.starts_with('-'));
     let run = words.next();
+    // Cargo passes the filter of `cargo test FILTER` and `cargo bench FILTER` to this program, too.
+    if let Some(filter) = run.as_deref().filter(|run| !RUNS.contains(run)) {
+        return println!("no run is named {filter:?}; the runs are {}", RUNS.join(", "));
+    }
     let numbers: Vec<usize> = words.map(|word| word.parse().expect("sizes are numbers")).collect();
     match (run.as_deref(), &numbers[..]) {
         (Some("grown"), sizes) => grown(sizes),
@@ -109,7 +114,7 @@ fn main() {
         (Some("cores"), [stores, sizes @ ..]) => sizes.iter().for_each(|nodes| cores(*stores, *nodes)),
         (Some("parts"), sizes) => sizes.iter().copied().for_each(parts),
         (Some("resize"), [nodes, stores]) => resize(*nodes, *stores as u16),
-        (Some(_), _) => panic!("the runs are listed in benches/capacity/main.rs"),
+        (Some(_), _) => panic!("the arguments of each run are listed in benches/capacity/main.rs"),
         (None, _) => {
             grown(&[4]);
             parts(24);
