@@ -1,8 +1,9 @@
 //! Bulk loads queue before the log, not in it.
 //!
 //! A log is applied in order, and a linearizable read waits for all that is committed. So whatever a bulk load puts into the
-//! log delays light clients. Large parts therefore need room in a *window*: the bytes that a store has accepted and not
-//! applied yet. Small parts pass them. To everything else, a part that is held here is a message that arrives late.
+//! log delays light clients. Large parts therefore need room in a *window*: the bytes of large parts that a store has accepted
+//! and not applied yet. Small parts pass them, and take no room, so they cannot starve large parts. To everything else, a
+//! part that is held here is a message that arrives late.
 //!
 //! The window is as small as keeps the core busy. It grows when the store has nothing to apply although parts are held: then
 //! a disk or a link is the limit, and needs more in flight. Otherwise it shrinks.
@@ -101,8 +102,8 @@ impl CommitDelay {
     }
 }
 
-fn bytes_of(part: &PartRequest) -> usize {
-    if let PartBody::Increment { encoded, .. } = &part.body { encoded.len() } else { 0 }
+fn bytes_of(body: &PartBody) -> usize {
+    if let PartBody::Increment { encoded, .. } = body { encoded.len() } else { 0 }
 }
 
 fn window_bytes_min(budget: &WorkBudget) -> usize {
@@ -118,8 +119,8 @@ impl BulkWindow {
 
     /// Whether a part needs room in the window.
     #[inline]
-    pub(super) fn is_large(part: &PartRequest, budget: &WorkBudget) -> bool {
-        bytes_of(part) > budget.bytes_of_a_turn() / LARGE_PART_DIVISOR
+    pub(super) fn is_large(body: &PartBody, budget: &WorkBudget) -> bool {
+        bytes_of(body) > budget.bytes_of_a_turn() / LARGE_PART_DIVISOR
     }
 
     /// Returns a large part if it may go on now. Otherwise holds it.
@@ -133,7 +134,7 @@ impl BulkWindow {
             self.note_admitted(&part);
             return Some(part);
         }
-        self.held_bytes += bytes_of(&part);
+        self.held_bytes += bytes_of(&part.body);
         match self.held.iter_mut().find(|(shard, _)| *shard == part.shard) {
             Some((_, parts)) => parts.push_back(part),
             None => self.held.push_back((part.shard, VecDeque::from([part]))),
@@ -147,7 +148,7 @@ impl BulkWindow {
         // Nor does a part that will be redirected.
         let needs_room = |shard| {
             let replica = position_of(replicas, shard).map(|position| &replicas[position]);
-            replica.is_some_and(|replica| replica.group.is_leader() && replica.accepted_bytes() > 0)
+            replica.is_some_and(|replica| replica.group.is_leader() && replica.accepted_bytes().bulk > 0)
         };
         let has_room = self.held_bytes > HELD_BYTES_MAX || self.has_room(replicas, budget);
         let position = self.held.iter().position(|(shard, _)| has_room || !needs_room(*shard))?;
@@ -157,7 +158,7 @@ impl BulkWindow {
         if !parts.is_empty() {
             self.held.push_back((shard, parts));
         }
-        self.held_bytes -= bytes_of(&part);
+        self.held_bytes -= bytes_of(&part.body);
         self.note_admitted(&part);
         Some(part)
     }
@@ -192,14 +193,14 @@ impl BulkWindow {
     fn has_room(&mut self, replicas: &[Replica], budget: &WorkBudget) -> bool {
         let window_bytes = window_bytes_min(budget) + self.extra_bytes;
         if self.used_bytes >= window_bytes {
-            self.used_bytes = replicas.iter().map(Replica::accepted_bytes).sum();
+            self.used_bytes = replicas.iter().map(|replica| replica.accepted_bytes().bulk).sum();
         }
         self.used_bytes < window_bytes
     }
 
     fn note_admitted(&mut self, part: &PartRequest) {
-        self.used_bytes += bytes_of(part);
-        self.admitted_bytes += bytes_of(part);
+        self.used_bytes += bytes_of(&part.body);
+        self.admitted_bytes += bytes_of(&part.body);
         self.commit_delay.next_shard = Some(part.shard);
     }
 }

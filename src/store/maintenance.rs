@@ -195,7 +195,7 @@ impl Store {
             log_can_grow: self.wal.can_grow(),
             log_accepts: &|bytes| self.wal.accepts(bytes),
             record_bytes_max: self.wal.record_bytes_max(),
-            accepted_bytes: replica.accepted_bytes(),
+            accepted_bytes: replica.accepted_bytes().all,
         };
         let Some(shard) = replica.machine.counting_mut() else { return };
         if replica.id_sweeper.run_at.is_some_and(|at| at <= self.now) {

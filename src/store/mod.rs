@@ -649,7 +649,7 @@ impl Store {
 
     /// Takes a part from a gateway. A large part may first wait in the bulk window (`bulk.rs`).
     fn part(&mut self, request: PartRequest) {
-        if !BulkWindow::is_large(&request, &self.budget) {
+        if !BulkWindow::is_large(&request.body, &self.budget) {
             self.route_part(request);
         } else if let Some(request) = self.bulk.admit(request, &self.replicas, &self.budget) {
             self.route_part(request);

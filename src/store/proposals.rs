@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::raft::PeerView;
+use crate::store::bulk::BulkWindow;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
 use crate::store::part::{PartBody, PartResult, Ticket};
@@ -90,6 +91,7 @@ impl Store {
             PartBody::OpenSession { name, .. } => replica.has_room_to_open(name),
             _ => true,
         };
+        let is_bulk = BulkWindow::is_large(&body, &self.budget);
         let Ok(part) = WaitingPart::new(ticket, body, replica.machine.level()) else {
             return refused(ErrorCode::Unsupported);
         };
@@ -104,7 +106,7 @@ impl Store {
         if !replica.has_waiting() {
             self.proposing.push_back(replica.shard);
         }
-        replica.queue(part);
+        replica.queue(WaitingPart { is_bulk, ..part });
         Ok(())
     }
 

@@ -66,6 +66,27 @@ pub(super) struct WaitingPart {
     pub(super) body: PartBody,
     /// In the log's encoding. It is kept after the proposal, because a deposed leader may have to redirect it.
     pub(super) encoded: Vec<u8>,
+    /// Whether it counts against the bulk window (`store/bulk.rs`).
+    pub(super) is_bulk: bool,
+}
+
+/// The size of the parts that a replica has accepted, and not applied yet.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AcceptedBytes {
+    pub(super) all: usize,
+    pub(super) bulk: usize,
+}
+
+impl AcceptedBytes {
+    fn add(&mut self, part: &WaitingPart) {
+        self.all += part.encoded.len();
+        self.bulk += if part.is_bulk { part.encoded.len() } else { 0 };
+    }
+
+    fn remove(&mut self, part: &WaitingPart) {
+        self.all -= part.encoded.len();
+        self.bulk -= if part.is_bulk { part.encoded.len() } else { 0 };
+    }
 }
 
 impl WaitingPart {
@@ -107,7 +128,7 @@ impl WaitingPart {
             | PartBody::ChangeCluster(_)
             | PartBody::Status => return Err(body),
         };
-        Ok(WaitingPart { ticket, body, encoded })
+        Ok(WaitingPart { ticket, body, encoded, is_bulk: false })
     }
 
     /// The part as it was asked.
@@ -145,8 +166,8 @@ pub(super) struct Replica {
     last_hash: KeyHash,
     waiting: VecDeque<WaitingPart>,
     proposed: VecDeque<Proposal>,
-    /// Bytes of waiting and proposed parts.
-    uncommitted_bytes: usize,
+    /// Of waiting and proposed parts.
+    accepted: AcceptedBytes,
     /// Memory of this replica that is included in the store's total.
     pub(super) accounted: ReplicaMemory,
     /// What it has proposed and announced about sessions as a leader.
@@ -209,7 +230,7 @@ impl Replica {
             last_hash: last,
             waiting: VecDeque::new(),
             proposed: VecDeque::new(),
-            uncommitted_bytes: 0,
+            accepted: AcceptedBytes::default(),
             accounted: ReplicaMemory::default(),
             session_proposals: SessionProposals::default(),
             applied_history: AppliedHistory::default(),
@@ -377,18 +398,18 @@ impl Replica {
     }
 
     /// The size of the parts that it has accepted, and not applied yet.
-    pub(super) fn accepted_bytes(&self) -> usize {
-        self.uncommitted_bytes
+    pub(super) fn accepted_bytes(&self) -> AcceptedBytes {
+        self.accepted
     }
 
     /// Whether a part of this size may wait as well.
     pub(super) fn has_room_to_wait(&self, bytes: usize) -> bool {
-        self.uncommitted_bytes + bytes <= SHARD_UNCOMMITTED_BYTES_MAX
+        self.accepted.all + bytes <= SHARD_UNCOMMITTED_BYTES_MAX
     }
 
     /// Queues a part.
     pub(super) fn queue(&mut self, part: WaitingPart) {
-        self.uncommitted_bytes += part.encoded.len();
+        self.accepted.add(&part);
         self.waiting.push_back(part);
     }
 
@@ -410,14 +431,14 @@ impl Replica {
     /// Takes out the part that has waited longest, and refuses it.
     pub(super) fn refuse_waiting(&mut self, code: ErrorCode) -> Option<PartReply> {
         let part = self.waiting.pop_front()?;
-        self.uncommitted_bytes -= part.encoded.len();
+        self.accepted.remove(&part);
         Some(PartReply { ticket: part.ticket, shard: self.shard, body: PartResult::Refused { code } })
     }
 
     /// Redirects the part that has waited longest.
     pub(super) fn redirect_waiting(&mut self) -> Option<PartReply> {
         let part = self.waiting.pop_front()?;
-        self.uncommitted_bytes -= part.encoded.len();
+        self.accepted.remove(&part);
         Some(PartReply { ticket: part.ticket, shard: self.shard, body: self.redirect(part.into_body()) })
     }
 
@@ -429,7 +450,7 @@ impl Replica {
     ) {
         for part in std::mem::take(&mut self.waiting) {
             if is_chosen(self, &part) {
-                self.uncommitted_bytes -= part.encoded.len();
+                self.accepted.remove(&part);
                 replies.push(PartReply {
                     ticket: part.ticket,
                     shard: self.shard,
@@ -484,11 +505,11 @@ impl Replica {
         match self.propose_entry(now, payload, effects) {
             Ok(index) => {
                 let entry = EntryId { index, term: self.group.term() };
-                self.proposed.push_back(Proposal { entry, bytes, parts, give_up_at: None });
+                self.proposed.push_back(Proposal { entry, parts, give_up_at: None });
             }
             // The entry is in no log, and never will be.
             Err(refusal) => {
-                self.uncommitted_bytes -= bytes;
+                parts.iter().for_each(|part| self.accepted.remove(part));
                 match refusal {
                     Refusal::Overloaded => self.refuse(parts, ErrorCode::Overloaded, replies),
                     _ => self.redirect_parts(parts, replies),

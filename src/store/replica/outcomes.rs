@@ -18,7 +18,6 @@ use crate::types::ids::{EntryId, Micros};
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) entry: EntryId,
-    pub(super) bytes: usize,
     pub(super) parts: Vec<WaitingPart>,
     /// Set when its leader is deposed.
     pub(super) give_up_at: Option<Micros>,
@@ -67,7 +66,7 @@ impl Replica {
         for proposal in std::mem::take(&mut self.proposed) {
             let EntryId { index, term } = proposal.entry;
             if (index == entry.index && term != entry.term) || (index > entry.index && term < entry.term) {
-                self.uncommitted_bytes -= proposal.bytes;
+                proposal.parts.iter().for_each(|part| self.accepted.remove(part));
                 self.redirect_parts(proposal.parts, replies);
             } else {
                 self.proposed.push_back(proposal);
@@ -83,7 +82,7 @@ impl Replica {
 
     fn pop_proposal_if(&mut self, holds: impl Fn(&Proposal) -> bool) -> Option<Proposal> {
         let proposal = self.proposed.pop_front_if(|proposal| holds(proposal))?;
-        self.uncommitted_bytes -= proposal.bytes;
+        proposal.parts.iter().for_each(|part| self.accepted.remove(part));
         Some(proposal)
     }
 }

@@ -170,6 +170,29 @@ fn a_light_write_passes_a_bulk_load() {
 }
 
 #[test]
+fn large_writes_progress_beside_small_writes_that_never_pause() {
+    for replicas in [1, 3] {
+        let (mut cluster, leader) = start(replicas, |config| config);
+        let is_large =
+            |reply: &&PartReply| matches!(&reply.body, PartResult::Incremented { values, .. } if values.len() > 1);
+
+        // The small writes in flight are always larger than the window.
+        let mut sent = 0;
+        for round in 0..40 {
+            while sent < cluster.replies.len() + 400 {
+                cluster.ask_shard(leader, SHARD, part(0..1, 900));
+                sent += 1;
+            }
+            if round == 10 {
+                send_bulk(&mut cluster, leader, 5);
+            }
+            cluster.round();
+        }
+        assert_eq!(cluster.replies.iter().filter(is_large).count(), 5);
+    }
+}
+
+#[test]
 fn a_slow_disk_gets_a_large_window() {
     // 4 MB would take over 30 log writes with the smallest window.
     let (mut cluster, _) = start(1, |config| config);
