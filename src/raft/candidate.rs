@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 use super::leader::Leader;
 use super::quorum::{self, VoteCount};
-use super::{Effects, Group, Message, Notice, Role};
+use super::{Deferral, Effects, Group, Message, Notice, Role};
 use crate::mutant::mutant;
 use crate::types::ids::{EntryId, Index, Micros, ReplicaId, Round, Term};
 
@@ -137,6 +137,22 @@ impl Group {
         if campaign == self.term.next() {
             self.break_tie(from, last, effects);
         }
+        if !self.is_leader() && !self.is_up_to_date(last) {
+            self.note_lagging_candidate(now, from);
+        }
+    }
+
+    /// Another voter campaigns with a shorter log. If such voters and this replica are a quorum, it may be the only one that
+    /// can win. Then it campaigns when any other would. A leader that has stepped down keeps its pause.
+    fn note_lagging_candidate(&mut self, now: Micros, from: ReplicaId) {
+        let configuration = self.history.current();
+        self.lagging_candidates.retain(|other| *other != from && configuration.votes(*other));
+        self.lagging_candidates.push(from);
+
+        let is_needed = quorum::reached(configuration, |one| one == self.me || self.lagging_candidates.contains(&one));
+        if is_needed && std::mem::replace(&mut self.deferral, Deferral::Over) == Deferral::Running {
+            self.election_at = self.election_at.min(now);
+        }
     }
 
     /// Another replica asks for pre-votes for the next term. If this replica does too, the better log goes on, or else
@@ -256,7 +272,7 @@ impl Group {
     fn become_leader(&mut self, now: Micros, effects: &mut Effects) {
         self.leader = Some(self.me);
         self.pending.ask_again();
-        self.failed_elections = 0;
+        self.end_elections();
         self.role = Role::Leader(Box::new(Leader::new(self, now)));
         effects.notices.push(Notice::Leads);
         // A leader can commit inherited entries, and answer reads, only after an entry of its own term is committed.

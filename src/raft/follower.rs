@@ -20,8 +20,7 @@ impl Group {
         }
 
         // The leader is alive, so no election is needed.
-        self.failed_elections = 0;
-        self.has_deferred = false;
+        self.end_elections();
         if self.leader.is_none() || !matches!(self.role, Role::Follower) {
             self.become_follower(now, Some(from), effects);
         } else {

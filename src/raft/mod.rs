@@ -237,6 +237,17 @@ enum Role {
     Leader(Box<Leader>),
 }
 
+/// A replica that should lead last skips one election after each loss of a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deferral {
+    /// It will skip the next election.
+    Due,
+    /// Its election timeout has ended, and it waits for the others.
+    Running,
+    /// It campaigns like any other replica.
+    Over,
+}
+
 /// One replica of a Raft group.
 #[derive(Debug)]
 pub struct Group {
@@ -262,8 +273,9 @@ pub struct Group {
     election_at: Micros,
     /// Terms that this replica has begun since it last had a leader or was one: failed elections.
     failed_elections: u32,
-    /// If it should lead last: it has already skipped an election since it last had a leader.
-    has_deferred: bool,
+    deferral: Deferral,
+    /// The replicas that have campaigned with a shorter log since the group last had a leader.
+    lagging_candidates: Vec<ReplicaId>,
     log: Log,
     history: ConfigurationHistory,
     /// The log is known to match the log of this term's leader up to here.
@@ -315,7 +327,8 @@ impl Group {
             age: Age::default(),
             election_at: now,
             failed_elections: 0,
-            has_deferred: false,
+            deferral: Deferral::Due,
+            lagging_candidates: Vec::new(),
             log,
             history,
             verified: Index(0),
@@ -354,7 +367,7 @@ impl Group {
             Role::Leader(_) => self.tick_leader(now, conditions, effects),
             _ if now < self.election_at || !self.is_promotable() => {}
             _ if self.is_leader_idle && mutant!("idle-followers-never-campaign") => self.reset_election_timer(now),
-            _ if conditions.leads_last && !self.has_deferred => self.defer_to_others(now),
+            _ if conditions.leads_last && self.deferral == Deferral::Due => self.defer_to_others(now),
             _ if self.awaits_disk() => self.reset_election_timer(now),
             _ if conditions.campaigns_full && mutant!("lost-campaigns-keep-their-turn") => {
                 self.reset_election_timer(now);
@@ -552,6 +565,10 @@ impl Group {
     /// Restarts the election timeout, with a random length. It is longer after failed elections: with disks that are
     /// slower than elections, no replica would ever lead otherwise.
     fn reset_election_timer(&mut self, now: Micros) {
+        if self.deferral == Deferral::Running {
+            self.deferral = Deferral::Over;
+        }
+
         let doublings =
             if mutant!("elections-never-slow-down") { 0 } else { self.failed_elections.min(ELECTION_DOUBLINGS_MAX) };
         let election = self.timing.election_micros << doublings;
@@ -569,9 +586,16 @@ impl Group {
     /// Skips one election, so that a fitter replica can lead. It skips only one, because no other replica may be
     /// able to win.
     fn defer_to_others(&mut self, now: Micros) {
-        self.has_deferred = true;
+        self.deferral = Deferral::Running;
         let election = self.timing.election_micros;
         self.election_at = now.plus(ELECTIONS_DEFERRED * election + self.prng.below(election));
+    }
+
+    /// The group has a leader, so the next elections begin afresh.
+    fn end_elections(&mut self) {
+        self.failed_elections = 0;
+        self.deferral = Deferral::Due;
+        self.lagging_candidates.clear();
     }
 
     /// Whether there is a leader that others should not depose: this replica leads, or has had contact with the leader

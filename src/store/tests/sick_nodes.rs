@@ -4,13 +4,16 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::store::{SHARD, increments};
+use crate::cluster::health::{Mark, Sickness};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::StoreConfig;
+use crate::store::health::marks::Marks;
 use crate::store::input::Input;
 use crate::store::part::PartResult;
 use crate::store::peer::Lane;
 use crate::types::clock::WallClock;
 use crate::types::ids::{FormatLevel, Micros, ShardId};
+use crate::types::limits::RAFT_ELECTION_MICROS;
 use crate::types::warning::WarningKind;
 
 const SECOND: u64 = 1_000_000;
@@ -109,6 +112,46 @@ fn a_marked_node_leads_only_while_no_other_node_can() {
 
     cluster.run_until(|cluster| cluster.leader(SHARD) == Some(third));
     assert_eq!(count(&mut cluster), 2);
+}
+
+/// How long a failover takes that only one node can win, because the third node has missed an entry.
+fn failover_micros(is_marked: bool, is_killed: bool) -> u64 {
+    let (mut cluster, [leader, winner, third]) = start(FormatLevel::SICK_NODES);
+    cluster.lose(move |sent| sent.from == leader && sent.to == third && is_data(sent));
+    assert_eq!(count(&mut cluster), 1);
+    if is_marked {
+        let mark = Mark { node: location(winner).node, sickness: Sickness::Flapping, micros_left: 60 * SECOND };
+        cluster.hosts[winner].store.health.marks = Marks::new(cluster.now, vec![mark]);
+    }
+
+    if is_killed {
+        cluster.kill(location(leader).node);
+    } else {
+        cluster.down.insert(leader);
+    }
+    cluster.run_until(|cluster| cluster.leader(SHARD) == Some(winner))
+}
+
+#[test]
+fn a_mark_does_not_delay_a_failover_that_only_the_marked_node_can_win() {
+    for is_marked in [false, true] {
+        let [cut_off, killed] = [false, true].map(|is_killed| failover_micros(is_marked, is_killed));
+        assert!(cut_off <= 2 * RAFT_ELECTION_MICROS + 40_000 && killed <= 60_000, "{cut_off} and {killed} µs");
+    }
+}
+
+#[test]
+fn a_marked_node_leaves_a_failover_to_a_node_with_the_same_log() {
+    for marked in 0..2 {
+        let (mut cluster, [leader, followers @ ..]) = start(FormatLevel::SICK_NODES);
+        assert_eq!(count(&mut cluster), 1);
+        let sick = followers[marked];
+        let mark = Mark { node: location(sick).node, sickness: Sickness::Flapping, micros_left: 60 * SECOND };
+        cluster.hosts[sick].store.health.marks = Marks::new(cluster.now, vec![mark]);
+        cluster.kill(location(leader).node);
+        cluster.run_until(|cluster| cluster.leader(SHARD).is_some());
+        assert_eq!(cluster.leader(SHARD), Some(followers[1 - marked]));
+    }
 }
 
 #[test]
