@@ -1,10 +1,8 @@
 //! A store's copy of the marks of sick nodes. A new controller begins with the copy of its own store.
 
 use crate::cluster::health::{Mark, Sickness};
-use crate::cluster::state::ClusterState;
 use crate::types::cluster::since;
 use crate::types::ids::{Micros, NodeId};
-use crate::types::warning::{Warning, WarningKind};
 
 /// No mark lasts longer without a renewal.
 pub(crate) const MARK_MICROS_MAX: u64 = 120_000_000;
@@ -31,14 +29,5 @@ impl Marks {
 
     pub(crate) fn of(&self, now: Micros, node: NodeId) -> Option<Sickness> {
         self.at(now).find(|mark| mark.node == node).map(|mark| mark.sickness)
-    }
-
-    pub(crate) fn warnings(&self, now: Micros, state: &ClusterState) -> impl Iterator<Item = Warning> {
-        self.at(now).filter_map(|mark| {
-            let (number, _) = state.find(mark.node)?;
-            let (fault, remedy) = mark.sickness.describe();
-            let text = format!("node {number} {fault}, so other nodes lead its shards: {remedy}");
-            Some(Warning { kind: WarningKind::SickNode, text })
-        })
     }
 }

@@ -103,7 +103,7 @@ pub(crate) struct Controller {
     /// When the checks of requests to drain nodes began.
     drain_checks: BTreeMap<NodeNumber, Micros>,
     problems: Problems,
-    pub(super) diagnosis: Diagnosis,
+    pub(crate) diagnosis: Diagnosis,
 }
 
 /// What the controller has decided in one plan.

@@ -1,15 +1,18 @@
 //! Decides from the health reports of all stores which nodes are sick.
 //!
 //! A node is sick only in comparison with its peers: a fault that most nodes have marks none. At most a minority is marked.
+//! The warnings also name sick nodes without a mark, and say which marked nodes have recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::health::{HealthReport, Mark, Sickness};
+use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
 use crate::store::health::marks::MARK_MICROS_MAX;
 use crate::types::cluster::since;
 use crate::types::ids::{Micros, NodeId};
 use crate::types::location::StoreLocation;
+use crate::types::warning::{Warning, WarningKind};
 
 /// A report counts for this time: a little more than two polls.
 const REPORT_MICROS: u64 = 5_000_000;
@@ -23,6 +26,8 @@ const SLOW_WAIT_MICROS: u64 = 10_000_000;
 const SINGLE_LINK_WAIT_MICROS: u64 = 3_000_000;
 /// How long a mark outlasts the last report of a stalled link or of flapping.
 const LINK_MARK_MICROS: u64 = 30_000_000;
+/// A marked node counts as recovered if its mark was not renewed for this time.
+const RECOVERED_MICROS: u64 = 2 * REPORT_MICROS;
 
 /// The nodes that seem to have one sickness, and for how long each has to seem so before it is marked.
 type Suspects = BTreeMap<NodeId, u64>;
@@ -31,7 +36,34 @@ type Suspects = BTreeMap<NodeId, u64>;
 #[derive(Default)]
 pub(crate) struct Diagnosis {
     reports: BTreeMap<StoreLocation, (Micros, HealthReport)>,
-    suspected_since: BTreeMap<(Sickness, NodeId), Micros>,
+    suspicions: BTreeMap<(Sickness, NodeId), Suspicion>,
+}
+
+/// A node that seems to have a sickness. It counts as sick after `wait_micros`.
+#[derive(Clone, Copy)]
+struct Suspicion {
+    began: Micros,
+    wait_micros: u64,
+    /// Since when nothing keeps it from being marked.
+    markable_since: Option<Micros>,
+}
+
+/// What the status says about a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Marked,
+    /// It is still marked.
+    Recovered,
+    /// It is sick, and the mark of another node protects it.
+    Unmarked,
+}
+
+/// How long a mark lasts without a renewal.
+fn mark_micros(sickness: Sickness) -> u64 {
+    match sickness {
+        Sickness::StalledLinks | Sickness::Flapping => LINK_MARK_MICROS,
+        Sickness::Starved | Sickness::SlowDisk => MARK_MICROS_MAX,
+    }
 }
 
 impl Diagnosis {
@@ -47,22 +79,26 @@ impl Diagnosis {
 
         // Mark the nodes that have been suspects for long enough.
         let mut marks = Vec::new();
-        let earlier = std::mem::take(&mut self.suspected_since);
-        for (sickness, micros_left) in [
-            (Sickness::StalledLinks, LINK_MARK_MICROS),
-            (Sickness::Flapping, LINK_MARK_MICROS),
-            (Sickness::Starved, MARK_MICROS_MAX),
-            (Sickness::SlowDisk, MARK_MICROS_MAX),
-        ] {
+        let earlier = std::mem::take(&mut self.suspicions);
+        for sickness in [Sickness::StalledLinks, Sickness::Flapping, Sickness::Starved, Sickness::SlowDisk] {
             let suspects = self.suspects(sickness, nodes, &|node| is_marked(node, sickness));
+
+            // A marked node that is fast without its shards may have been slow from their load, as under a CPU quota. Their
+            // new leader is slow then, and the mark must not follow them.
+            let may_follow_load = matches!(sickness, Sickness::Starved | Sickness::SlowDisk)
+                && nodes.iter().any(|node| is_marked(*node, sickness) && !suspects.contains_key(node));
             if suspects.len() > marks_max || mutant!("sick-nodes-lead") {
                 continue;
             }
+
             for (node, wait_micros) in suspects {
-                let began = earlier.get(&(sickness, node)).copied().unwrap_or(now);
-                self.suspected_since.insert((sickness, node), began);
-                if since(now, began) >= wait_micros || is_marked(node, sickness) {
-                    marks.push(Mark { node, sickness, micros_left });
+                let earlier = earlier.get(&(sickness, node));
+                let began = earlier.map_or(now, |earlier| earlier.began);
+                let markable_since =
+                    (!may_follow_load).then(|| earlier.and_then(|earlier| earlier.markable_since).unwrap_or(now));
+                self.suspicions.insert((sickness, node), Suspicion { began, wait_micros, markable_since });
+                if markable_since.is_some_and(|at| since(now, at) >= wait_micros) || is_marked(node, sickness) {
+                    marks.push(Mark { node, sickness, micros_left: mark_micros(sickness) });
                 }
             }
         }
@@ -75,15 +111,55 @@ impl Diagnosis {
         marks
     }
 
+    /// A warning for each node that is marked or sick.
+    pub(crate) fn warnings(&self, now: Micros, marks: impl Iterator<Item = Mark>, state: &ClusterState) -> Vec<Warning> {
+        let warning = |(node, (sickness, condition)): (NodeId, (Sickness, Condition))| {
+            let (number, _) = state.find(node)?;
+            let (fault, remedy) = sickness.describe();
+            let text = match condition {
+                Condition::Marked => format!("node {number} {fault}, so other nodes lead its shards: {remedy}"),
+                Condition::Recovered => {
+                    format!("node {number} was sick, and shows no fault now; its mark ends within two minutes")
+                }
+                Condition::Unmarked => {
+                    format!("node {number} {fault}, and keeps its shards while another node counts as sick: {remedy}")
+                }
+            };
+            Some(Warning { kind: WarningKind::SickNode, text })
+        };
+        self.conditions(now, marks).into_iter().filter_map(warning).collect()
+    }
+
+    fn conditions(&self, now: Micros, marks: impl Iterator<Item = Mark>) -> BTreeMap<NodeId, (Sickness, Condition)> {
+        let mut conditions = BTreeMap::new();
+        for Mark { node, sickness, micros_left } in marks {
+            // A disk without writes may still be slow.
+            let mut reports = self.reports.iter().filter(|(from, _)| from.node == node);
+            let is_measured = sickness != Sickness::SlowDisk || reports.any(|(_, (_, it))| it.sync_micros.is_some());
+            let has_recovered = is_measured && micros_left + RECOVERED_MICROS < mark_micros(sickness);
+            conditions.insert(node, (sickness, if has_recovered { Condition::Recovered } else { Condition::Marked }));
+        }
+
+        // Without any mark, a suspect is about to get one.
+        if !conditions.is_empty() {
+            for (&(sickness, node), suspicion) in &self.suspicions {
+                if since(now, suspicion.began) >= suspicion.wait_micros {
+                    conditions.entry(node).or_insert((sickness, Condition::Unmarked));
+                }
+            }
+        }
+        conditions
+    }
+
     fn suspects(&self, sickness: Sickness, nodes: &BTreeSet<NodeId>, is_marked: &dyn Fn(NodeId) -> bool) -> Suspects {
         let reports = self.reports.iter().map(|(from, (_, report))| (from.node, report));
         let links = |peers: fn(&HealthReport) -> &[NodeId]| {
             let links = reports.clone().flat_map(|(from, report)| peers(report).iter().map(move |to| (from, *to)));
             links.filter(|(_, to)| nodes.contains(to)).collect::<BTreeSet<_>>()
         };
-        let mut slow = match sickness {
-            Sickness::StalledLinks => return common_ends(links(|report| &report.stalled), is_marked),
-            Sickness::Flapping => return links(|report| &report.flapping).into_iter().map(|(_, to)| (to, 0)).collect(),
+        match sickness {
+            Sickness::StalledLinks => common_ends(links(|report| &report.stalled), is_marked),
+            Sickness::Flapping => links(|report| &report.flapping).into_iter().map(|(_, to)| (to, 0)).collect(),
             Sickness::Starved => {
                 let reported = reports.map(|(node, report)| (node, report.paused_percent));
                 outliers(reported.chain(nodes.iter().map(|node| (*node, 0))), PAUSED_PERCENT_MIN)
@@ -91,14 +167,7 @@ impl Diagnosis {
             Sickness::SlowDisk => {
                 outliers(reports.filter_map(|(node, report)| Some((node, report.sync_micros?))), SYNC_MICROS_MIN)
             }
-        };
-
-        // A marked node that is fast without its shards may have been slow from their load, as under a CPU quota. Their new
-        // leader is slow then, and the mark must not follow them.
-        if nodes.iter().any(|node| is_marked(*node) && !slow.contains_key(node)) {
-            slow.retain(|node, _| is_marked(*node));
         }
-        slow
     }
 }
 
@@ -208,6 +277,20 @@ mod tests {
         assert_eq!(subject.run(120, &[0, 50, 0, 0, 0].map(paused)), [(1, Sickness::Starved)]);
         assert_eq!(subject.run(8, &[0, 50, 0, 0, 0].map(paused)), [], "the shard has time to return");
         assert_eq!(subject.run(8, &[0, 50, 0, 0, 0].map(paused)), [(2, Sickness::Starved)], "it was not the shard");
+    }
+
+    #[test]
+    fn a_newly_sick_node_is_named_while_a_recovered_node_has_the_mark() {
+        let mut subject = Subject::default();
+        let mut conditions = |seconds, percents: [u64; 3]| {
+            subject.run(seconds, &percents.map(paused));
+            let conditions = subject.diagnosis.conditions(subject.now, subject.marks.at(subject.now));
+            conditions.into_iter().map(|(node, (_, condition))| (node.0, condition)).collect::<Vec<_>>()
+        };
+        assert_eq!(conditions(20, [0, 0, 75]), [(3, Condition::Marked)]);
+        assert_eq!(conditions(5, [0, 75, 0]), [(3, Condition::Marked)], "a short pause is no sickness");
+        assert_eq!(conditions(10, [0, 75, 0]), [(2, Condition::Unmarked), (3, Condition::Recovered)]);
+        assert_eq!(conditions(120, [0, 75, 0]), [(2, Condition::Marked)]);
     }
 
     #[test]
