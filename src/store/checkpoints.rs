@@ -8,7 +8,8 @@ use crate::mutant::mutant;
 use crate::raft::snapshot_transfer::CheckpointId;
 use crate::store::budget::{Job, WorkBudget};
 use crate::store::checkpoint::loader::LoadOptions;
-use crate::store::checkpoint::scheduler::CheckpointCandidate;
+use crate::store::checkpoint::purge::PurgeTimer;
+use crate::store::checkpoint::scheduler::{CHECKPOINT_RESERVE_BYTES_MIN, CheckpointCandidate};
 use crate::store::checkpoint::{CheckpointScheduler, ChunkResult, FileDone, Transfers};
 use crate::store::counting::memory_use::MemoryUse;
 use crate::store::counting::scans::Scans;
@@ -18,12 +19,13 @@ use crate::store::recovery::wanted;
 use crate::store::replica::{Replica, position_of};
 use crate::store::{OpenError, Store};
 use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ShardId};
-use crate::wal::{CheckpointPair, Record, Wal};
+use crate::wal::{CheckpointPair, CheckpointRef, Record, Wal};
 
 /// The store's own checkpoints, and snapshot transfers.
 pub(super) struct Checkpoints {
     pub(super) scheduler: CheckpointScheduler,
     pub(super) transfers: Transfers,
+    purge: PurgeTimer,
     /// How much the log has to have laid out on disk before a checkpoint may be due again.
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
@@ -36,10 +38,11 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub(super) fn new(scheduler: CheckpointScheduler, transfers: Transfers) -> Checkpoints {
+    pub(super) fn new(scheduler: CheckpointScheduler, transfers: Transfers, purge: PurgeTimer) -> Checkpoints {
         Checkpoints {
             scheduler,
             transfers,
+            purge,
             next_checkpoint_at_bytes: 0,
             reserve_for_bytes: 0,
             unfinished_tables: BTreeSet::new(),
@@ -75,14 +78,42 @@ impl Checkpoints {
 
     /// When there is work again. A store that drains makes no checkpoints of its own.
     pub(super) fn deadline(&self, now: Micros, draining: bool) -> Option<Micros> {
-        let own = self.scheduler.deadline(now).filter(|_| !draining);
-        own.into_iter().chain(self.transfers.deadline()).min()
+        let own = self.scheduler.deadline(now).into_iter().chain(self.purge.deadline().filter(|at| now < *at));
+        own.filter(|_| !draining).chain(self.transfers.deadline()).min()
+    }
+
+    /// Begins a purge of deleted keys, if one is due. `plain_bytes` is the size of all states.
+    fn purge_if_due(&mut self, now: Micros, plain_bytes: u64, replicas: &mut [Replica]) {
+        if !self.purge.observe(now, plain_bytes) {
+            return;
+        }
+        for replica in replicas {
+            // Every shard takes part, because its entries keep the log of all shards on disk.
+            self.scheduler.request_purge(replica.shard, replica.group.applied());
+
+            // A new replica would get the deleted keys from the entries in memory.
+            if replica.machine.counting().is_some() {
+                replica.group.forget(replica.machine.plain_bytes() as usize);
+            }
+        }
+    }
+
+    /// The checkpoint to send to a follower whose log may continue at `from` or later. `None` if a new one is needed, or
+    /// would be much smaller.
+    pub(super) fn snapshot_of(&self, replica: &Replica, from: Index) -> Option<CheckpointRef> {
+        let newest = self.scheduler.kept(replica.shard).newest.filter(|newest| newest.from.index >= from)?;
+        let has_deleted_keys = replica.machine.counting().is_some()
+            && newest.from.index < replica.group.applied()
+            && self.purge.has_shrunk(newest.bytes, replica.machine.plain_bytes() + CHECKPOINT_RESERVE_BYTES_MIN);
+
+        // A large snapshot is better than none.
+        (!has_deleted_keys || self.scheduler.is_failing(replica.shard)).then_some(newest)
     }
 
     /// Begins a checkpoint of the shard that needs one most, if one is due.
     fn begin(&mut self, wal: &Wal, now: Micros, replicas: &[Replica]) {
         let is_time = wal.total_disk_bytes() >= self.next_checkpoint_at_bytes || wal.is_disk_full();
-        if !(is_time || self.scheduler.has_children()) || !self.scheduler.can_begin() {
+        if !(is_time || self.scheduler.has_requests()) || !self.scheduler.can_begin() {
             return;
         }
         let ready = |replica: &&Replica| {
@@ -217,7 +248,9 @@ impl Store {
     pub(super) fn plan_checkpoints(&mut self) {
         let checkpoints = &mut self.checkpoints;
         checkpoints.transfers.give_up_idle(self.now);
-        checkpoints.request_reserve(self.memory.replica_bytes() + self.memory.saved_bytes(), &self.replicas);
+        let plain_bytes = self.memory.replica_bytes() + self.memory.saved_bytes();
+        checkpoints.request_reserve(plain_bytes, &self.replicas);
+        checkpoints.purge_if_due(self.now, plain_bytes, &mut self.replicas);
         checkpoints.begin(&self.wal, self.now, &self.replicas);
         checkpoints.scheduler.refill(self.now, self.wal.total_disk_bytes(), self.wal.is_disk_full());
     }

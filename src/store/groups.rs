@@ -400,7 +400,7 @@ impl Store {
             CheckpointWork::Wanted { .. } if !may_send => {}
             CheckpointWork::Wanted { from } => {
                 self.set_cache(position);
-                let newest = self.checkpoints.scheduler.kept(shard).newest.filter(|newest| newest.from.index >= from);
+                let newest = self.checkpoints.snapshot_of(&self.replicas[position], from);
                 let Some(newest) = newest else { return self.checkpoints.request_now(shard) };
                 let group = &mut self.replicas[position].group;
                 group.offer(newest.number, newest.from, newest.to, newest.bytes, &mut self.effects);

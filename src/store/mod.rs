@@ -98,6 +98,7 @@ use crate::mutant::mutant;
 use crate::raft::Effects;
 #[cfg(any(test, feature = "sim"))]
 use crate::raft::Entry;
+use crate::store::checkpoint::purge::PurgeTimer;
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
@@ -170,6 +171,9 @@ pub struct StoreConfig {
     pub checkpoints: CheckpointConfig,
     /// The rate of snapshot transfers in bytes per second, if it is not that of checkpoints.
     pub transfer_rate: Option<u64>,
+    /// How long a state that has shrunk keeps its size before new checkpoints follow:
+    /// [`PURGE_WAIT_MICROS`](crate::types::limits::PURGE_WAIT_MICROS) except in simulations.
+    pub purge_wait_micros: u64,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
     /// The election timeout. `None` if it follows the measured round trips.
@@ -322,7 +326,7 @@ impl Store {
     ) -> Result<(Store, RecoveryReport), OpenError> {
         // Recovery reads checkpoints and log, and gives the replicas as they were.
         let identity = config.identity();
-        let Recovery { mut replicas, opened, kept, retained, leftovers, next_number } =
+        let Recovery { mut replicas, opened, kept, retained, leftovers, next_number, peak_bytes } =
             recovery::recover(&config, &pool, dir, opened_before, now, progress)?;
         let mut wal = Wal::new(identity, config.wal, &opened.log);
         let mut scheduler = CheckpointScheduler::new(identity, config.checkpoints, next_number, leftovers, now);
@@ -349,6 +353,7 @@ impl Store {
             checkpoints: Checkpoints::new(
                 scheduler,
                 Transfers::new(identity, config.transfer_rate.unwrap_or(config.checkpoints.bytes_per_second), now),
+                PurgeTimer::new(config.checkpoints, config.purge_wait_micros, peak_bytes),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             latencies: Latencies::new(config.election_micros),

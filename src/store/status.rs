@@ -39,7 +39,11 @@ impl Store {
             && let Some(meta) = self.replicas[0].machine.meta()
         {
             warnings.extend(self.controller.warnings(self.now).cloned());
-            warnings.extend(self.controller.diagnosis.warnings(self.now, self.health.marks.at(self.now), &meta.cluster));
+            warnings.extend(self.controller.diagnosis.warnings(
+                self.now,
+                self.health.marks.at(self.now),
+                &meta.cluster,
+            ));
             warnings.extend(meta.restore_warning());
             warnings.extend(names_warning(meta.registry.names()));
             warnings.extend(nodes_warning(meta.cluster.nodes().len()));

@@ -467,6 +467,9 @@ pub const NODE_CHECKPOINT_RATE_DEFAULT: u64 = 512 << 20;
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;
 /// Write amplification: for each byte of the log, checkpoints write at most this many bytes, even if shards are large.
 pub const CHECKPOINTS_PER_LOG: u64 = 2;
+/// After most keys of a store were deleted, new checkpoints remove them from the disk once the state has kept its size for
+/// this time.
+pub const PURGE_WAIT_MICROS: u64 = 60_000_000;
 /// First pause before a failed checkpoint is tried again. It doubles with each failure.
 pub const CHECKPOINT_RETRY_MICROS_MIN: u64 = 1_000_000;
 /// Longest pause before a failed checkpoint is tried again.

@@ -109,6 +109,7 @@ pub(super) fn store_config(
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),
         transfer_rate: None,
+        purge_wait_micros: 200_000,
         scrub_every_micros: 0,
         election_micros: None,
         page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },

@@ -6,6 +6,7 @@
 //! | `scheduler` | schedules checkpoints, and knows which of them are valid |
 //! | `builder` | writes one checkpoint, piece by piece |
 //! | `rate_limit` | rate limit |
+//! | `purge` | when deleted keys are worth new checkpoints |
 //! | `crate::archive` | the content: rkyv archives |
 //! | `envelope` | the file format around it: checksums, compression, size limits |
 //! | `crate::wal::CheckpointRef` | how the log refers to a checkpoint |
@@ -115,6 +116,7 @@ pub mod envelope;
 pub mod files;
 pub mod inspection;
 pub mod loader;
+pub(super) mod purge;
 pub mod rate_limit;
 pub mod scheduler;
 pub mod scrub;

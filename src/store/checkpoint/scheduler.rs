@@ -36,7 +36,7 @@ const CHECKPOINT_SLACK_DIVISOR: u64 = 8;
 /// Checkpoints of ordinary keys are about this many times smaller than the same counters in memory.
 const CHECKPOINT_COMPRESSION: u64 = 2;
 /// The disk space that is kept free for a checkpoint is the memory of the largest shard, a quarter more, and this.
-const CHECKPOINT_RESERVE_BYTES_MIN: u64 = 64 << 10;
+pub(crate) const CHECKPOINT_RESERVE_BYTES_MIN: u64 = 64 << 10;
 /// The reserve is made smaller if it is more than this many times as large as needed.
 const CHECKPOINT_RESERVE_EXCESS_MAX: u64 = 2;
 /// A shard that a restart could recover from a single file only gets its next checkpoint after this fraction of the
@@ -98,6 +98,8 @@ pub struct CheckpointScheduler {
     children: BTreeSet<ShardId>,
     /// For a repair, these shards get checkpoints until both contain this entry.
     repairs: BTreeMap<ShardId, Index>,
+    /// The same for a purge of deleted keys. Nobody waits for it, so it has the usual rate.
+    purges: BTreeMap<ShardId, Index>,
     /// Files of an earlier process that a late log record might still name.
     leftovers: Vec<CheckpointFile>,
     reserve: Reserve,
@@ -239,6 +241,7 @@ impl CheckpointScheduler {
             last_was_urgent: false,
             children: BTreeSet::new(),
             repairs: BTreeMap::new(),
+            purges: BTreeMap::new(),
             leftovers,
             reserve: Reserve::default(),
             rate_limit: RateLimit::new(config.bytes_per_second, now),
@@ -326,7 +329,8 @@ impl CheckpointScheduler {
             let between = self.log_growth_between(all) / if is_single { CHECKPOINT_SINGLE_DIVISOR } else { 1 };
             let due_at = own.newest_at.saturating_add(between);
             let repairs = self.repairs.get(&shard).is_some_and(|last| own.kept.released() < *last && *last <= applied);
-            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !repairs && !is_child {
+            let is_requested = repairs || is_child || self.purges.contains_key(&shard);
+            if due_at > total_disk_bytes && own.unreadable.is_empty() && !disk_is_full && !is_requested {
                 look_again_at = look_again_at.min(due_at);
             } else if own.kept.released() < applied {
                 longest = Some(longest.map_or(rank, |before| before.min(rank)));
@@ -420,6 +424,11 @@ impl CheckpointScheduler {
             || self.awaiting_fsync.iter().any(|(_, then)| matches!(then, Cleanup::Remove(one, _) if *one == file))
     }
 
+    /// Whether the last checkpoint of a shard has failed.
+    pub(crate) fn is_failing(&self, shard: ShardId) -> bool {
+        self.failing.contains_key(&shard)
+    }
+
     /// The shards that a start could not recover, and whose last checkpoint has failed for another reason than space. Empty while
     /// a new checkpoint waits for the log.
     pub(crate) fn unrecoverable(&self) -> impl Iterator<Item = ShardId> {
@@ -434,6 +443,19 @@ impl CheckpointScheduler {
     /// From now on, each of these shards is due until both of its checkpoints contain this entry.
     pub fn set_repairs(&mut self, repairs: BTreeMap<ShardId, Index>) {
         self.repairs = repairs;
+    }
+
+    /// The shard is due until both of its checkpoints contain this applied entry.
+    pub fn request_purge(&mut self, shard: ShardId, applied: Index) {
+        if self.kept(shard).released() < applied {
+            self.purges.insert(shard, applied);
+        }
+    }
+
+    /// Whether shards are due however little the log grows: for a purge, or as the children of a split.
+    #[must_use]
+    pub fn has_requests(&self) -> bool {
+        self.has_children() || !self.purges.is_empty()
     }
 
     /// A follower of this shard needs a checkpoint: begin one as soon as possible.
@@ -482,6 +504,7 @@ impl CheckpointScheduler {
     fn drop_requests(&mut self, shard: ShardId) {
         self.urgent.remove(&shard);
         self.children.remove(&shard);
+        self.purges.remove(&shard);
         self.failing.remove(&shard);
     }
 
@@ -761,6 +784,9 @@ impl CheckpointScheduler {
         own.is_log_cut |= own.kept.released() > Index(0);
         if own.kept.older.is_some() {
             self.children.remove(&shard);
+        }
+        if self.purges.get(&shard).is_some_and(|last| *last <= own.kept.released()) {
+            self.purges.remove(&shard);
         }
         self.completed += 1;
         self.failing.remove(&shard);

@@ -69,6 +69,8 @@ pub(super) struct Recovery {
     pub(super) leftovers: Vec<CheckpointFile>,
     /// The lowest number that no checkpoint has had.
     pub(super) next_number: CheckpointNumber,
+    /// The largest state that the files hold, in bytes without compression.
+    pub(super) peak_bytes: u64,
 }
 
 /// Recovers all replicas.
@@ -93,7 +95,11 @@ pub(super) fn recover(
     let leftovers = unnamed(files, &log);
     let state = |shard: &ShardId| log.groups.get(shard).copied().unwrap_or_default();
     let mut replicas = Vec::new();
+    let mut peak_bytes = 0;
     for (shard, replica) in recovering {
+        // The older checkpoint was not loaded. It may be much larger if the last process has not finished a purge.
+        let files = state(&shard).kept.iter().map(|one| one.bytes).max().filter(|_| shard != ShardId::META);
+        peak_bytes += replica.peak_bytes.max(files.unwrap_or(0));
         if replica.machine.contradicts(&config.founding_map) {
             return Err(OpenError::FoundingMapMismatch);
         }
@@ -109,7 +115,15 @@ pub(super) fn recover(
     };
     let kept = own.keys().map(checkpoints).collect();
     let retained = own.iter().filter(|(_, own)| own.is_split).map(|(shard, own)| (*shard, own.replica)).collect();
-    Ok(Recovery { replicas, opened: RecoveryReport { log, shards }, kept, retained, leftovers, next_number })
+    Ok(Recovery {
+        replicas,
+        opened: RecoveryReport { log, shards },
+        kept,
+        retained,
+        leftovers,
+        next_number,
+        peak_bytes,
+    })
 }
 
 /// Loads the checkpoints of all replicas, and of the parents of those children that have none.
@@ -268,6 +282,8 @@ struct Recovering {
     /// The term of the log's own entry at the index where the checkpoint begins, if there is one.
     term_at_from: Option<Term>,
     pages: u64,
+    /// The largest size of its state before any replayed entry.
+    peak_bytes: u64,
     /// The checkpoint came from another replica.
     installed: bool,
     restored: RecoveredShard,
@@ -340,6 +356,7 @@ impl Recovering {
             applied: from,
             term_at_from: None,
             pages,
+            peak_bytes: 0,
             installed: false,
             restored,
         }
@@ -380,6 +397,7 @@ impl Recovering {
         while let Some(entry) = self.next_committed() {
             self.check_terms(&entry)?;
             self.note_replay();
+            self.peak_bytes = self.peak_bytes.max(self.machine.plain_bytes());
             let outcome = self.machine.apply(routing_seed, &entry, applied);
             outcome.map_err(|error| format!("entry {} cannot be applied: {error}", entry.index))?;
             // Nobody waits yet, and later entries need the memory.

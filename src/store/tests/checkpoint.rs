@@ -1,6 +1,8 @@
 //! Tests of checkpoints: histories for the rules C1 to C6, restarts from valid and damaged checkpoints, full and
 //! failing disks.
 
+mod purge;
+
 use std::rc::Rc;
 
 use super::store::{Subject, config, increments, refusals, stamp};

@@ -112,14 +112,19 @@ impl Diagnosis {
     }
 
     /// A warning for each node that is marked or sick.
-    pub(crate) fn warnings(&self, now: Micros, marks: impl Iterator<Item = Mark>, state: &ClusterState) -> Vec<Warning> {
+    pub(crate) fn warnings(
+        &self,
+        now: Micros,
+        marks: impl Iterator<Item = Mark>,
+        state: &ClusterState,
+    ) -> Vec<Warning> {
         let warning = |(node, (sickness, condition)): (NodeId, (Sickness, Condition))| {
             let (number, _) = state.find(node)?;
             let (fault, remedy) = sickness.describe();
             let text = match condition {
                 Condition::Marked => format!("node {number} {fault}, so other nodes lead its shards: {remedy}"),
                 Condition::Recovered => {
-                    format!("node {number} was sick, and shows no fault now; its mark ends within two minutes")
+                    format!("node {number} was sick and seems to have recovered; it leads again soon")
                 }
                 Condition::Unmarked => {
                     format!("node {number} {fault}, and keeps its shards while another node counts as sick: {remedy}")
