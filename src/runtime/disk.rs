@@ -8,6 +8,9 @@
 //! linked pair, *write, then sync the data*. Small appends may sync by themselves instead (`RWF_DSYNC`), while that proves
 //! faster (`sync_method`).
 //!
+//! Once the disk is open, the store's thread makes no system call on a file, not even `close` (`open_file`). So a stalled
+//! disk delays writes, but no read and no heartbeat.
+//!
 //! # How a driver uses it
 //!
 //! [`Disk::submit`] starts an operation, and [`Disk::reap`] collects what has ended. A new completion wakes the driver's
@@ -39,6 +42,7 @@ mod fill_pace;
 mod freeing;
 mod log_ops;
 mod merge_memory;
+mod open_file;
 pub(crate) mod read_only;
 pub(crate) mod recovery_progress;
 mod ring;
@@ -53,9 +57,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::File;
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, FromRawFd, OwnedFd};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -64,9 +67,10 @@ use rustix::fs::OFlags;
 use self::back_end::BackEnd;
 use self::fill_pace::FillPace;
 use self::freeing::{FreeStep, Freeing};
-use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer, opened};
+use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer};
+use self::open_file::OpenFile;
 use self::sync_method::{SyncMethod, SyncMethodChooser};
-use self::syscall::{Completion, Submission, Syscall};
+use self::syscall::{Completion, FileStatus, Submission, Syscall};
 use crate::runtime::os::file_system::FileSystem;
 use crate::runtime::reactor::epoll::Epoll;
 use crate::runtime::reactor::metrics::DurationHistogram;
@@ -85,6 +89,8 @@ const APPEND_SYNCED_BYTES_MAX: usize = 64 << 10;
 /// When a disk is closed, how long to wait until the kernel no longer uses its buffers. Buffers that are still in use
 /// then are leaked.
 const DISK_CLOSE_MICROS_MAX: u64 = 2_000_000;
+/// How often a disk that is being closed looks for completions of the file thread, which do not end [`Disk::wait`].
+const DISK_CLOSE_POLL: Duration = Duration::from_millis(1);
 
 /// The slot that frees the disk space of removed files. It comes after those of the store's operations.
 const FREEING_SLOT: usize = DISK_OPERATIONS_MAX;
@@ -101,7 +107,7 @@ pub struct Disk {
     checkpoints: Option<checkpoint_ops::CheckpointDirHandle>,
     /// Segments that this `Disk` made and that may still be written, by epoch: the current one and the
     /// prepared one.
-    files: BTreeMap<SegmentEpoch, Rc<File>>,
+    files: BTreeMap<SegmentEpoch, Rc<OpenFile>>,
     /// The operations under way.
     slots: [Option<Slot>; FREEING_SLOT + 1],
     /// Removed files that still have disk space.
@@ -131,7 +137,7 @@ struct Slot {
     id: Option<OperationId>,
     work: Operation,
     /// The file that the operation removes. While it is open, it keeps its disk space.
-    removed: Option<File>,
+    removed: Option<OpenFile>,
 }
 
 /// The id of an operation, as the store knows it.
@@ -147,7 +153,7 @@ enum Operation {
     File(checkpoint_ops::CheckpointStep),
     /// Open the file that an operation is about to remove or replace.
     BeforeRemoval {
-        directory: Rc<File>,
+        directory: Rc<OpenFile>,
         name: CString,
         then: Box<Operation>,
     },
@@ -161,7 +167,7 @@ impl Disk {
     /// If the process cannot open another file.
     pub fn open(directory: &LogDirectory, back_end: BackEnd) -> io::Result<Disk> {
         let site = LogDirHandle {
-            directory: Rc::new(directory.handle().try_clone()?),
+            directory: Rc::new(back_end.adopt(directory.handle().try_clone()?, FileStatus::default())),
             direct_flag: directory.direct_flag(),
             zeros: Rc::new(AlignedBuffer::zeroed(fill_pace::PIECE_BYTES_MAX)),
             pace: FillPace::default(),
@@ -189,7 +195,8 @@ impl Disk {
     /// # Errors
     /// If the process cannot open another file.
     pub fn attach(&mut self, directory: &CheckpointDirectory) -> io::Result<()> {
-        self.checkpoints = Some(checkpoint_ops::CheckpointDirHandle::new(directory)?);
+        let handle = self.back_end.adopt(directory.handle().try_clone()?, FileStatus::default());
+        self.checkpoints = Some(checkpoint_ops::CheckpointDirHandle::new(handle, directory.direct_flag()));
         Ok(())
     }
 
@@ -289,7 +296,7 @@ impl Disk {
         !self.refused.is_empty() || !self.files_ended.is_empty() || self.back_end.has_completion()
     }
 
-    /// Sleeps until the kernel has finished something, or for this time.
+    /// Sleeps until a log write ends, or for this time. Other completions may end the sleep, too.
     pub fn wait(&mut self, timeout: Duration) {
         self.back_end.wait(timeout);
     }
@@ -368,14 +375,14 @@ impl Disk {
     /// Puts an operation into an empty slot, and submits its calls.
     fn start(&mut self, index: usize, slot: Slot) {
         let submission = match &mut self.slots[index].insert(slot).work {
-            Operation::Append(append) => append.submission(self.file_system),
+            Operation::Append(append) => append.submission(),
             Operation::Chain(step) => Submission::Background(step.syscall(&self.site)),
             Operation::File(step) => {
                 Submission::Background(step.syscall(self.checkpoints.as_ref().expect("the step was planned by it")))
             }
             Operation::BeforeRemoval { directory, name, .. } => {
                 let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-                Submission::Background(Syscall::Open { directory: File::as_fd(directory), name, flags })
+                Submission::Background(Syscall::Open { directory: OpenFile::as_fd(directory), name, flags })
             }
             Operation::Free(step) => Submission::Background(step.syscall()),
         };
@@ -389,9 +396,16 @@ impl Disk {
     }
 
     /// Handles one completion.
-    fn complete(&mut self, Completion { slot: index, is_sync, result }: Completion, ended: &mut Vec<DiskDone>) {
+    fn complete(&mut self, completion: Completion, ended: &mut Vec<DiskDone>) {
+        let Completion { slot: index, is_sync, result, status } = completion;
         let Slot { id, work, mut removed } =
             self.slots[index].take().expect("each call completes once, and a slot is emptied by its last completion");
+        let opened = |number: u32| {
+            // SAFETY: the steps call this only with the result of a successful openat: a new descriptor, which nothing else uses.
+            self.back_end.adopt(unsafe { OwnedFd::from_raw_fd(number as i32) }, status)
+        };
+
+        // An operation either goes on with its next step in the same slot, or it ends.
         let (result, buffer) = match work {
             Operation::Append(mut append) => {
                 append.answered(is_sync, result);
@@ -412,7 +426,7 @@ impl Disk {
                     }
                 }
             }
-            Operation::Chain(step) => match step.finish(result, &mut self.site) {
+            Operation::Chain(step) => match step.finish(result, opened, &mut self.site) {
                 LogProgress::Next(step) if self.closed.is_none() => {
                     self.start(index, Slot { id, work: Operation::Chain(step), removed });
                     return;
@@ -426,7 +440,7 @@ impl Disk {
             },
             Operation::File(step) => {
                 let site = self.checkpoints.as_mut().expect("the step was planned by it");
-                match step.finish(result, site, &self.freeing, &mut removed) {
+                match step.finish(result, opened, site, &self.freeing, &mut removed) {
                     checkpoint_ops::CheckpointProgress::Next(step) if self.closed.is_none() => {
                         self.start(index, Slot { id, work: Operation::File(step), removed });
                         return;
@@ -439,17 +453,19 @@ impl Disk {
             }
             Operation::BeforeRemoval { then, .. } => {
                 // If the file cannot be opened, its removal frees it at once, or reports the error.
-                let removed = answer(result).ok().map(opened).filter(|file| self.freeing.accepts(file));
+                let removed = answer(result).ok().map(opened).filter(|file| self.freeing.accepts(file.status));
                 if self.closed.is_none() {
                     self.start(index, Slot { id, work: *then, removed });
                 }
                 return;
             }
             Operation::Free(step) => {
-                let next = self.freeing.finish(step, result);
+                let next = self.freeing.finish(step, result, status);
                 return self.free(next);
             }
         };
+
+        // The store does not wait for the disk space of a removed file.
         self.tell(id, result, buffer, ended);
         if let Some(file) = removed {
             self.freeing.add(file);
@@ -510,7 +526,7 @@ impl Drop for Disk {
             if self.is_idle() || left.is_zero() {
                 break;
             }
-            self.wait(left);
+            self.wait(left.min(DISK_CLOSE_POLL));
         }
         if !self.is_idle() {
             // The kernel still has pointers into the slots, and uses the directory's descriptor.

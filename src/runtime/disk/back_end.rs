@@ -1,42 +1,45 @@
 //! What runs the system calls of a disk: io_uring or threads. Nothing above this file depends on which it is.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::open_file::OpenFile;
 use super::ring::Ring;
-use super::syscall::{Completion, Submission};
+use super::syscall::{Completion, FileStatus, Submission};
 use super::threads::Threads;
 use crate::runtime::reactor::epoll::Epoll;
 use crate::types::disk_io::DiskIo;
 
 /// The back end of one store's disk.
-pub struct BackEnd(Kind);
-
-enum Kind {
-    Ring(Box<Ring>),
-    Threads(Threads),
+pub struct BackEnd {
+    ring: Option<Box<Ring>>,
+    /// They run what the ring cannot, or everything if there is none.
+    threads: Threads,
 }
 
 impl BackEnd {
-    /// Sets up a ring, or starts the threads. Call it on a thread that is not pinned, so that they can run beside the
-    /// store.
+    /// Sets up a ring if that is wanted, and starts the threads.
     ///
     /// # Errors
     /// If the kernel refuses that.
     pub fn new(disk_io: DiskIo) -> io::Result<BackEnd> {
-        Ok(BackEnd(match disk_io {
-            DiskIo::Uring => Kind::Ring(Box::new(Ring::new()?)),
-            DiskIo::Threads => Kind::Threads(Threads::start()?),
-        }))
+        let ring = match disk_io {
+            DiskIo::Uring => Some(Box::new(Ring::new()?)),
+            DiskIo::Threads => None,
+        };
+        Ok(BackEnd { ring, threads: Threads::start(disk_io)? })
     }
 
     /// Which back end it is.
     #[must_use]
     pub fn disk_io(&self) -> DiskIo {
-        match self.0 {
-            Kind::Ring(_) => DiskIo::Uring,
-            Kind::Threads(_) => DiskIo::Threads,
-        }
+        if self.ring.is_some() { DiskIo::Uring } else { DiskIo::Threads }
+    }
+
+    /// Takes a file, to close it on another thread when it is dropped.
+    pub(super) fn adopt(&self, file: impl Into<OwnedFd>, status: FileStatus) -> OpenFile {
+        self.threads.adopt(file.into(), status)
     }
 
     /// Starts the calls of a slot, without waiting for the disk. After an error it is unknown whether they run.
@@ -47,41 +50,33 @@ impl BackEnd {
     pub(super) unsafe fn submit(&mut self, slot: usize, submission: Submission<'_>) -> io::Result<()> {
         // SAFETY: both ask for what the caller promises.
         unsafe {
-            match &mut self.0 {
-                Kind::Ring(ring) => ring.submit(slot, submission),
-                Kind::Threads(threads) => threads.submit(slot, submission),
+            match &mut self.ring {
+                Some(ring) if !submission.is_for_file_thread() => ring.submit(slot, submission),
+                _ => self.threads.submit(slot, submission),
             }
         }
     }
 
     pub(super) fn take_completion(&mut self) -> Option<Completion> {
-        match &mut self.0 {
-            Kind::Ring(ring) => ring.take_completion(),
-            Kind::Threads(threads) => threads.take_completion(),
-        }
+        self.ring.as_mut().and_then(|ring| ring.take_completion()).or_else(|| self.threads.take_completion())
     }
 
     pub(super) fn has_completion(&mut self) -> bool {
-        match &mut self.0 {
-            Kind::Ring(ring) => ring.has_completion(),
-            Kind::Threads(threads) => threads.has_completion(),
-        }
+        self.ring.as_mut().is_some_and(|ring| ring.has_completion()) || self.threads.has_completion()
     }
 
-    /// Sleeps until there is a completion, for this time at most.
+    /// Sleeps until a log write ends, for this time at most. Other completions may end the sleep, too.
     pub(super) fn wait(&mut self, timeout: Duration) {
-        match &mut self.0 {
-            Kind::Ring(ring) => ring.wait(timeout),
-            Kind::Threads(threads) => threads.wait(timeout),
+        match &self.ring {
+            Some(ring) => ring.wait(timeout),
+            None => self.threads.wait(timeout),
         }
     }
 
     /// Lets new completions end the waits of `epoll`.
     pub(super) fn register(&self, epoll: &Epoll) -> io::Result<()> {
-        match &self.0 {
-            Kind::Ring(ring) => epoll.add_ring(ring.descriptor()),
-            Kind::Threads(threads) => epoll.add_eventfd(threads.eventfd()),
-        }
+        self.ring.iter().try_for_each(|ring| epoll.add_ring(ring.descriptor()))?;
+        epoll.add_eventfd(self.threads.eventfd())
     }
 }
 
@@ -118,7 +113,7 @@ mod tests {
         let write = Syscall::Write { file, offset: offset as u64, bytes: &bytes, flags: ReadWriteFlags::empty() };
         let sync = Some(Syscall::Sync { file, data_only: true });
         // SAFETY: both completions are taken below.
-        unsafe { back_end.submit(0, Submission::Append { write, sync, may_block: true }) }.expect("submitted");
+        unsafe { back_end.submit(0, Submission::Append { write, sync }) }.expect("submitted");
         [false, true].map(|is_sync| {
             while !back_end.has_completion() {
                 back_end.wait(Duration::from_secs(1));

@@ -4,6 +4,7 @@
 //! ```text
 //! Reserve          OpenReserve ──► Allocate ──► done          (if it is too large: Free ──► Allocate)
 //!   far too large  OpenReserve ──► Replace ──► OpenReserve …  (the old one is freed in the background)
+//!   no room        … Allocate ──► Truncate ──► failed
 //! Create           Clear ──► Open(new file)
 //!   from reserve   Clear ──► Take ──► Open           (no reserve: as without)
 //! Write            Write … Write ──► done
@@ -14,19 +15,16 @@
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
-use std::fs::File;
-use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::rc::Rc;
 
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
 use super::freeing::Freeing;
-use super::log_ops::{answer, has_room, is_gone, opened};
+use super::log_ops::{answer, is_gone};
+use super::open_file::OpenFile;
 use super::syscall::Syscall;
-use crate::runtime::disk::checkpoint_dir::CheckpointDirectory;
 use crate::runtime::disk::segment_dir::disk_error;
 use crate::store::checkpoint::{FileAction, RESERVE_FILE_NAME};
 use crate::types::limits::WAL_BLOCK_BYTES;
@@ -34,12 +32,12 @@ use crate::wal::{AlignedBuffer, CheckpointFile, DiskError};
 
 /// What all operations on the checkpoint directory share.
 pub(super) struct CheckpointDirHandle {
-    directory: Rc<File>,
+    directory: Rc<OpenFile>,
     direct_flag: OFlags,
     /// The files that are being written: one checkpoint of the store's own, one that arrives from another
     /// store, and abandoned ones that wait for their removal. There is no limit, because any number of own
     /// checkpoints may be made while another one arrives.
-    open: BTreeMap<CheckpointFile, Rc<File>>,
+    open: BTreeMap<CheckpointFile, Rc<OpenFile>>,
 }
 
 /// One request to the kernel, with all memory that it refers to.
@@ -49,10 +47,11 @@ pub(super) enum CheckpointStep {
     /// Remove the reserve, to create a smaller one.
     Replace { name: CString, bytes: u64 },
     /// Allocate blocks.
-    Allocate { file: Rc<File>, before: u64, bytes: u64 },
-    /// Free the blocks of a file from an offset on. The file keeps its length: the kernel frees blocks in the
-    /// background, but would shorten the file on the thread of the store.
-    Free { file: Rc<File>, from: u64, bytes: u64, then: Box<CheckpointStep> },
+    Allocate { file: Rc<OpenFile>, before: u64, bytes: u64 },
+    /// Undo an allocation that has failed with this error.
+    Truncate { file: Rc<OpenFile>, bytes: u64, error: DiskError },
+    /// Free the blocks of a file from an offset on. The file keeps its length.
+    Free { file: Rc<OpenFile>, from: u64, bytes: u64, then: Box<CheckpointStep> },
     /// Remove a file. Then create a new one, if `then` names one.
     Clear { name: CString, then: Option<(CheckpointFile, bool)> },
     /// Rename the reserve to the new file.
@@ -60,13 +59,13 @@ pub(super) enum CheckpointStep {
     /// Open the new file, or create it.
     Open { name: CString, file: CheckpointFile },
     /// Write the buffer's bytes from `done` on.
-    Write { file: Rc<File>, offset: u64, buffer: AlignedBuffer, done: usize },
+    Write { file: Rc<OpenFile>, offset: u64, buffer: AlignedBuffer, done: usize },
     /// Open a file, to fill the buffer from it.
     OpenToRead { name: CString, offset: u64, buffer: AlignedBuffer },
     /// Fill the buffer from `done` on.
-    Read { file: Rc<File>, offset: u64, buffer: AlignedBuffer, done: usize },
+    Read { file: Rc<OpenFile>, offset: u64, buffer: AlignedBuffer, done: usize },
     /// Sync a file or the directory, data and metadata.
-    Sync { file: Rc<File>, name: String },
+    Sync { file: Rc<OpenFile>, name: String },
     /// Rename a file to the reserve.
     Retire { from: CString, to: CString },
 }
@@ -80,17 +79,12 @@ pub(super) enum CheckpointProgress {
 }
 
 impl CheckpointDirHandle {
-    pub(super) fn new(directory: &CheckpointDirectory) -> io::Result<CheckpointDirHandle> {
-        let handle = directory.handle().try_clone()?;
-        Ok(CheckpointDirHandle {
-            directory: Rc::new(handle),
-            direct_flag: directory.direct_flag(),
-            open: BTreeMap::new(),
-        })
+    pub(super) fn new(directory: OpenFile, direct_flag: OFlags) -> CheckpointDirHandle {
+        CheckpointDirHandle { directory: Rc::new(directory), direct_flag, open: BTreeMap::new() }
     }
 
     /// The directory, to keep it open.
-    pub(super) fn directory(&self) -> Rc<File> {
+    pub(super) fn directory(&self) -> Rc<OpenFile> {
         self.directory.clone()
     }
 
@@ -135,9 +129,9 @@ impl CheckpointDirHandle {
 }
 
 impl CheckpointStep {
-    /// This step, or one before it that frees what the file has after its first `bytes`.
-    fn after_freeing(self, file: Rc<File>, bytes: u64) -> CheckpointStep {
-        match file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(bytes)) {
+    /// This step, or one before it that frees what the file had, when it was opened, after its first `bytes`.
+    fn after_freeing(self, file: Rc<OpenFile>, bytes: u64) -> CheckpointStep {
+        match file.status.bytes.saturating_sub(bytes) {
             0 => self,
             more => CheckpointStep::Free { file, from: bytes, bytes: more, then: Box::new(self) },
         }
@@ -162,10 +156,16 @@ impl CheckpointStep {
         match self {
             CheckpointStep::OpenReserve { name, .. } => open(name, make),
             CheckpointStep::OpenToRead { name, .. } => open(name, OFlags::RDONLY | site.direct_flag),
-            CheckpointStep::Allocate { file, bytes, .. } => {
-                Syscall::Allocate { file: File::as_fd(file), offset: 0, bytes: *bytes, flags: FallocateFlags::empty() }
+            CheckpointStep::Allocate { file, bytes, .. } => Syscall::Allocate {
+                file: OpenFile::as_fd(file),
+                offset: 0,
+                bytes: *bytes,
+                flags: FallocateFlags::empty(),
+            },
+            CheckpointStep::Truncate { file, bytes, .. } => {
+                Syscall::Truncate { file: OpenFile::as_fd(file), bytes: *bytes }
             }
-            CheckpointStep::Free { file, from, bytes, .. } => Syscall::punch_hole(File::as_fd(file), *from, *bytes),
+            CheckpointStep::Free { file, from, bytes, .. } => Syscall::punch_hole(OpenFile::as_fd(file), *from, *bytes),
             CheckpointStep::Clear { name, .. } | CheckpointStep::Replace { name, .. } => {
                 Syscall::Unlink { directory, name }
             }
@@ -175,34 +175,37 @@ impl CheckpointStep {
             CheckpointStep::Open { name, .. } => open(name, make | site.direct_flag),
             CheckpointStep::Write { file, offset, buffer, done } => {
                 let (offset, bytes) = (*offset + *done as u64, &buffer[*done..]);
-                Syscall::Write { file: File::as_fd(file), offset, bytes, flags: ReadWriteFlags::empty() }
+                Syscall::Write { file: OpenFile::as_fd(file), offset, bytes, flags: ReadWriteFlags::empty() }
             }
-            CheckpointStep::Read { file, offset, buffer, done } => {
-                Syscall::Read { file: File::as_fd(file), offset: *offset + *done as u64, into: &mut buffer[*done..] }
-            }
-            CheckpointStep::Sync { file, .. } => Syscall::Sync { file: File::as_fd(file), data_only: false },
+            CheckpointStep::Read { file, offset, buffer, done } => Syscall::Read {
+                file: OpenFile::as_fd(file),
+                offset: *offset + *done as u64,
+                into: &mut buffer[*done..],
+            },
+            CheckpointStep::Sync { file, .. } => Syscall::Sync { file: OpenFile::as_fd(file), data_only: false },
         }
     }
 
-    /// Handles the kernel's result. A file that the next step removes is put into `removed`, for `freeing`.
+    /// Handles the kernel's result. `opened` takes the descriptor that an open has returned. A file that the next step
+    /// removes is put into `removed`, for `freeing`.
     pub(super) fn finish(
         self,
         result: i32,
+        opened: impl FnOnce(u32) -> OpenFile,
         site: &mut CheckpointDirHandle,
         freeing: &Freeing,
-        removed: &mut Option<File>,
+        removed: &mut Option<OpenFile>,
     ) -> CheckpointProgress {
         let what = self.to_string();
-        let failed = |e: &io::Error| CheckpointProgress::Done(Err(disk_error(&what, e)), None);
         match (self, answer(result)) {
             (CheckpointStep::OpenReserve { name, bytes }, Ok(number)) => {
                 let file = opened(number);
-                // A file may be longer than what it has on disk, see `Free`. Blocks are counted in units of 512 bytes.
-                let before = file.metadata().map_or(0, |metadata| metadata.len().min(512 * metadata.blocks()));
-                if !has_room(&file, bytes.saturating_sub(before)) {
+                // A file may be longer than what it has on disk, see `Free`.
+                let before = file.status.bytes.min(file.status.allocated_bytes);
+                if !file.status.has_room(bytes.saturating_sub(before)) {
                     return CheckpointProgress::Done(Err(DiskError::Full), None);
                 }
-                if before / 2 > bytes && removed.is_none() && freeing.accepts(&file) {
+                if before / 2 > bytes && removed.is_none() && freeing.accepts(file.status) {
                     *removed = Some(file);
                     return CheckpointProgress::Next(CheckpointStep::Replace { name, bytes });
                 }
@@ -219,9 +222,9 @@ impl CheckpointStep {
             (CheckpointStep::Allocate { file, before, .. }, Err(e)) => {
                 // Some file systems (ext4) allocate what there is before they find that it is not enough, and
                 // do not free it.
-                let _ = file.set_len(before);
-                failed(&e)
+                CheckpointProgress::Next(CheckpointStep::Truncate { file, bytes: before, error: disk_error(&what, &e) })
             }
+            (CheckpointStep::Truncate { error, .. }, _) => CheckpointProgress::Done(Err(error), None),
             (CheckpointStep::Clear { then, .. }, answer) if is_gone(&answer) => match then {
                 None => CheckpointProgress::Done(Ok(()), None),
                 Some((file, true)) => {
@@ -277,7 +280,7 @@ impl CheckpointStep {
                 CheckpointProgress::Done(Err(disk_error(&what, &e)), Some(buffer))
             }
             (_, Ok(_)) => CheckpointProgress::Done(Ok(()), None),
-            (_, Err(e)) => failed(&e),
+            (_, Err(e)) => CheckpointProgress::Done(Err(disk_error(&what, &e)), None),
         }
     }
 
@@ -299,6 +302,7 @@ impl std::fmt::Display for CheckpointStep {
                 write!(f, "open {}", name.to_string_lossy())
             }
             CheckpointStep::Allocate { bytes, .. } => write!(f, "keep {bytes} bytes free for a checkpoint"),
+            CheckpointStep::Truncate { bytes, .. } => write!(f, "shorten the reserve to {bytes} bytes"),
             CheckpointStep::Free { from, .. } => write!(f, "free the disk space of a checkpoint's file from {from} on"),
             CheckpointStep::Clear { name, .. } | CheckpointStep::Replace { name, .. } => {
                 write!(f, "remove {}", name.to_string_lossy())

@@ -6,21 +6,19 @@
 //! the time that it took. There are no pauses while the log grows fast, because files are then replaced fast, too.
 //!
 //! ```text
-//! Piece ──► Pause ──► Piece … ──► closed
+//! Status ──► Piece ──► Pause ──► Status … ──► closed
 //! ```
 //!
 //! Only files without a name are touched. So a hard link in a backup keeps its content, and if the process dies, the
 //! kernel frees the rest. If disk space is short, a removal frees its file at once.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use super::fill_pace::IDLE_AFTER;
-use super::log_ops::has_room;
-use super::syscall::Syscall;
+use super::open_file::OpenFile;
+use super::syscall::{FileStatus, Syscall};
 
 /// This many files wait to be freed, at most. Further ones are freed at once.
 const WAITING_FILES_MAX: usize = 32;
@@ -67,15 +65,17 @@ impl FreePace {
     }
 }
 
-/// A file without a name. Its bytes before `freed` have no disk space.
+/// A removed file. Its bytes before `freed` have no disk space.
 pub(super) struct RemovedFile {
-    file: File,
+    file: OpenFile,
     freed: u64,
     bytes: u64,
 }
 
 /// One request to the kernel, with all memory that it refers to.
 pub(super) enum FreeStep {
+    /// Find out whether the file has another name, and whether disk space is short.
+    Status { removed: RemovedFile },
     /// Free the next bytes.
     Piece { removed: RemovedFile, bytes: u64, since: Instant },
     /// Wait before the next piece.
@@ -86,6 +86,7 @@ impl FreeStep {
     /// The system call of this step.
     pub(super) fn syscall(&self) -> Syscall<'_> {
         match self {
+            FreeStep::Status { removed } => Syscall::Status { file: removed.file.as_fd() },
             FreeStep::Piece { removed, bytes, .. } => Syscall::punch_hole(removed.file.as_fd(), removed.freed, *bytes),
             FreeStep::Pause { time } => Syscall::Sleep(*time),
         }
@@ -110,48 +111,59 @@ impl Freeing {
     }
 
     /// Whether a file that is about to be removed may be kept open, to be [added](Freeing::add) afterwards.
-    pub(super) fn accepts(&self, file: &File) -> bool {
-        let has_place = !self.is_refused && self.waiting.len() < WAITING_FILES_MAX;
-        has_place && file.metadata().is_ok_and(|metadata| !self.is_short_of_room(file, metadata.len()))
+    pub(super) fn accepts(&self, file: FileStatus) -> bool {
+        !self.is_refused && self.waiting.len() < WAITING_FILES_MAX && !self.is_short_of_room(file, file.bytes)
     }
 
-    fn is_short_of_room(&self, file: &File, more_bytes: u64) -> bool {
-        !has_room(file, (ROOM_BYTES_MIN + self.bytes).saturating_add(more_bytes))
+    fn is_short_of_room(&self, status: FileStatus, more_bytes: u64) -> bool {
+        !status.has_room((ROOM_BYTES_MIN + self.bytes).saturating_add(more_bytes))
     }
 
-    /// Takes a file after its removal. If it still has a name, it is only closed.
-    pub(super) fn add(&mut self, file: File) {
-        let Some(metadata) = file.metadata().ok().filter(|metadata| metadata.nlink() == 0) else { return };
+    /// Takes a file after its removal. If it still has a name, it will only be closed.
+    pub(super) fn add(&mut self, file: OpenFile) {
         if self.bytes == 0 {
             self.pace.due_bytes = 0;
         }
-        self.bytes += metadata.len();
-        self.waiting.push_back(RemovedFile { file, freed: 0, bytes: metadata.len() });
+        let bytes = file.status.bytes;
+        self.bytes += bytes;
+        self.waiting.push_back(RemovedFile { file, freed: 0, bytes });
     }
 
-    /// The next piece, if a file waits.
+    /// The first step of the next piece, if a file waits.
     pub(super) fn next_piece(&mut self) -> Option<FreeStep> {
         self.waiting.retain(|removed| removed.freed < removed.bytes);
-        let (removed, since) = (self.waiting.pop_front()?, Instant::now());
-        if self.is_short_of_room(&removed.file, 0) {
-            self.pace.due_bytes = self.bytes.max(PIECE_BYTES_MAX);
-        }
-        let bytes = self.pace.next_piece(since).min(removed.bytes - removed.freed);
-        Some(FreeStep::Piece { removed, bytes, since })
+        self.waiting.pop_front().map(|removed| FreeStep::Status { removed })
     }
 
     /// Handles the kernel's result of a step. Returns the next one, if there is one.
-    pub(super) fn finish(&mut self, step: FreeStep, result: i32) -> Option<FreeStep> {
-        let FreeStep::Piece { mut removed, bytes, since } = step else { return self.next_piece() };
-        // Closing the file frees the rest.
-        self.is_refused |= result < 0;
-        let bytes = if result < 0 { removed.bytes - removed.freed } else { bytes };
-        removed.freed += bytes;
-        self.bytes -= bytes;
-        self.waiting.push_front(removed);
-        match self.pace.pause(Instant::now(), since.elapsed()) {
-            Some(time) => Some(FreeStep::Pause { time }),
-            None => self.next_piece(),
+    pub(super) fn finish(&mut self, step: FreeStep, result: i32, status: FileStatus) -> Option<FreeStep> {
+        match step {
+            // The content of a file that may have a name must stay.
+            FreeStep::Status { removed } if result < 0 || status.has_name => {
+                self.bytes -= removed.bytes - removed.freed;
+                self.next_piece()
+            }
+            FreeStep::Status { removed } => {
+                if self.is_short_of_room(status, 0) {
+                    self.pace.due_bytes = self.bytes.max(PIECE_BYTES_MAX);
+                }
+                let since = Instant::now();
+                let bytes = self.pace.next_piece(since).min(removed.bytes - removed.freed);
+                Some(FreeStep::Piece { removed, bytes, since })
+            }
+            FreeStep::Piece { mut removed, bytes, since } => {
+                // Closing the file frees the rest.
+                self.is_refused |= result < 0;
+                let bytes = if result < 0 { removed.bytes - removed.freed } else { bytes };
+                removed.freed += bytes;
+                self.bytes -= bytes;
+                self.waiting.push_front(removed);
+                match self.pace.pause(Instant::now(), since.elapsed()) {
+                    Some(time) => Some(FreeStep::Pause { time }),
+                    None => self.next_piece(),
+                }
+            }
+            FreeStep::Pause { .. } => self.next_piece(),
         }
     }
 }

@@ -17,20 +17,19 @@
 //! While the log is in use, a `Pause` may come before each `Fill` (`fill_pace`).
 
 use std::ffi::CString;
-use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, FromRawFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::time::Instant;
 
-use rustix::fs::{OFlags, RenameFlags, fstatvfs};
+use rustix::fs::{OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
 use super::fill_pace::{FillPace, PAUSE};
+use super::open_file::OpenFile;
 use super::sync_method::SyncMethod;
 use super::syscall::{Submission, Syscall};
 use crate::runtime::disk::segment_dir::disk_error;
-use crate::runtime::os::file_system::FileSystem;
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_name};
@@ -38,7 +37,7 @@ use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_na
 /// What all operations on the log directory share.
 pub(super) struct LogDirHandle {
     /// The directory.
-    pub(super) directory: Rc<File>,
+    pub(super) directory: Rc<OpenFile>,
     /// `O_DIRECT`, or nothing if the file system refuses it.
     pub(super) direct_flag: OFlags,
     /// A buffer of zeros, never written to.
@@ -52,7 +51,7 @@ pub(super) struct LogDirHandle {
 /// This holds the file and not only its descriptor's number. The kernel looks up the number for the linked sync
 /// when the write has ended, and the descriptor must not be closed or reused by then.
 pub(super) struct Append {
-    pub(super) file: Rc<File>,
+    pub(super) file: Rc<OpenFile>,
     pub(super) epoch: SegmentEpoch,
     pub(super) offset: u64,
     pub(super) buffer: AlignedBuffer,
@@ -66,14 +65,14 @@ pub(super) struct Append {
 
 impl Append {
     /// The write, and the sync linked to it unless the write syncs by itself.
-    pub(super) fn submission(&self, file_system: FileSystem) -> Submission<'_> {
+    pub(super) fn submission(&self) -> Submission<'_> {
         let file = self.file.as_fd();
         let (flags, sync) = match self.method {
             SyncMethod::SyncedWrite => (ReadWriteFlags::DSYNC, None),
             SyncMethod::LinkedSync => (ReadWriteFlags::empty(), Some(Syscall::Sync { file, data_only: true })),
         };
         let write = Syscall::Write { file, offset: self.offset, bytes: &self.buffer, flags };
-        Submission::Append { write, sync, may_block: file_system == FileSystem::Other }
+        Submission::Append { write, sync }
     }
 
     /// Takes the result of the write or of the sync. A write that syncs by itself has one result for both.
@@ -118,11 +117,11 @@ pub(super) enum LogStep {
     /// Open the unfinished file.
     Open { name: CString, create: bool, blank: NewSegment },
     /// Write zeros at an offset.
-    Fill { file: Rc<File>, offset: u64, bytes: u32, zeros: Rc<AlignedBuffer>, blank: NewSegment },
+    Fill { file: Rc<OpenFile>, offset: u64, bytes: u32, zeros: Rc<AlignedBuffer>, blank: NewSegment },
     /// Wait before zeros are written at an offset.
-    Pause { file: Rc<File>, offset: u64, blank: NewSegment },
+    Pause { file: Rc<OpenFile>, offset: u64, blank: NewSegment },
     /// Sync a file or the directory, data and metadata.
-    Sync { file: Rc<File>, name: String },
+    Sync { file: Rc<OpenFile>, name: String },
     /// Rename the unfinished file to its final name.
     Publish { from: CString, to: CString, flags: RenameFlags },
     /// Remove an unfinished file.
@@ -134,7 +133,7 @@ pub(super) enum LogProgress {
     /// Another step follows.
     Next(LogStep),
     /// A segment file of zeros was made, and is open.
-    Made(SegmentEpoch, Rc<File>),
+    Made(SegmentEpoch, Rc<OpenFile>),
     /// The operation has ended.
     Done(Result<(), DiskError>),
 }
@@ -161,7 +160,7 @@ impl LogStep {
     }
 
     /// The step that continues to fill a file at an offset.
-    fn fill(file: Rc<File>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
+    fn fill(file: Rc<OpenFile>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
         match site.pace.next_piece(Instant::now()) {
             Some(piece) => {
                 let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
@@ -192,8 +191,13 @@ impl LogStep {
         }
     }
 
-    /// Handles the kernel's result.
-    pub(super) fn finish(self, result: i32, site: &mut LogDirHandle) -> LogProgress {
+    /// Handles the kernel's result. `opened` takes the descriptor that an open has returned.
+    pub(super) fn finish(
+        self,
+        result: i32,
+        opened: impl FnOnce(u32) -> OpenFile,
+        site: &mut LogDirHandle,
+    ) -> LogProgress {
         let what = self.to_string();
         match (self, answer(result)) {
             (LogStep::Recycle { to, blank, .. }, Ok(_)) => {
@@ -207,18 +211,15 @@ impl LogStep {
             }
             (LogStep::Open { name, create, blank }, Ok(number)) => {
                 let file = opened(number);
-                match file.metadata() {
-                    Ok(metadata) if !create && metadata.len() != blank.bytes => {
-                        LogProgress::Next(LogStep::Clear { name, blank })
-                    }
-                    // If writing had to find that out, each attempt would write until the disk is full.
-                    Ok(_) if create && !has_room(&file, blank.bytes) => LogProgress::Done(Err(DiskError::Full)),
-                    Ok(_) => {
-                        site.pace.begin();
-                        LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
-                    }
-                    Err(e) => LogProgress::Done(Err(disk_error(what, &e))),
+                if !create && file.status.bytes != blank.bytes {
+                    return LogProgress::Next(LogStep::Clear { name, blank });
                 }
+                // If writing had to find that out, each attempt would write until the disk is full.
+                if create && !file.status.has_room(blank.bytes) {
+                    return LogProgress::Done(Err(DiskError::Full));
+                }
+                site.pace.begin();
+                LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
             }
             // io_uring reports the end of a sleep as an error.
             (LogStep::Pause { file, offset, blank, .. }, _) => {
@@ -245,13 +246,6 @@ impl LogStep {
     }
 }
 
-/// Whether the file system has room for this many more bytes. True if it does not tell; then writing will show
-/// it.
-pub(super) fn has_room(file: &File, bytes: u64) -> bool {
-    let Ok(status) = fstatvfs(file) else { return true };
-    status.f_blocks == 0 || status.f_bavail.saturating_mul(status.f_frsize) >= bytes
-}
-
 impl std::fmt::Display for LogStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -271,12 +265,6 @@ impl std::fmt::Display for LogStep {
 /// Converts the kernel's result: a count or a descriptor, or a negated error number.
 pub(super) fn answer(result: i32) -> io::Result<u32> {
     u32::try_from(result).map_err(|_| io::Error::from_raw_os_error(result.saturating_neg()))
-}
-
-/// The file whose descriptor is the result of an `openat`.
-pub(super) fn opened(number: u32) -> File {
-    // SAFETY: a successful openat returns a new descriptor, which nothing else uses.
-    File::from(unsafe { OwnedFd::from_raw_fd(number as i32) })
 }
 
 /// Whether a file that was to be removed does not exist now.

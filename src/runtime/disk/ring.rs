@@ -3,9 +3,9 @@
 //! Each store has a ring of its own beside glommio's, because glommio cannot link entries. One system call submits a log
 //! write and its sync, and completions are read from memory that is shared with the kernel.
 //!
-//! The kernel first tries an entry on the thread that submits it. There a buffered write copies its bytes, and FUSE even
-//! waits for the disk. So all entries go straight to the kernel's workers (`IOSQE_ASYNC`), except log writes that cannot
-//! block.
+//! By default, the kernel first tries an entry on the thread that submits it. Even a direct write can sleep there: it waits
+//! for the journal to update the file's time, and for room in the disk's queue. So all entries that touch a file go straight
+//! to the kernel's workers (`IOSQE_ASYNC`).
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -15,8 +15,7 @@ use io_uring::squeue::{Entry, Flags};
 use io_uring::{IoUring, Probe, opcode, types};
 use rustix::io::Errno;
 
-use super::segment_dir::FILE_MODE;
-use super::syscall::{Completion, Submission, Syscall};
+use super::syscall::{Completion, FileStatus, Submission, Syscall};
 use crate::types::limits::DISK_OPERATIONS_MAX;
 
 /// Two entries for each operation, and one that frees disk space. The kernel makes the completion queue twice as long,
@@ -47,13 +46,12 @@ impl Ring {
     /// # Safety
     /// What `submission` borrows must stay valid until all its completions were taken, also after an error.
     pub(super) unsafe fn submit(&mut self, slot: usize, submission: Submission<'_>) -> io::Result<()> {
-        let (first, sync, on_worker) = match submission {
-            Submission::Append { write, sync, may_block } => (write, sync, may_block),
-            Submission::Background(sleep @ Syscall::Sleep(_)) => (sleep, None, false),
-            Submission::Background(call) => (call, None, true),
+        let (first, sync) = match submission {
+            Submission::Append { write, sync } => (write, sync),
+            Submission::Background(call) => (call, None),
         };
         let mut flags = Flags::empty();
-        flags.set(Flags::ASYNC, on_worker);
+        flags.set(Flags::ASYNC, !matches!(first, Syscall::Sleep(_)));
         flags.set(Flags::IO_LINK, sync.is_some());
         // The lowest bit marks the sync.
         let user_data = (slot as u64) << 1;
@@ -72,8 +70,8 @@ impl Ring {
         // A longer read or write is a short one.
         let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
         match call {
-            Syscall::Open { directory, name, flags } => {
-                opcode::OpenAt::new(fd(directory), name.as_ptr()).flags(flags.bits() as i32).mode(FILE_MODE).build()
+            Syscall::Open { .. } | Syscall::Status { .. } | Syscall::Truncate { .. } => {
+                unreachable!("the back end gives these to the file thread")
             }
             Syscall::Read { file, offset, into } => {
                 opcode::Read::new(fd(file), into.as_mut_ptr(), length(into.len())).offset(offset).build()
@@ -121,8 +119,8 @@ impl Ring {
 
     pub(super) fn take_completion(&mut self) -> Option<Completion> {
         let entry = self.ring.completion().next()?;
-        let user_data = entry.user_data();
-        Some(Completion { slot: (user_data >> 1) as usize, is_sync: user_data & 1 == 1, result: entry.result() })
+        let (slot, is_sync) = ((entry.user_data() >> 1) as usize, entry.user_data() & 1 == 1);
+        Some(Completion { slot, is_sync, result: entry.result(), status: FileStatus::default() })
     }
 
     pub(super) fn has_completion(&mut self) -> bool {

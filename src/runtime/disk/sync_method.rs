@@ -1,14 +1,13 @@
 //! Chooses how small appends are synced: by a write that syncs by itself (`RWF_DSYNC`), or by a write with a linked
 //! fdatasync.
 //!
-//! `RWF_DSYNC` has one completion instead of two and needs no worker thread of the kernel. So small writes are 10 to 20
-//! % faster, and the store wakes up once less: on three nodes that saves a fifth of a lone increment's processor time.
-//! But the kernel finishes such a write in a work queue of the core that submitted it, and if something else keeps that
-//! core busy, the write waits for a scheduler tick: 4 ms instead of 60 µs. Which one is faster depends on the machine and
+//! `RWF_DSYNC` has one completion instead of two, so the store and the kernel's worker each wake up once less. But the
+//! kernel finishes such a write in a work queue of the core that submitted it, and if something else keeps that core
+//! busy, the write waits for a scheduler tick: 4 ms instead of 60 µs. Which one is faster depends on the machine and
 //! on its other processes, so it is measured. The other method gets a short trial now and then, less often each time it
 //! loses. Disks stall now and then with either method, so the slowest append of a series does not count, and a bad trial
-//! ends with its second slow one. `RWF_DSYNC` wins even if it is a little slower, because it saves a tenth of a busy
-//! store's processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
+//! ends with its second slow one. `RWF_DSYNC` wins even if it is a little slower, because it saves
+//! processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -7,9 +7,11 @@ use std::time::Duration;
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
-/// One system call. Names are relative to `directory`.
+/// One system call. Names are relative to `directory`. `Open` and `Status` also return a [`FileStatus`].
 pub(super) enum Syscall<'a> {
     Open { directory: BorrowedFd<'a>, name: &'a CStr, flags: OFlags },
+    Status { file: BorrowedFd<'a> },
+    Truncate { file: BorrowedFd<'a>, bytes: u64 },
     Read { file: BorrowedFd<'a>, offset: u64, into: &'a mut [u8] },
     Write { file: BorrowedFd<'a>, offset: u64, bytes: &'a [u8], flags: ReadWriteFlags },
     Sync { file: BorrowedFd<'a>, data_only: bool },
@@ -26,6 +28,26 @@ impl Syscall<'_> {
     }
 }
 
+/// What `fstat` and `fstatvfs` say of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct FileStatus {
+    /// Its length.
+    pub(super) bytes: u64,
+    /// The disk space that it has. That is less than its length if it has holes.
+    pub(super) allocated_bytes: u64,
+    /// Whether it is in a directory.
+    pub(super) has_name: bool,
+    /// The free space of its file system. `None` if that does not tell.
+    pub(super) free_bytes: Option<u64>,
+}
+
+impl FileStatus {
+    /// Whether the file system has room for this many more bytes. True if it does not tell; then writing will show it.
+    pub(super) fn has_room(self, bytes: u64) -> bool {
+        self.free_bytes.is_none_or(|free| free >= bytes)
+    }
+}
+
 /// What a back end is given at a time. Each call gets one [`Completion`].
 pub(super) enum Submission<'a> {
     /// A log write. It never queues behind background calls.
@@ -33,11 +55,16 @@ pub(super) enum Submission<'a> {
         write: Syscall<'a>,
         /// Runs after the write. Fails with `ECANCELED` instead if the write fails or is short.
         sync: Option<Syscall<'a>>,
-        /// Whether the file system may make the caller wait even for an asynchronous write.
-        may_block: bool,
     },
     /// Any other call.
     Background(Syscall<'a>),
+}
+
+impl Submission<'_> {
+    /// Whether the file thread runs it, with either back end. io_uring has no `fstatvfs`, and no `ftruncate` before Linux 6.9.
+    pub(super) fn is_for_file_thread(&self) -> bool {
+        matches!(self, Submission::Background(Syscall::Open { .. } | Syscall::Status { .. } | Syscall::Truncate { .. }))
+    }
 }
 
 /// The end of a call.
@@ -49,4 +76,6 @@ pub(super) struct Completion {
     pub(super) is_sync: bool,
     /// A count or a descriptor, or a negated error number.
     pub(super) result: i32,
+    /// The file's status, after an `Open` or a `Status` that has succeeded.
+    pub(super) status: FileStatus,
 }

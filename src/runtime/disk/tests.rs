@@ -1,11 +1,15 @@
 //! Tests of the disk with the real kernel and file system. They use io_uring if it works, unless `DKC_IO` is `threads`.
 
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::fs::{MemfdFlags, Mode, SealFlags, fcntl_add_seals, memfd_create};
+use rustix::io::Errno;
 
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
+use crate::runtime::disk::checkpoint_ops::CheckpointStep;
+use crate::runtime::disk::threads::status_of;
 use crate::runtime::disk::*;
 use crate::runtime::os::file_system::FileSystem;
 use crate::store::checkpoint::{CheckpointDir, FileAction, RESERVE_FILE_NAME};
@@ -80,6 +84,21 @@ impl Bench {
         ended.remove(0).result
     }
 
+    /// Runs until no operation is under way. The first `count` completions of the steps that are chosen get this error.
+    fn run_with_error(&mut self, error: Errno, mut count: u32, is_chosen: impl Fn(&Operation) -> bool) {
+        while !self.disk.is_idle() {
+            let Some(mut completion) = self.disk.back_end.take_completion() else {
+                self.epoll.wait(Duration::from_secs(3_600), drop);
+                continue;
+            };
+            let work = &self.disk.slots[completion.slot].as_ref().expect("it is under way").work;
+            if count > 0 && !completion.is_sync && is_chosen(work) {
+                (count, completion.result) = (count - 1, -error.raw_os_error());
+            }
+            self.disk.complete(completion, &mut self.ended);
+        }
+    }
+
     /// Makes a segment of zeros, published and durable.
     fn make(&mut self, epoch: SegmentEpoch, recycle: Option<SegmentEpoch>, bytes: u64) {
         self.succeed(DiskAction::Zero { epoch, recycle, bytes });
@@ -88,10 +107,14 @@ impl Bench {
         self.succeed(DiskAction::SyncDir);
     }
 
+    fn adopt(&self, file: File) -> Rc<OpenFile> {
+        Rc::new(self.disk.back_end.adopt(file, FileStatus::default()))
+    }
+
     /// Writes to a file that is no segment, as if it were one.
     fn write_to(&mut self, file: File, bytes: usize) -> DiskDone {
         let epoch = SegmentEpoch(99);
-        self.disk.files.insert(epoch, Rc::new(file));
+        self.disk.files.insert(epoch, self.adopt(file));
         self.perform(DiskAction::Write { epoch, offset: 0, buffer: AlignedBuffer::zeroed(bytes) })
     }
 }
@@ -252,7 +275,7 @@ fn a_short_write_is_a_failure() {
     file.set_len(WAL_WRITE_BYTES_MAX as u64).expect("room");
     fcntl_add_seals(&file, SealFlags::GROW).expect("it allows seals");
     let (epoch, offset) = (SegmentEpoch(1), WAL_WRITE_BYTES_MAX as u64 / 2);
-    bench.disk.files.insert(epoch, Rc::new(file));
+    bench.disk.files.insert(epoch, bench.adopt(file));
     let done = bench.perform(DiskAction::Write { epoch, offset, buffer: filled(WAL_WRITE_BYTES_MAX, 7) });
     assert!(matches!(&done.result, Err(DiskError::Failed(text)) if text.contains("were written")), "{done:?}");
 }
@@ -263,7 +286,8 @@ fn durable_means_all_written_and_synced() {
     const ENOSPC: i32 = -28;
     const ECANCELED: i32 = -125;
     const ALL: i32 = WAL_BLOCK_BYTES as i32;
-    let file = Rc::new(File::open("/dev/null").expect("/dev/null can be read"));
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let file = Bench::new(&log_directory(data.path())).adopt(File::open("/dev/null").expect("/dev/null can be read"));
     let outcome = |written, synced| {
         let (buffer, since) = (AlignedBuffer::zeroed(WAL_BLOCK_BYTES), Instant::now());
         Append {
@@ -418,7 +442,8 @@ fn removed_files_are_freed_piece_by_piece_and_hard_links_keep_their_content() {
             if is_linked {
                 std::fs::hard_link(path, &link).expect("linked");
             }
-            assert!(bench.disk.freeing.accepts(&watched), "this test needs 2 GiB of free disk space");
+            let status = status_of(watched.as_fd()).expect("it is open");
+            assert!(bench.disk.freeing.accepts(status), "this test needs 2 GiB of free disk space");
             let submissions = bench.disk.submissions();
             match action {
                 Some(action) => assert_eq!(bench.perform_file(action), Ok(()), "{case}"),
@@ -451,7 +476,7 @@ fn a_file_is_freed_at_once_if_disk_space_is_short() {
     let (file, freeing) = (tempfile::tempfile().expect("a temporary file"), Freeing::default());
     let status = rustix::fs::fstatvfs(&file).expect("the file system tells");
     file.set_len(status.f_blocks * status.f_frsize).expect("a sparse file");
-    assert!(!freeing.accepts(&file));
+    assert!(!freeing.accepts(status_of(file.as_fd()).expect("it is open")));
 }
 
 /// ext4 gives a reservation that does not fit all the room that is left, which the log may need.
@@ -465,6 +490,22 @@ fn what_does_not_fit_takes_no_room() {
     assert_eq!(bench.perform_file(FileAction::Reserve { bytes: 1 << 20 }), Ok(()));
     let too_large = DiskAction::Zero { epoch: SegmentEpoch(1), recycle: None, bytes: 1 << 60 };
     assert_eq!(bench.perform(too_large).result, Err(DiskError::Full));
+}
+
+#[test]
+fn an_allocation_that_fails_is_undone() {
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let directory = StoreDirectory::open(data.path(), StoreId(0)).expect("the directory can be made");
+    let mut bench = Bench::new(&directory.log);
+    bench.disk.attach(&directory.checkpoints).expect("a handle");
+    assert_eq!(bench.perform_file(FileAction::Reserve { bytes: 1 << 20 }), Ok(()));
+
+    // The kernel allocates everything, and the disk is told that there was no room.
+    bench.disk.submit_file(FileOp { id: FileOpId(0), action: FileAction::Reserve { bytes: 4 << 20 } });
+    bench.run_with_error(Errno::NOSPC, 1, |work| matches!(work, Operation::File(CheckpointStep::Allocate { .. })));
+    assert_eq!(bench.disk.files_ended[0].result, Err(DiskError::Full));
+    let reserve = directory.log.path().with_file_name("checkpoint").join(RESERVE_FILE_NAME);
+    assert_eq!(reserve.metadata().expect("it is there").len(), 1 << 20);
 }
 
 #[test]
@@ -491,7 +532,7 @@ fn both_ways_of_an_append_are_durable_and_their_failures_are_told() {
         bench.succeed(DiskAction::Write { epoch, offset, buffer });
     }
     assert_eq!(contents(&mut directory, epoch, SEGMENT_BYTES), expected);
-    let file = Rc::new(File::open("/dev/null").expect("/dev/null can be read"));
+    let file = bench.adopt(File::open("/dev/null").expect("/dev/null can be read"));
     for method in [SyncMethod::LinkedSync, SyncMethod::SyncedWrite] {
         let buffer = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
         let (file, since, answers) = (file.clone(), Instant::now(), [-5, 512]);

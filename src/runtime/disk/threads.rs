@@ -1,12 +1,16 @@
-//! The disk back end with ordinary system calls on threads.
+//! Ordinary system calls on threads: the disk back end without io_uring, and the *file thread* of both back ends.
 //!
 //! ```text
-//! store ─┬─ appends ─────► 1 thread  ─┬─► completions, eventfd ─► store
-//!        └─ other calls ─► 3 threads ─┘
+//! store ─┬─ open, status, truncate, close ─► file thread ─┬─► completions, eventfd ─► store
+//!        ├─ appends ───────────────────────► 1 thread    ─┤
+//!        └─ other calls ───────────────────► 3 threads   ─┘
 //! ```
 //!
-//! The queues are short, because a disk submits one call per slot at a time. The threads end when the back end is
-//! dropped. They are not joined, because a hung disk may hold one for ever.
+//! The queues are short, because a disk submits one call per slot at a time. The file thread keeps the order of its calls.
+//! So an open sees the space that earlier closes have freed, and descriptors cannot pile up in its queue.
+//!
+//! The threads end when the back end and its files are dropped. They are not joined, because a hung disk may hold one for
+//! ever.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, IntoRawFd, OwnedFd};
@@ -18,17 +22,27 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{self, AtFlags, Mode};
 use rustix::io::{Errno, pread, pwrite, pwritev2, retry_on_intr};
 
+use super::open_file::OpenFile;
 use super::segment_dir::FILE_MODE;
-use super::syscall::{Completion, Submission, Syscall};
+use super::syscall::{Completion, FileStatus, Submission, Syscall};
 use crate::runtime::os::helper_thread;
+use crate::types::disk_io::DiskIo;
 
 /// One each for the next log segment, for checkpoints, and for freeing disk space.
 const BACKGROUND_THREADS: usize = 3;
 
-/// A submission and its slot.
-type Job = (usize, Submission<'static>);
+/// The unit of `st_blocks`.
+const STAT_BLOCK_BYTES: u64 = 512;
+
+pub(super) enum Job {
+    /// A submission and its slot.
+    Run(usize, Submission<'static>),
+    /// It has no completion.
+    Close(OwnedFd),
+}
 
 pub(super) struct Threads {
+    files: Sender<Job>,
     appends: Sender<Job>,
     background: Sender<Job>,
     completions: Receiver<Completion>,
@@ -38,8 +52,8 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// The threads may use the same cores as the calling thread.
-    pub(super) fn start() -> io::Result<Threads> {
+    /// With io_uring, only the file thread starts.
+    pub(super) fn start(disk_io: DiskIo) -> io::Result<Threads> {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (completed, completions) = mpsc::channel();
         let start_pool = |name: &str, threads: usize| {
@@ -51,17 +65,32 @@ impl Threads {
             }
             io::Result::Ok(queue)
         };
-        let (appends, background) = (start_pool("disk-log", 1)?, start_pool("disk-background", BACKGROUND_THREADS)?);
-        Ok(Threads { appends, background, completions, peeked: None, eventfd })
+        let (log_threads, background_threads) = match disk_io {
+            DiskIo::Uring => (0, 0),
+            DiskIo::Threads => (1, BACKGROUND_THREADS),
+        };
+        let files = start_pool("disk-files", 1)?;
+        let appends = start_pool("disk-log", log_threads)?;
+        let background = start_pool("disk-background", background_threads)?;
+        Ok(Threads { files, appends, background, completions, peeked: None, eventfd })
+    }
+
+    /// A file that the file thread will close.
+    pub(super) fn adopt(&self, descriptor: OwnedFd, status: FileStatus) -> OpenFile {
+        OpenFile::new(descriptor, status, self.files.clone())
     }
 
     /// # Safety
     /// What `submission` borrows must stay valid and unchanged until all its completions were taken.
     pub(super) unsafe fn submit(&self, slot: usize, submission: Submission<'_>) -> io::Result<()> {
-        let queue = if matches!(submission, Submission::Append { .. }) { &self.appends } else { &self.background };
+        let queue = match submission {
+            _ if submission.is_for_file_thread() => &self.files,
+            Submission::Append { .. } => &self.appends,
+            Submission::Background(_) => &self.background,
+        };
         // SAFETY: only the lifetime changes. A worker has dropped the submission when it sends the first completion.
         let submission = unsafe { std::mem::transmute::<Submission<'_>, Submission<'static>>(submission) };
-        queue.send((slot, submission)).map_err(|_| io::Error::other("a thread has ended"))
+        queue.send(Job::Run(slot, submission)).map_err(|_| io::Error::other("a thread has ended"))
     }
 
     pub(super) fn take_completion(&mut self) -> Option<Completion> {
@@ -91,10 +120,18 @@ struct Worker {
 
 impl Worker {
     fn run(&self) {
-        while let Some((slot, submission)) = self.next_job() {
-            let (result, synced) = perform(submission);
-            let sync = synced.map(|result| Completion { slot, is_sync: true, result });
-            for completion in [Completion { slot, is_sync: false, result }].into_iter().chain(sync) {
+        while let Some(job) = self.next_job() {
+            let (slot, submission) = match job {
+                Job::Run(slot, submission) => (slot, submission),
+                Job::Close(descriptor) => {
+                    drop(descriptor);
+                    continue;
+                }
+            };
+            let mut status = FileStatus::default();
+            let (result, synced) = perform(submission, &mut status);
+            let sync = synced.map(|result| Completion { slot, is_sync: true, result, status });
+            for completion in [Completion { slot, is_sync: false, result, status }].into_iter().chain(sync) {
                 // Fails only if the disk was dropped.
                 let _ = self.completed.send(completion);
             }
@@ -109,30 +146,36 @@ impl Worker {
 }
 
 /// Returns the result of the first call, and of the sync if there is one.
-fn perform(submission: Submission<'_>) -> (i32, Option<i32>) {
+fn perform(submission: Submission<'_>, status: &mut FileStatus) -> (i32, Option<i32>) {
     match submission {
-        Submission::Background(mut call) => (result_of(&mut call), None),
-        Submission::Append { mut write, sync, .. } => {
-            let written = result_of(&mut write);
+        Submission::Background(mut call) => (result_of(&mut call, status), None),
+        Submission::Append { mut write, sync } => {
+            let written = result_of(&mut write, status);
             let is_whole = matches!(write, Syscall::Write { bytes, .. } if usize::try_from(written) == Ok(bytes.len()));
             (
                 written,
-                sync.map(|mut sync| if is_whole { result_of(&mut sync) } else { -Errno::CANCELED.raw_os_error() }),
+                sync.map(
+                    |mut sync| if is_whole { result_of(&mut sync, status) } else { -Errno::CANCELED.raw_os_error() },
+                ),
             )
         }
     }
 }
 
 /// Makes a call, and encodes its result as io_uring does. Linux reads and writes less than 2 GiB at a time.
-fn result_of(call: &mut Syscall<'_>) -> i32 {
-    retry_on_intr(|| invoke(call)).map_or_else(|errno| -errno.raw_os_error(), |count| count as i32)
+fn result_of(call: &mut Syscall<'_>, status: &mut FileStatus) -> i32 {
+    retry_on_intr(|| invoke(call, status)).map_or_else(|errno| -errno.raw_os_error(), |count| count as i32)
 }
 
-fn invoke(call: &mut Syscall<'_>) -> Result<usize, Errno> {
+fn invoke(call: &mut Syscall<'_>, status: &mut FileStatus) -> Result<usize, Errno> {
     match *call {
         Syscall::Open { directory, name, flags } => {
-            return Ok(fs::openat(directory, name, flags, Mode::from_raw_mode(FILE_MODE))?.into_raw_fd() as usize);
+            let file = fs::openat(directory, name, flags, Mode::from_raw_mode(FILE_MODE))?;
+            *status = retry_on_intr(|| status_of(file.as_fd()))?;
+            return Ok(file.into_raw_fd() as usize);
         }
+        Syscall::Status { file } => *status = status_of(file)?,
+        Syscall::Truncate { file, bytes } => fs::ftruncate(file, bytes)?,
         Syscall::Read { file, offset, ref mut into } => return pread(file, &mut **into, offset),
         Syscall::Write { file, offset, bytes, flags } if flags.is_empty() => return pwrite(file, bytes, offset),
         Syscall::Write { file, offset, bytes, flags } => return pwritev2(file, &[IoSlice::new(bytes)], offset, flags),
@@ -144,4 +187,15 @@ fn invoke(call: &mut Syscall<'_>) -> Result<usize, Errno> {
         Syscall::Sleep(time) => std::thread::sleep(time),
     }
     Ok(0)
+}
+
+pub(super) fn status_of(file: BorrowedFd<'_>) -> Result<FileStatus, Errno> {
+    let stat = fs::fstat(file)?;
+    let space = fs::fstatvfs(file).ok().filter(|space| space.f_blocks > 0);
+    Ok(FileStatus {
+        bytes: stat.st_size as u64,
+        allocated_bytes: stat.st_blocks as u64 * STAT_BLOCK_BYTES,
+        has_name: stat.st_nlink > 0,
+        free_bytes: space.map(|space| space.f_bavail.saturating_mul(space.f_frsize)),
+    })
 }

@@ -11,4 +11,5 @@ pub(crate) mod killed_checkpoints;
 pub(crate) mod local_reads;
 pub(crate) mod old_copies;
 pub(crate) mod restarts;
+pub(crate) mod stalled_disks;
 pub(crate) mod wrong_disks;

@@ -122,10 +122,14 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Formats and starts a cluster.
     pub(crate) fn start(setup: Setup) -> Cluster {
+        Cluster::start_in(tempfile::tempdir().expect("a temporary directory"), setup)
+    }
+
+    /// The same, with the data of all nodes in this folder.
+    pub(crate) fn start_in(folder: tempfile::TempDir, setup: Setup) -> Cluster {
         let Setup { nodes, shards, copies, proxied, links, default_sizes, faulty_disks, checkpoints, older, .. } =
             setup;
         let older = older.then(|| older_server().expect("DKC_OLDER_PROGRAMS names a folder"));
-        let folder = tempfile::tempdir().expect("a temporary directory");
         let claim = || (0..nodes).map(|_| Arc::new(ReservedAddress::for_stores(setup.stores))).collect();
         let (peer_listeners, clients): (Vec<Arc<ReservedAddress>>, Vec<Arc<ReservedAddress>>) = (claim(), claim());
         let network = Network::default();
