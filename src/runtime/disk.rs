@@ -31,8 +31,9 @@
 //!
 //! # Errors
 //!
-//! Errors of the disk are returned in [`DiskDone`]. If the back end itself fails, every operation under way is
-//! reported as failed, although its outcome is unknown, every later one is refused, and nothing is retried.
+//! Errors of the disk are returned in [`DiskDone`]. A read or write that ends with `EAGAIN` or `EINTR` is submitted again
+//! first. A sync never is: after a failed one, the next may succeed although data is lost. If the back end itself fails,
+//! every operation under way is reported as failed, although its outcome is unknown, and every later one is refused.
 
 pub(crate) mod advice;
 pub mod back_end;
@@ -63,8 +64,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
+use rustix::io::Errno;
 
 use self::back_end::BackEnd;
+use self::checkpoint_ops::CheckpointStep;
 use self::fill_pace::FillPace;
 use self::freeing::{FreeStep, Freeing};
 use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer};
@@ -91,6 +94,8 @@ const APPEND_SYNCED_BYTES_MAX: usize = 64 << 10;
 const DISK_CLOSE_MICROS_MAX: u64 = 2_000_000;
 /// How often a disk that is being closed looks for completions of the file thread, which do not end [`Disk::wait`].
 const DISK_CLOSE_POLL: Duration = Duration::from_millis(1);
+/// How often a read or write is submitted again after `EAGAIN` or `EINTR`.
+const RETRIES_MAX: u32 = 8;
 
 /// The slot that frees the disk space of removed files. It comes after those of the store's operations.
 const FREEING_SLOT: usize = DISK_OPERATIONS_MAX;
@@ -138,6 +143,27 @@ struct Slot {
     work: Operation,
     /// The file that the operation removes. While it is open, it keeps its disk space.
     removed: Option<OpenFile>,
+    /// How often the present step was submitted again.
+    retries: u32,
+}
+
+impl Slot {
+    fn new(id: Option<OperationId>, work: Operation, removed: Option<OpenFile>) -> Slot {
+        Slot { id, work, removed, retries: 0 }
+    }
+
+    /// Whether the step that has this result is a read or write that failed only for the moment, and has a retry left.
+    fn should_retry(&self, result: i32) -> bool {
+        let result = match &self.work {
+            // The sync of a failed write is cancelled, and that completion must arrive first.
+            Operation::Append(append) => append.synced.and(append.written),
+            Operation::Chain(LogStep::Fill { .. })
+            | Operation::File(CheckpointStep::Write { .. } | CheckpointStep::Read { .. }) => Some(result),
+            _ => None,
+        };
+        self.retries < RETRIES_MAX
+            && [Errno::AGAIN, Errno::INTR].iter().any(|errno| result == Some(-errno.raw_os_error()))
+    }
 }
 
 /// The id of an operation, as the store knows it.
@@ -150,7 +176,7 @@ enum OperationId {
 enum Operation {
     Append(Append),
     Chain(LogStep),
-    File(checkpoint_ops::CheckpointStep),
+    File(CheckpointStep),
     /// Open the file that an operation is about to remove or replace.
     BeforeRemoval {
         directory: Rc<OpenFile>,
@@ -242,7 +268,7 @@ impl Disk {
             (None, Some(index)) => self.plan(action).map(|work| (index, work)),
         };
         match started {
-            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::Log(id)), work, removed: None }),
+            Ok((index, work)) => self.start(index, Slot::new(Some(OperationId::Log(id)), work, None)),
             Err((error, buffer)) => {
                 self.refused.push(DiskDone { id, result: Err(error), buffer });
             }
@@ -268,7 +294,7 @@ impl Disk {
             }),
         };
         match planned {
-            Ok((index, work)) => self.start(index, Slot { id: Some(OperationId::File(id)), work, removed: None }),
+            Ok((index, work)) => self.start(index, Slot::new(Some(OperationId::File(id)), work, None)),
             Err((error, buffer)) => {
                 self.files_ended.push(FileDone { id, result: Err(error), buffer });
             }
@@ -375,7 +401,7 @@ impl Disk {
     /// Puts an operation into an empty slot, and submits its calls.
     fn start(&mut self, index: usize, slot: Slot) {
         let submission = match &mut self.slots[index].insert(slot).work {
-            Operation::Append(append) => append.submission(),
+            Operation::Append(append) => append.begin_attempt(),
             Operation::Chain(step) => Submission::Background(step.syscall(&self.site)),
             Operation::File(step) => {
                 Submission::Background(step.syscall(self.checkpoints.as_ref().expect("the step was planned by it")))
@@ -398,8 +424,17 @@ impl Disk {
     /// Handles one completion.
     fn complete(&mut self, completion: Completion, ended: &mut Vec<DiskDone>) {
         let Completion { slot: index, is_sync, result, status } = completion;
-        let Slot { id, work, mut removed } =
+        let mut slot =
             self.slots[index].take().expect("each call completes once, and a slot is emptied by its last completion");
+        if let Operation::Append(append) = &mut slot.work {
+            append.answered(is_sync, result);
+        }
+        if self.closed.is_none() && slot.should_retry(result) {
+            slot.retries += 1;
+            return self.start(index, slot);
+        }
+
+        let Slot { id, work, mut removed, retries } = slot;
         let opened = |number: u32| {
             // SAFETY: the steps call this only with the result of a successful openat: a new descriptor, which nothing else uses.
             self.back_end.adopt(unsafe { OwnedFd::from_raw_fd(number as i32) }, status)
@@ -407,28 +442,25 @@ impl Disk {
 
         // An operation either goes on with its next step in the same slot, or it ends.
         let (result, buffer) = match work {
-            Operation::Append(mut append) => {
-                append.answered(is_sync, result);
-                match append.outcome() {
-                    Some(outcome) => {
-                        let time = append.since.elapsed();
-                        let micros = time.as_micros() as u64;
-                        self.append_times.record(micros);
-                        self.longest_append_micros = self.longest_append_micros.max(micros);
-                        if append.buffer.len() <= APPEND_SYNCED_BYTES_MAX {
-                            self.sync_method.note(append.method, time);
-                        }
-                        (outcome, Some(append.buffer))
+            Operation::Append(append) => match append.outcome() {
+                Some(outcome) => {
+                    let time = append.since.elapsed();
+                    let micros = time.as_micros() as u64;
+                    self.append_times.record(micros);
+                    self.longest_append_micros = self.longest_append_micros.max(micros);
+                    if append.buffer.len() <= APPEND_SYNCED_BYTES_MAX {
+                        self.sync_method.note(append.method, time);
                     }
-                    None => {
-                        self.slots[index] = Some(Slot { id, work: Operation::Append(append), removed });
-                        return;
-                    }
+                    (outcome, Some(append.buffer))
                 }
-            }
+                None => {
+                    self.slots[index] = Some(Slot { id, work: Operation::Append(append), removed, retries });
+                    return;
+                }
+            },
             Operation::Chain(step) => match step.finish(result, opened, &mut self.site) {
                 LogProgress::Next(step) if self.closed.is_none() => {
-                    self.start(index, Slot { id, work: Operation::Chain(step), removed });
+                    self.start(index, Slot::new(id, Operation::Chain(step), removed));
                     return;
                 }
                 LogProgress::Next(_) => return,
@@ -442,7 +474,7 @@ impl Disk {
                 let site = self.checkpoints.as_mut().expect("the step was planned by it");
                 match step.finish(result, opened, site, &self.freeing, &mut removed) {
                     checkpoint_ops::CheckpointProgress::Next(step) if self.closed.is_none() => {
-                        self.start(index, Slot { id, work: Operation::File(step), removed });
+                        self.start(index, Slot::new(id, Operation::File(step), removed));
                         return;
                     }
                     checkpoint_ops::CheckpointProgress::Next(step) => {
@@ -455,7 +487,7 @@ impl Disk {
                 // If the file cannot be opened, its removal frees it at once, or reports the error.
                 let removed = answer(result).ok().map(opened).filter(|file| self.freeing.accepts(file.status));
                 if self.closed.is_none() {
-                    self.start(index, Slot { id, work: *then, removed });
+                    self.start(index, Slot::new(id, *then, removed));
                 }
                 return;
             }
@@ -479,7 +511,7 @@ impl Disk {
     /// Starts the next step that frees the disk space of removed files, if there is one.
     fn free(&mut self, step: Option<FreeStep>) {
         if let Some(step) = step.filter(|_| self.closed.is_none()) {
-            self.start(FREEING_SLOT, Slot { id: None, work: Operation::Free(step), removed: None });
+            self.start(FREEING_SLOT, Slot::new(None, Operation::Free(step), None));
         }
     }
 

@@ -64,8 +64,9 @@ pub(super) struct Append {
 }
 
 impl Append {
-    /// The write, and the sync linked to it unless the write syncs by itself.
-    pub(super) fn submission(&self) -> Submission<'_> {
+    /// Forgets earlier results. Returns the write, and the sync linked to it unless the write syncs by itself.
+    pub(super) fn begin_attempt(&mut self) -> Submission<'_> {
+        (self.written, self.synced) = (None, None);
         let file = self.file.as_fd();
         let (flags, sync) = match self.method {
             SyncMethod::SyncedWrite => (ReadWriteFlags::DSYNC, None),

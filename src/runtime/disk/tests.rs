@@ -5,10 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::fs::{MemfdFlags, Mode, SealFlags, fcntl_add_seals, memfd_create};
-use rustix::io::Errno;
 
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
-use crate::runtime::disk::checkpoint_ops::CheckpointStep;
 use crate::runtime::disk::threads::status_of;
 use crate::runtime::disk::*;
 use crate::runtime::os::file_system::FileSystem;
@@ -278,6 +276,36 @@ fn a_short_write_is_a_failure() {
     bench.disk.files.insert(epoch, bench.adopt(file));
     let done = bench.perform(DiskAction::Write { epoch, offset, buffer: filled(WAL_WRITE_BYTES_MAX, 7) });
     assert!(matches!(&done.result, Err(DiskError::Failed(text)) if text.contains("were written")), "{done:?}");
+}
+
+#[test]
+fn a_write_that_is_interrupted_is_submitted_again_a_few_times_and_a_sync_never() {
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let mut bench = Bench::new(&log_directory(data.path()));
+    let epoch = SegmentEpoch(1);
+    bench.make(epoch, None, SEGMENT_BYTES);
+    let write = || DiskAction::Write { epoch, offset: 0, buffer: filled(WAL_BLOCK_BYTES, 7) };
+    let mut attempts = |action, error, failures, is_chosen: fn(&Operation) -> bool| {
+        let before = bench.disk.submissions();
+        let id = bench.submit(action);
+        bench.run_with_error(error, failures, is_chosen);
+        (bench.wait_for(id).result.is_ok(), (bench.disk.submissions() - before) as u32)
+    };
+    for error in [Errno::AGAIN, Errno::INTR] {
+        assert_eq!(attempts(write(), error, RETRIES_MAX, |_| true), (true, RETRIES_MAX + 1));
+        assert_eq!(attempts(write(), error, RETRIES_MAX + 1, |_| true), (false, RETRIES_MAX + 1));
+        assert_eq!(attempts(DiskAction::SyncFile { epoch }, error, 1, |_| true), (false, 1));
+        let zero = DiskAction::Zero { epoch: SegmentEpoch(2), recycle: None, bytes: WAL_BLOCK_BYTES as u64 };
+        assert!(attempts(zero, error, 1, |work| matches!(work, Operation::Chain(LogStep::Fill { .. }))).0);
+    }
+    assert_eq!(attempts(write(), Errno::IO, 1, |_| true), (false, 1));
+
+    // The sync that is linked to a write is not repeated either.
+    let (file, buffer, since) = (bench.disk.files[&epoch].clone(), filled(WAL_BLOCK_BYTES, 7), Instant::now());
+    let (method, again) = (SyncMethod::LinkedSync, -Errno::AGAIN.raw_os_error());
+    let (written, synced) = (Some(WAL_BLOCK_BYTES as i32), Some(again));
+    let append = Append { file, epoch, offset: 0, buffer, method, since, written, synced };
+    assert!(!Slot::new(None, Operation::Append(append), None).should_retry(again));
 }
 
 #[test]
