@@ -94,9 +94,10 @@ impl FrameSource for MappedFrames {
 fn map(huge_pages: bool, is_first: bool) -> Chunk {
     match MmapMut::map_anon(RESERVE_BYTES + HUGE_PAGE_BYTES) {
         Ok(map) => {
-            // Fails on a kernel without huge pages.
-            let refused = huge_pages.then(|| map.advise(Advice::HugePage)).and_then(Result::err);
-            refused.inspect(|error| tracing::debug!(%error, "no huge pages for counters"));
+            // Small pages are asked for, too, because the kernel's setting may be "always".
+            if let Err(error) = map.advise(if huge_pages { Advice::HugePage } else { Advice::NoHugePage }) {
+                tracing::debug!(%error, "the kernel has no huge pages");
+            }
             let skipped = map.as_ptr().align_offset(HUGE_PAGE_BYTES);
             if is_first && let Err(error) = map.advise_range(Advice::NoHugePage, skipped, HUGE_PAGE_BYTES) {
                 tracing::debug!(%error, "cannot ask for small pages for the first counters");
@@ -242,6 +243,15 @@ mod tests {
         let first_frames = std::iter::repeat_with(|| frames.take()).step_by(HUGE_PAGE_BYTES / FRAME_BYTES);
         for (advice, frame) in ["nh", "hg", "hg"].into_iter().zip(first_frames) {
             assert_eq!(mapping_flags(frame).contains(&advice.to_owned()), has_huge_pages, "{advice}");
+        }
+    }
+
+    #[test]
+    fn without_huge_pages_all_counters_ask_for_small_ones() {
+        let has_huge_pages = Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+        let mut frames = MappedFrames::default();
+        for frame in std::iter::repeat_with(|| frames.take()).step_by(HUGE_PAGE_BYTES / FRAME_BYTES).take(3) {
+            assert_eq!(mapping_flags(frame).contains(&"nh".to_owned()), has_huge_pages);
         }
     }
 
