@@ -191,7 +191,8 @@ impl Disk {
     ///
     /// # Errors
     /// If the process cannot open another file.
-    pub fn open(directory: &LogDirectory, back_end: BackEnd) -> io::Result<Disk> {
+    pub fn open(directory: &LogDirectory, mut back_end: BackEnd) -> io::Result<Disk> {
+        back_end.place_workers();
         let site = LogDirHandle {
             directory: Rc::new(back_end.adopt(directory.handle().try_clone()?, FileStatus::default())),
             direct_flag: directory.direct_flag(),

@@ -57,7 +57,7 @@ use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::{memory, tasks};
+use crate::runtime::os::{helper_thread, memory, tasks};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
@@ -401,7 +401,13 @@ impl Server {
             logins: self.logins.clone(),
             security: self.security.clone(),
         };
+        // On isolated CPUs, this thread would stay on the CPU where it starts, which may be that of a store.
+        let placements = Cores::allowed().of_stores(self.mailboxes.len());
+        let mut cpus: Vec<usize> = placements.into_iter().flat_map(|placement| placement.helper_cpus).collect();
+        cpus.sort_unstable();
+        cpus.dedup();
         let start = move |replies: tasks::Replies| {
+            helper_thread::move_to(&cpus);
             admin.spawn(admin_listener, own, &replies);
             if let Some(scrubber) = scrubber {
                 tasks::spawn(scrubber.run(replies));
@@ -421,7 +427,7 @@ impl Server {
     ) -> Result<(), ServeError> {
         let node = &self.node;
         let shape = node.shape;
-        let mut cpus = Cores::allowed().of_stores(usize::from(shape.stores));
+        let mut placements = Cores::allowed().of_stores(usize::from(shape.stores));
         let executors = checks::executors_of_stores(self.executors, shape.stores);
         let map = node.cluster_map();
         let map_digest = map.digest();
@@ -473,7 +479,7 @@ impl Server {
             let thread = executors::spawn(
                 id,
                 executors,
-                std::mem::take(&mut cpus[number]),
+                std::mem::take(&mut placements[number]),
                 async move || setup.open_and_run(),
                 move |text| {
                     // The receiver is gone only when the main thread has ended, and the process with it.

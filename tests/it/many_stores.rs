@@ -8,7 +8,8 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 
 use dkc::node_file::Node;
-use dkc::runtime::os::cores::allowed_cpus;
+use dkc::runtime::os::affinity::allowed_cpus;
+use dkc::runtime::os::cores::Cores;
 use dkc::runtime::server::checks::uring_back_ends;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -112,9 +113,9 @@ fn the_doctor_finds_the_usual_limits_enough_for_many_stores() {
 
 #[test]
 fn only_the_threads_of_stores_are_pinned() {
-    // With one store for each of two CPUs, the stores are pinned on any machine.
-    let all = allowed_cpus();
-    let [first, second, ..] = all[..] else { return dkc::skip::skip("this needs two CPUs") };
+    // With one store for each of two CPUs, the stores are pinned on any machine. Helpers may use both if they are on one NUMA node.
+    let placements = Cores::allowed().of_stores(allowed_cpus().len());
+    let [first, second, ..] = placements[0].helper_cpus[..] else { return dkc::skip::skip("this needs two CPUs") };
     let mut cpus = rustix::thread::CpuSet::new();
     [first, second].into_iter().for_each(|cpu| cpus.set(cpu));
     rustix::thread::sched_setaffinity(None, &cpus).unwrap();
@@ -123,7 +124,7 @@ fn only_the_threads_of_stores_are_pinned() {
         let folder = tempfile::tempdir().unwrap();
         let server = Server::start(folder.path(), &["--stores=2", "--io", io]);
         server.connect().increment(&[("a", 1)]).unwrap();
-        // The kernel places its own workers for io_uring.
+        // The kernel may keep its workers for io_uring on the CPU of their store.
         let pinned = || {
             let threads = fs::read_dir(server.proc_directory().join("task")).unwrap().flatten();
             let statuses = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
@@ -135,6 +136,15 @@ fn only_the_threads_of_stores_are_pinned() {
         await_that("all helper threads have left their stores' cores", || pinned().len() <= 2);
         assert!(pinned().iter().all(|name| name.starts_with("store-")) && pinned().len() == 2, "{:?}", pinned());
     }
+}
+
+#[test]
+fn the_cores_are_found_on_a_machine_with_more_than_1024_possible_cpus() {
+    let folder = tempfile::tempdir().unwrap();
+    let output = restricted("many-cpus", &bare_command()).args(["doctor", "--data-dir"]).arg(folder.path()).output();
+    let text = String::from_utf8(output.unwrap().stdout).unwrap();
+    let cores = Cores::allowed().count();
+    assert!(cores > 0 && text.contains(&format!("ok    cores           physical cores: {cores};")), "{text}");
 }
 
 fn stores_of(server: &Server) -> usize {

@@ -16,7 +16,7 @@
 
 /* These numbers are the same on x86-64 and ARM64. Old headers lack them. */
 enum { URING_SETUP = 425, URING_REGISTER = 427, EPOLL_PWAIT2 = 441 };
-enum { GLOMMIO_RING_ENTRIES = 128 };
+enum { GLOMMIO_RING_ENTRIES = 128, USUAL_CPU_MASK_BYTES = 128 };
 
 static void check(long result, const char *what) {
     if (result != 0) {
@@ -78,12 +78,14 @@ int main(int argc, char **argv) {
         lower_limit(RLIMIT_NOFILE, 20000);
     } else if (strcmp(mode, "small-rings") == 0) {
         refuse(URING_SETUP, 0, GLOMMIO_RING_ENTRIES, ENOMEM);
+    } else if (strcmp(mode, "many-cpus") == 0) {
+        refuse(SYS_sched_getaffinity, 1, USUAL_CPU_MASK_BYTES, EINVAL);
     } else if (strcmp(mode, "plain-files") == 0) {
         refuse_uring(EPERM);
         refuse(SYS_openat, 2, O_DIRECT, EINVAL);
         refuse(SYS_fallocate, 0, 0, EOPNOTSUPP);
     } else {
-        fputs("usage: run container|old-kernel|locked-memory|user-limits|cluster-limits|small-rings|plain-files PROGRAM [ARGUMENT...]\n", stderr);
+        fputs("usage: run container|old-kernel|locked-memory|user-limits|cluster-limits|small-rings|many-cpus|plain-files PROGRAM [ARGUMENT...]\n", stderr);
         return 2;
     }
     check(execvp(argv[2], argv + 2), argv[2]);

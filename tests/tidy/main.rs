@@ -41,6 +41,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/client/process.rs", "maps the page that the kernel clears in forked children, to notice a fork by one load"),
     ("src/runtime/commands/doctor/machine.rs", "rustix has no adjtimex, which tells whether the clock is synchronized"),
     ("src/runtime/disk", "hands buffers to io_uring or to threads, and takes them back when they are done"),
+    ("src/runtime/os/affinity.rs", "rustix and io-uring have only masks of 1,024 CPUs, which larger machines refuse"),
     ("src/runtime/os/memory.rs", "returns free memory to the kernel"),
     ("src/runtime/os/task_io.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::runtime::os::cores::{Cores, allowed_cpus};
+use crate::runtime::os::cores::Cores;
 use crate::runtime::os::{disk_space, memory};
 use crate::types::limits::{STORE_CACHE_BYTES_MAX, STORE_REQUEST_BYTES_MAX, STORES_MAX};
 
@@ -20,9 +20,11 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn read(data_dir: &Path) -> Machine {
+        // The standard library knows the quota. But it misses the affinity on a machine with more than 1,024 possible CPUs.
+        let cores = Cores::allowed();
         Machine {
-            cores: Cores::allowed().count(),
-            cpus: std::thread::available_parallelism().map_or_else(|_| allowed_cpus().len(), usize::from),
+            cores: cores.count(),
+            cpus: std::thread::available_parallelism().map_or(usize::MAX, usize::from).min(cores.cpu_count()),
             memory_bytes: memory::process_limit(),
             free_disk_bytes: disk_space::free_bytes_for(data_dir),
         }

@@ -19,22 +19,29 @@ pub struct BackEnd {
 }
 
 impl BackEnd {
-    /// Sets up a ring if that is wanted, and starts the threads.
+    /// Sets up a ring if that is wanted, and starts the threads on these CPUs, if there are any.
     ///
     /// # Errors
     /// If the kernel refuses that.
-    pub fn new(disk_io: DiskIo) -> io::Result<BackEnd> {
+    pub fn new(disk_io: DiskIo, helper_cpus: &[usize]) -> io::Result<BackEnd> {
         let ring = match disk_io {
             DiskIo::Uring => Some(Box::new(Ring::new()?)),
             DiskIo::Threads => None,
         };
-        Ok(BackEnd { ring, threads: Threads::start(disk_io)? })
+        Ok(BackEnd { ring, threads: Threads::start(disk_io, helper_cpus)? })
     }
 
     /// Which back end it is.
     #[must_use]
     pub fn disk_io(&self) -> DiskIo {
         if self.ring.is_some() { DiskIo::Uring } else { DiskIo::Threads }
+    }
+
+    /// Call this on the store's thread, before the first submission: the kernel keeps the workers of a ring for each thread.
+    pub(super) fn place_workers(&mut self) {
+        if let Some(ring) = &mut self.ring {
+            ring.place_workers();
+        }
     }
 
     /// Takes a file, to close it on another thread when it is dropped.
@@ -95,8 +102,8 @@ mod tests {
     const BYTES: i32 = 2 << 20;
 
     fn back_ends() -> impl Iterator<Item = BackEnd> {
-        let ring = BackEnd::new(DiskIo::Uring).map_err(|error| crate::skip::skip(format!("no io_uring: {error}")));
-        ring.into_iter().chain([BackEnd::new(DiskIo::Threads).expect("threads start")])
+        let ring = BackEnd::new(DiskIo::Uring, &[]).map_err(|error| crate::skip::skip(format!("no io_uring: {error}")));
+        ring.into_iter().chain([BackEnd::new(DiskIo::Threads, &[]).expect("threads start")])
     }
 
     /// A file of [`BYTES`] that cannot grow.

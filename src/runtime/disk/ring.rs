@@ -16,6 +16,7 @@ use io_uring::{IoUring, Probe, opcode, types};
 use rustix::io::Errno;
 
 use super::syscall::{Completion, FileStatus, Submission, Syscall};
+use crate::runtime::os::{affinity, helper_thread};
 use crate::types::limits::DISK_OPERATIONS_MAX;
 
 /// Two entries for each operation, and one that frees disk space. The kernel makes the completion queue twice as long,
@@ -41,6 +42,11 @@ impl Ring {
         }
         ring.submit()?;
         Ok(Ring { ring, sleep: Box::default() })
+    }
+
+    /// Lets the kernel's workers for this thread run where its helpers do.
+    pub(super) fn place_workers(&mut self) {
+        affinity::pin_uring_workers(&mut self.ring, &helper_thread::cpus());
     }
 
     /// # Safety

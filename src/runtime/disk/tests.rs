@@ -29,8 +29,8 @@ struct Bench {
 impl Bench {
     fn new(directory: &LogDirectory) -> Bench {
         let wants_threads = std::env::var("DKC_IO").is_ok_and(|io| io == "threads");
-        let ring = BackEnd::new(DiskIo::Uring).ok().filter(|_| !wants_threads);
-        let back_end = ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads).expect("threads start"));
+        let ring = BackEnd::new(DiskIo::Uring, &[]).ok().filter(|_| !wants_threads);
+        let back_end = ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads, &[]).expect("threads start"));
         let (disk, epoll) = (Disk::open(directory, back_end).expect("a handle"), Epoll::new().expect("a descriptor"));
         disk.register(&epoll).expect("room");
         Bench { disk, epoll, ended: Vec::new(), next_id: 0 }

@@ -53,7 +53,7 @@ pub(super) struct Threads {
 
 impl Threads {
     /// With io_uring, only the file thread starts.
-    pub(super) fn start(disk_io: DiskIo) -> io::Result<Threads> {
+    pub(super) fn start(disk_io: DiskIo, cpus: &[usize]) -> io::Result<Threads> {
         let eventfd = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (completed, completions) = mpsc::channel();
         let start_pool = |name: &str, threads: usize| {
@@ -61,7 +61,7 @@ impl Threads {
             let jobs = Arc::new(Mutex::new(jobs));
             for _ in 0..threads {
                 let worker = Worker { jobs: jobs.clone(), completed: completed.clone(), eventfd: eventfd.clone() };
-                helper_thread::spawn(name, move || worker.run())?;
+                helper_thread::spawn_on(cpus.to_vec(), name, move || worker.run())?;
             }
             io::Result::Ok(queue)
         };

@@ -10,14 +10,18 @@ use std::io;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
-use rustix::thread::CpuSet;
+use glommio::{LocalExecutor, LocalExecutorBuilder};
 
+use crate::runtime::os::cores::Placement;
+use crate::runtime::os::{affinity, helper_thread};
 use crate::types::ids::StoreId;
-use crate::types::limits::EXECUTOR_IO_BYTES;
+use crate::types::limits::{DISK_OPERATIONS_MAX, EXECUTOR_IO_BYTES};
 
 /// When the preemption timer of an executor fires: practically never. It is the main cause of late wake-ups.
 pub(super) const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// The first ring that a thread uses limits its workers for all rings: it gets at most one for each entry. A log write must not
+/// wait for a worker while all other operations of the disk have one.
+const FIRST_RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX + 1).next_power_of_two() as u32;
 
 /// Whether a server uses io_uring, for its disks and for glommio.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -30,7 +34,7 @@ pub enum IoMode {
     Threads,
 }
 
-/// Starts the thread of a store, pinned to `cpus` if there are any. The thread runs the future that `body` makes. An error
+/// Starts the thread of a store where it is placed. The thread runs the future that `body` makes. An error
 /// of the future or of the executor goes to `failed`.
 ///
 /// # Errors
@@ -38,7 +42,7 @@ pub enum IoMode {
 pub fn spawn<F>(
     store: StoreId,
     mode: IoMode,
-    cpus: Vec<usize>,
+    placement: Placement,
     body: F,
     failed: impl FnOnce(String) + Send + 'static,
 ) -> io::Result<JoinHandle<()>>
@@ -46,18 +50,25 @@ where
     F: AsyncFnOnce() -> Result<(), String> + Send + 'static,
 {
     std::thread::Builder::new().name(format!("store-{store}")).spawn(move || {
-        if let Err(text) = run(mode, &cpus, body) {
+        if let Err(text) = run(mode, placement, body) {
             failed(text);
         }
     })
 }
 
-fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, cpus: &[usize], body: F) -> Result<(), String> {
+fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, placement: Placement, body: F) -> Result<(), String> {
+    let Placement { cpus, helper_cpus } = placement;
+    helper_thread::set_cpus(helper_cpus);
+
     // The executor comes first: it starts a helper thread, which would inherit the store's core.
     let executor = executor(mode, PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))?;
-    if !cpus.is_empty() {
-        pin(cpus);
+    if !cpus.is_empty()
+        && let Err(error) = affinity::pin(&cpus)
+    {
+        // The store is only slower.
+        tracing::warn!(?cpus, %error, "cannot pin a store's thread to its core");
     }
+
     match executor {
         Some(executor) => executor.run(body()),
         None => futures_lite::future::block_on(body()),
@@ -72,8 +83,11 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, cpus: &[usize], bod
 pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Option<LocalExecutor>> {
     let make = || {
         // glommio probes io_uring only once, and would remember a failure for all threads.
-        io_uring::IoUring::new(2)?;
-        let builder = LocalExecutorBuilder::new(Placement::Unbound);
+        let mut first_ring = io_uring::IoUring::new(FIRST_RING_ENTRIES)?;
+        affinity::pin_uring_workers(&mut first_ring, &helper_thread::cpus());
+        drop(first_ring);
+
+        let builder = LocalExecutorBuilder::new(glommio::Placement::Unbound);
         let made = builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make();
         made.map_err(|error| io::Error::other(error.to_string()))
     };
@@ -85,18 +99,9 @@ pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Opti
     }
 }
 
-/// Pins this thread. If that fails, the store is only slower.
-fn pin(cpus: &[usize]) {
-    let mut set = CpuSet::new();
-    cpus.iter().for_each(|&cpu| set.set(cpu));
-    if let Err(error) = rustix::thread::sched_setaffinity(None, &set) {
-        tracing::warn!(?cpus, %error, "cannot pin a store's thread to its core");
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::runtime::os::cores::allowed_cpus;
+    use crate::runtime::os::affinity::allowed_cpus;
     use crate::runtime::os::executors::*;
     use std::sync::mpsc;
 
@@ -112,18 +117,34 @@ mod tests {
                     .expect("the test listens");
                 Ok(())
             };
-            let thread = spawn(StoreId(3), IoMode::Auto, cpus, body, |text| panic!("{text}")).expect("a thread");
+            let placement = Placement { cpus, ..Placement::default() };
+            let thread = spawn(StoreId(3), IoMode::Auto, placement, body, |text| panic!("{text}")).expect("a thread");
             thread.join().expect("it ends");
             assert_eq!(receiver.recv().expect("it ran"), (expected, Some("store-3".into())));
         }
     }
 
     #[test]
+    fn a_store_may_have_a_worker_for_each_disk_operation() {
+        let body = async || {
+            // Limits of 0 change nothing, and are replaced by the present ones. The first is for files.
+            let mut limits = [0; 2];
+            match io_uring::IoUring::new(2).and_then(|ring| ring.submitter().register_iowq_max_workers(&mut limits)) {
+                Ok(()) => assert!(limits[0] as usize >= DISK_OPERATIONS_MAX, "{limits:?}"),
+                Err(error) => crate::skip::skip(format!("io_uring does not tell its limits: {error}")),
+            }
+            Ok(())
+        };
+        let thread = spawn(StoreId(0), IoMode::Auto, Placement::default(), body, |text| panic!("{text}"));
+        thread.expect("a thread").join().expect("it ends");
+    }
+
+    #[test]
     fn a_failure_is_told() {
         let (sender, receiver) = mpsc::channel();
         let failed = move |text| sender.send(text).expect("the test listens");
-        let thread =
-            spawn(StoreId(0), IoMode::Threads, Vec::new(), async || Err("no disk".into()), failed).expect("a thread");
+        let thread = spawn(StoreId(0), IoMode::Threads, Placement::default(), async || Err("no disk".into()), failed)
+            .expect("a thread");
         thread.join().expect("it ends");
         assert_eq!(receiver.recv(), Ok("no disk".into()));
     }

@@ -1,5 +1,6 @@
 //! Thin layers over the operating system: clocks, threads, memory, signals, systemd and file systems.
 
+pub mod affinity;
 pub mod clock;
 pub mod cores;
 pub mod disk_space;

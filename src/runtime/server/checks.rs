@@ -9,6 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 
 use crate::runtime::disk::back_end::BackEnd;
+use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
 use crate::types::disk_io::DiskIo;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, STORE_CACHE_BYTES_MAX};
@@ -79,8 +80,13 @@ pub(crate) fn back_ends(mode: IoMode, stores: u16) -> Result<BackEnds, CheckErro
         Some(Err(error)) if mode == IoMode::Uring => return Err(error),
         tried => tried.and_then(Result::err),
     };
-    let of_stores = (0..stores).map(|_| BackEnd::new(DiskIo::Threads)).collect::<io::Result<_>>();
+    let of_stores = helper_cpus(stores).map(|cpus| BackEnd::new(DiskIo::Threads, &cpus)).collect::<io::Result<_>>();
     Ok(BackEnds { disk_io: DiskIo::Threads, of_stores: of_stores.map_err(CheckError::Threads)?, fallback })
+}
+
+/// The CPUs for the helpers of each store.
+fn helper_cpus(stores: u16) -> impl Iterator<Item = Vec<usize>> {
+    Cores::allowed().of_stores(stores.into()).into_iter().map(|placement| placement.helper_cpus)
 }
 
 /// A ring for each store.
@@ -96,7 +102,7 @@ pub fn uring_back_ends(stores: u16) -> Result<Vec<BackEnd>, CheckError> {
         // A soft limit can be set to anything below the hard one.
         let _ = setrlimit(Resource::Memlock, Rlimit { current, ..limit });
     }
-    let rings: Result<Vec<_>, _> = (0..stores).map(|_| ring()).collect();
+    let rings: Result<Vec<_>, _> = helper_cpus(stores).map(|cpus| ring(&cpus)).collect();
     let _ = setrlimit(Resource::Memlock, limit);
     match rings {
         Ok(_) | Err(CheckError::UringMemory(_)) => has_memory.and(rings),
@@ -142,8 +148,9 @@ pub(super) fn raise(resource: Resource, wanted: u64) -> u64 {
 }
 
 /// Sets up one ring, or explains why the kernel refuses.
-pub(crate) fn ring() -> Result<BackEnd, CheckError> {
-    BackEnd::new(DiskIo::Uring).map_err(|error| refusal(error, &rustix::system::uname().release().to_string_lossy()))
+pub(crate) fn ring(helper_cpus: &[usize]) -> Result<BackEnd, CheckError> {
+    BackEnd::new(DiskIo::Uring, helper_cpus)
+        .map_err(|error| refusal(error, &rustix::system::uname().release().to_string_lossy()))
 }
 
 /// Explains an error of io_uring's setup, for a kernel of this release.

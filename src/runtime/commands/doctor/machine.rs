@@ -21,7 +21,7 @@ const TIME_ERROR: c_int = 5;
 
 pub(super) fn kernel(mode: IoMode) -> Finding {
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    judge_for_uring(mode, || checks::ring().map(|_| format!("Linux {release} allows io_uring")))
+    judge_for_uring(mode, || checks::ring(&[]).map(|_| format!("Linux {release} allows io_uring")))
 }
 
 pub(super) fn locked_memory(mode: IoMode, stores: u16) -> Finding {
@@ -61,9 +61,14 @@ pub(super) fn open_files(cluster: &ClusterShape, connections: usize) -> Finding 
 
 pub(super) fn cores(stores: u16) -> Finding {
     let cores = Cores::allowed();
-    let is_pinned = cores.of_stores(stores.into()).iter().all(|cpus| !cpus.is_empty());
-    let placement = if is_pinned { "pinned" } else { "not pinned, because they are fewer" };
-    Finding::Passed(format!("physical cores: {}; stores: {stores}, {placement}", cores.count()))
+    let is_pinned = cores.of_stores(stores.into()).iter().all(|placement| !placement.cpus.is_empty());
+    let found = format!("physical cores: {}; stores: {stores}", cores.count());
+    match cores.count() {
+        0 => Finding::Warning(format!("{found}; the kernel does not tell the CPUs, so set --stores yourself")),
+        _ if is_pinned => Finding::Passed(format!("{found}, pinned")),
+        count if usize::from(stores) < count => Finding::Passed(format!("{found}, not pinned, because they are fewer")),
+        _ => Finding::Passed(format!("{found}, not pinned, because they are more than the CPUs")),
+    }
 }
 
 pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
