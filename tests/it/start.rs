@@ -9,12 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use dkc::client::batch::Batch;
+use dkc::client::blocking::Connection;
 use dkc::runtime::data_dir::lock::DirectoryLock;
 use dkc::types::error::ErrorCode;
 use dkc::wire::client::Reply;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, command, command_with_default_admin_port};
+use crate::harness::server::{
+    ReservedAddress, Server, TEST_TIMEOUT, await_that, command, command_with_default_admin_port,
+};
 
 fn refusal(data_dir: &Path, args: &[&str]) -> String {
     let Output { status, stdout, stderr } = command(data_dir).args(args).output().expect("the server's binary runs");
@@ -179,6 +182,33 @@ fn sigterm_finishes_what_is_in_flight() {
         assert_eq!(acknowledged, outcomes.len(), "an accepted request was refused: {outcomes:?}, count {count:?}");
     }
     assert!(server.terminate().success());
+}
+
+#[test]
+fn the_signals_of_logrotate_are_ignored() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    [Signal::USR1, Signal::USR2].into_iter().for_each(|signal| server.send(signal));
+    server.connect().increment(&[("a", 1)]).expect("it serves");
+    assert!(server.terminate().success());
+}
+
+#[test]
+fn sigterm_stops_a_server_whose_output_is_a_full_pipe() {
+    let (_unread, mut pipe) = std::io::pipe().unwrap();
+    rustix::io::ioctl_fionbio(&pipe, true).unwrap();
+    while pipe.write(b"full").is_ok() {}
+    rustix::io::ioctl_fionbio(&pipe, false).unwrap();
+
+    let (folder, claim) = (tempfile::tempdir().unwrap(), ReservedAddress::new());
+    let address = [claim.address.to_string()];
+    let mut command = command_with_default_admin_port(folder.path(), &address[0]);
+    command.args(["--stores=1", "--admin-listen=127.0.0.1:0"]).stdout(pipe.try_clone().unwrap()).stderr(pipe);
+    let mut server = command.spawn().unwrap();
+    await_that("it serves", || Connection::connect(&address, TEST_TIMEOUT).is_ok());
+    kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
+    await_that("it ends", || server.try_wait().unwrap().is_some());
+    assert!(server.wait().unwrap().success());
 }
 
 #[test]

@@ -1,16 +1,21 @@
-//! Signals that end the process.
+//! Signals that end the process, and two that must not.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 /// Turns SIGTERM, SIGINT and SIGHUP into events. A second SIGTERM or SIGINT ends the process at once, from within the
 /// signal handler, whatever its threads are doing. A second SIGHUP does not, because a terminal that closes may send
 /// two. If SIGHUP is ignored at the start, as `nohup` does, it stays ignored. (Rust's start-up code ignores SIGPIPE.)
 pub(crate) fn handle_signals(tell: impl Fn(i32) + Send + 'static) -> io::Result<()> {
+    // Tools such as logrotate send these to make a server reopen its log. They set a flag that nobody reads.
+    for signal in [SIGUSR1, SIGUSR2] {
+        signal_hook::flag::register(signal, Arc::default())?;
+    }
+
     let signalled_before = Arc::new(AtomicBool::new(false));
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, signalled_before.clone())?;

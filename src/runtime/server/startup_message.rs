@@ -61,7 +61,7 @@ pub(crate) fn print_startup_message(
     let advice = is_new_single_server.then(|| config.advice_on_stores(node.shape.stores)).flatten();
     let advice = advice.map_or_else(String::new, |advice| format!("           {advice}\n"));
     let shards = node.shape.shards as usize + nodes.splits().len();
-    print_to_stdout(&format!(
+    print_in_background(format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  disk I/O {disk_io}\n  \
          stores   {stores}, shards {shards}\n{advice}{member}  \
          admin    {admin}\n{try_it}ready {first}\n",
@@ -93,6 +93,14 @@ fn number_of(node: &Node, nodes: &ClusterState) -> Option<(usize, usize)> {
 pub(crate) fn print_to_stdout(text: &str) {
     let mut stdout = io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
+}
+
+/// Prints on another thread, if one can be started. A pipe may be full, and the main thread must still handle signals.
+fn print_in_background(text: String) {
+    let copy = text.clone();
+    if std::thread::Builder::new().name("stdout".into()).spawn(move || print_to_stdout(&text)).is_err() {
+        print_to_stdout(&copy);
+    }
 }
 
 /// Lines with the commands that increment a counter on the server with these addresses and this data directory.
