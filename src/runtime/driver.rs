@@ -530,7 +530,7 @@ impl Driver {
     }
 
     fn runtime_warnings(&self) -> impl Iterator<Item = Warning> {
-        self.security.warning().into_iter().chain(self.state.zone_check.warning())
+        self.security.warning().into_iter().chain(self.state.zone_check.warning()).chain(self.disk_watch.warning())
     }
 
     fn apply_phase(&mut self, now: Micros, phase: Phase, core: &mut Core) {

@@ -52,7 +52,7 @@ use crate::runtime::links::{PeerAddresses, PeerIdentities};
 use crate::runtime::net::{RedisShared, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::cores::Cores;
-use crate::runtime::os::disk_space::DiskWatch;
+use crate::runtime::os::disk_space::{DiskSpace, DiskWatch, NO_INODES, existing_directory};
 use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
@@ -96,6 +96,10 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         create_files_for_owner_of(&config.data_dir);
     }
     let logs = logs::start(config.log_format, &config.log_level);
+    // A start that has to create a file then fails with "No space left on device", which misleads.
+    if DiskSpace::of(&existing_directory(&config.data_dir)).is_ok_and(|space| space.lacks_inodes) {
+        tracing::warn!(data = %config.data_dir.display(), "{NO_INODES}");
+    }
     match start_and_serve(config) {
         Err(error @ ServeError::StoreDamaged(..))
             if config.auto_rebuild && rebuild::begin_automatically(&config.data_dir) =>

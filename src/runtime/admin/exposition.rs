@@ -528,7 +528,7 @@ mod tests {
         reports[1].status.warnings.push(Warning { kind: WarningKind::Zones, text: String::new() });
         reports[0].metrics.log_writes.record(100);
         reports[0].metrics.refused_commands = [("hincrby", 50), ("script", 1), ("unknown", 7), ("client", 2)].into();
-        let disk = Some(DiskSpace { free_bytes: 7, total_bytes: 9 });
+        let disk = Some(DiskSpace { free_bytes: 7, total_bytes: 9, lacks_inodes: false });
         let (node, cluster, uptime) = (NodeId(5), ClusterId(1), Micros(1_500_000));
         let node = NodeMetrics {
             node,

@@ -5,6 +5,8 @@ use std::path::{self, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::types::warning::{Warning, WarningKind};
+
 /// How often a [`DiskWatch`] measures.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -15,7 +17,12 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// Its size.
     pub total_bytes: u64,
+    /// Whether no file can be created, however much space is free.
+    pub lacks_inodes: bool,
 }
+
+/// What to say if a file system [lacks inodes](DiskSpace::lacks_inodes).
+pub(crate) const NO_INODES: &str = "no inodes are left, so no file can be created (`df -i`); delete files of other programs, or enlarge the file system";
 
 impl DiskSpace {
     /// Measures the file system of a path. A network file system may block for a long time.
@@ -25,7 +32,9 @@ impl DiskSpace {
     pub fn of(path: &Path) -> io::Result<DiskSpace> {
         let status = rustix::fs::statvfs(path)?;
         let bytes = |blocks: u64| blocks.saturating_mul(status.f_frsize);
-        Ok(DiskSpace { free_bytes: bytes(status.f_bavail), total_bytes: bytes(status.f_blocks) })
+        // File systems without a limit, such as btrfs, report no inodes at all.
+        let lacks_inodes = status.f_files > 0 && status.f_favail == 0;
+        Ok(DiskSpace { free_bytes: bytes(status.f_bavail), total_bytes: bytes(status.f_blocks), lacks_inodes })
     }
 }
 
@@ -62,6 +71,11 @@ impl DiskWatch {
             }
         })?;
         Ok(watch)
+    }
+
+    /// A warning while there are no inodes. To a store that looks like a full disk, but it needs other advice.
+    pub(crate) fn warning(&self) -> Option<Warning> {
+        self.space()?.lacks_inodes.then(|| Warning { kind: WarningKind::DiskSpace, text: NO_INODES.into() })
     }
 
     /// The latest measurement. `None` if it failed.

@@ -43,7 +43,8 @@ pub(super) fn all_samples() -> String {
         let replies: Vec<_> = (0..=u8::MAX).map(ErrorCode::from_u8).map(reply).collect();
         report.metrics.answered(Micros(1), &replies);
     }
-    let (disk, process) = (Some(DiskSpace { free_bytes: 1, total_bytes: 1 }), Some(ProcessUsage::default()));
+    let (disk, process) =
+        (Some(DiskSpace { free_bytes: 1, total_bytes: 1, lacks_inodes: false }), Some(ProcessUsage::default()));
     let node = NodeMetrics {
         node: NodeId(1),
         cluster: ClusterId(1),

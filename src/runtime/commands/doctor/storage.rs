@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use super::finding::{Finding, show_bytes};
 use crate::node_file::Shape;
-use crate::runtime::os::disk_space::DiskSpace;
+use crate::runtime::os::disk_space::{DiskSpace, NO_INODES};
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::AlignedBuffer;
 
@@ -90,9 +90,11 @@ pub(super) fn space(directory: &Path, new_node: Option<Shape>) -> Finding {
     }
 }
 
-fn judge_space(DiskSpace { free_bytes, total_bytes }: DiskSpace, log_bytes: u64) -> Finding {
+fn judge_space(DiskSpace { free_bytes, total_bytes, lacks_inodes }: DiskSpace, log_bytes: u64) -> Finding {
     let found = format!("{} of {} are free", show_bytes(free_bytes), show_bytes(total_bytes));
-    if free_bytes < log_bytes {
+    if lacks_inodes {
+        Finding::Failed(format!("{found}, but {NO_INODES}"))
+    } else if free_bytes < log_bytes {
         Finding::Failed(format!("{found}, and the log needs {}; free or add space", show_bytes(log_bytes)))
     } else if free_bytes < total_bytes / 100 * FREE_PERCENT_MIN {
         Finding::Warning(format!("{found}, less than {FREE_PERCENT_MIN} %; free or add space"))
@@ -179,11 +181,14 @@ mod tests {
 
     #[test]
     fn space_must_suffice_for_a_new_log() {
-        let judge =
-            |free: u64, log: u64| judge_space(DiskSpace { free_bytes: free << 30, total_bytes: 100 << 30 }, log << 30);
+        let judge = |free: u64, log: u64| {
+            judge_space(DiskSpace { free_bytes: free << 30, total_bytes: 100 << 30, lacks_inodes: false }, log << 30)
+        };
         assert_eq!(judge(10, 10), Finding::Passed("10.0 GiB of 100.0 GiB are free".into()));
         assert!(matches!(judge(9, 0), Finding::Warning(_)));
         assert!(matches!(judge(20, 21), Finding::Failed(_)));
+        let no_inodes = judge_space(DiskSpace { free_bytes: 1 << 30, total_bytes: 1 << 30, lacks_inodes: true }, 0);
+        assert!(matches!(no_inodes, Finding::Failed(text) if text.contains("inodes")));
     }
 
     #[test]
