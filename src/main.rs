@@ -8,12 +8,7 @@ use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::server;
 
 fn main() -> ExitCode {
-    // By default a panic would end the thread of one store and leave the others running. The process exits instead: a
-    // restart recovers everything from the log.
-    std::panic::set_hook(Box::new(|panic| {
-        eprintln!("dkc-server: internal error, stopping: {panic}");
-        std::process::abort();
-    }));
+    std::panic::set_hook(Box::new(server::end_after_panic));
     local::die_with_parent();
     let done = match Config::from_process() {
         Invocation::Serve(config) => server::run(&config),

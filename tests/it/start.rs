@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use dkc::wire::client::Reply;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::server::{
-    ReservedAddress, Server, TEST_TIMEOUT, await_that, command, command_with_default_admin_port,
+    ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command_of, command, command_with_default_admin_port,
 };
 
 fn refusal(data_dir: &Path, args: &[&str]) -> String {
@@ -209,6 +210,31 @@ fn sigterm_stops_a_server_whose_output_is_a_full_pipe() {
     kill_process(Pid::from_child(&server), Signal::TERM).unwrap();
     await_that("it ends", || server.try_wait().unwrap().is_some());
     assert!(server.wait().unwrap().success());
+}
+
+/// Each higher limit lets the start get one thread further, until it serves.
+#[test]
+fn a_limit_of_threads_is_named_whichever_thread_it_refuses() {
+    // The limit counts all threads of a user, and does not bind root. So the server runs as a user that has no others.
+    let user = 2_000_000_000 + std::process::id();
+    let folder = tempfile::tempdir().unwrap();
+    if std::os::unix::fs::chown(folder.path(), Some(user), None).is_err() {
+        return dkc::skip::skip("running a server as another user needs root");
+    }
+    let server = command(&folder.path().join("data"));
+    let program = folder.path().join("dkc-server");
+    std::fs::hard_link(server.get_program(), &program)
+        .or_else(|_| std::fs::copy(server.get_program(), &program).map(drop))
+        .unwrap();
+
+    let serves = |threads: u32| {
+        let mut limited = bare_command_of(Path::new("prlimit"));
+        limited.uid(user).arg(format!("--nproc={threads}")).arg(&program).args(server.get_args()).arg("--stores=2");
+        let Err(log) = Server::await_ready_or_end(&mut limited) else { return true };
+        assert!(log.contains("ulimit -u") && !log.contains("internal error"), "{threads} threads: {log}");
+        false
+    };
+    assert!((1..100).find(|&threads| serves(threads)).is_some_and(|threads| threads > 1));
 }
 
 #[test]

@@ -24,6 +24,7 @@ use crate::runtime::data_dir::node::log_path;
 use crate::runtime::disk::merge_memory::MergeMemory;
 use crate::runtime::os::durable_directory::create_directory;
 use crate::runtime::os::file_system::FileSystem;
+use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::types::ids::{SegmentEpoch, StoreId};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_ZERO_BYTES_MAX};
 use crate::wal::{
@@ -275,6 +276,8 @@ pub(crate) fn disk_error(operation: impl std::fmt::Display, error: &io::Error) -
     match Errno::from_io_error(error) {
         Some(Errno::NOSPC | Errno::DQUOT) => DiskError::Full,
         Some(Errno::MFILE | Errno::NFILE) => DiskError::TooManyFiles,
+        // io_uring cancels a call for which it cannot start a worker.
+        Some(Errno::CANCELED) => DiskError::Failed(format!("{operation}: {error}; {RAISE_THREAD_LIMIT}")),
         _ => DiskError::Failed(format!("{operation}: {error}")),
     }
 }

@@ -9,6 +9,9 @@ use std::thread::{Builder, JoinHandle};
 
 use crate::runtime::os::affinity;
 
+/// What to do if no thread can be started.
+pub(crate) const RAISE_THREAD_LIMIT: &str = "raise `ulimit -u`, or the container's limit of processes";
+
 thread_local! {
     /// The CPUs of this thread's helpers. Empty means all CPUs of the process.
     static HELPER_CPUS: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };

@@ -11,6 +11,7 @@ use thiserror::Error;
 use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::executors::IoMode;
+use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::types::disk_io::DiskIo;
 use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, STORE_CACHE_BYTES_MAX};
 
@@ -43,7 +44,7 @@ pub enum CheckError {
     UringFailed(io::Error),
     #[error("io_uring cannot be set up ({0}); raise `ulimit -l`, which all processes of a user share")]
     UringMemory(io::Error),
-    #[error("cannot start the threads for disk I/O ({0}); raise `ulimit -u`, or the container's limit of processes")]
+    #[error("cannot start the threads for disk I/O ({0}); {RAISE_THREAD_LIMIT}")]
     Threads(io::Error),
     #[error(
         "this process may lock {allowed} bytes of memory and needs {needed}; raise the limit with `ulimit -l {kib}`, \
@@ -162,6 +163,8 @@ fn refusal(error: io::Error, release: &str) -> CheckError {
         Some(Errno::NOSYS) if version >= (5, 11) => CheckError::UringHidden(release.into()),
         Some(Errno::NOSYS) => CheckError::UringAbsent,
         Some(Errno::NOMEM) => CheckError::UringMemory(error),
+        // A ring comes with a thread.
+        Some(Errno::AGAIN) => CheckError::Threads(error),
         _ => CheckError::UringFailed(error),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::panic::PanicHookInfo;
 use std::path::PathBuf;
 
 use thiserror::Error;
@@ -9,6 +10,7 @@ use thiserror::Error;
 use crate::runtime::data_dir::lock::LockError;
 use crate::runtime::data_dir::node::NodeError;
 use crate::runtime::net::ListenError;
+use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::runtime::server::checks::CheckError;
 use crate::types::ids::StoreId;
 
@@ -56,10 +58,28 @@ pub enum ServeError {
     Store(StoreId, String),
     #[error("store {0}: {1}")]
     StoreDamaged(StoreId, String),
-    #[error("cannot {0}: {1}")]
+    #[error("cannot {0}: {1}{advice}", advice = advice(.1))]
     Process(&'static str, io::Error),
     #[error("{0} of the checks failed")]
     ChecksFailed(usize),
     #[error("{damaged} of {stores} stores are damaged; nothing was changed", stores = .stores, damaged = .damaged)]
     Damaged { damaged: usize, stores: usize },
+}
+
+/// `EAGAIN` is how the kernel refuses another thread or process.
+fn advice(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::WouldBlock { format!("; {RAISE_THREAD_LIMIT}") } else { String::new() }
+}
+
+/// Ends the process after a panic on any thread. Otherwise the other stores would go on. A restart recovers everything from
+/// the log.
+pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
+    // glommio, tokio and the writer of the log panic if they cannot start a thread. That is no bug.
+    let text = panic.payload_as_str().unwrap_or_default();
+    if text.starts_with("failed to spawn") || text.starts_with("OS can't spawn") {
+        eprintln!("dkc-server: cannot start a thread; {RAISE_THREAD_LIMIT}");
+        signal_hook::low_level::exit(1);
+    }
+    eprintln!("dkc-server: internal error, stopping: {panic}");
+    std::process::abort();
 }
