@@ -47,10 +47,14 @@ pub fn fatal(format: LogFormat, store: u16, reason: &str) -> ! {
     };
     // Writing to standard error may hang on the same disk. That must not keep the process from ending.
     let until = Instant::now() + Duration::from_micros(FATAL_LOG_MICROS_MAX);
-    if let Ok(telling) = std::thread::Builder::new().spawn(tell) {
-        while !telling.is_finished() && Instant::now() < until {
-            std::thread::sleep(Duration::from_millis(1));
+    match std::thread::Builder::new().spawn(tell.clone()) {
+        Ok(telling) => {
+            while !telling.is_finished() && Instant::now() < until {
+                std::thread::sleep(Duration::from_millis(1));
+            }
         }
+        // The limit of threads may be the very reason.
+        Err(_) => tell(),
     }
     signal_hook::low_level::exit(1)
 }
