@@ -13,7 +13,7 @@ use super::{
 use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
 use crate::mutant::mutant;
-use crate::types::cluster::{MemberLoad, NodeState, ShardLoad};
+use crate::types::cluster::{MemberLoad, NodeState, ShardLoad, address_of};
 use crate::types::ids::{NodeId, NodeNumber, Revision, ShardId};
 use crate::types::location::StoreLocation;
 
@@ -338,7 +338,9 @@ impl Layout {
                 u64::MAX => continue,
                 _ if node.silent_micros > NODE_UNREACHABLE_MICROS_MAX => continue,
                 silent if silent > NODE_UNREACHABLE_MICROS_MAX => {
-                    Problem::PortClosed(node.number, node.peer_address.clone())
+                    // Each store has a port of its own, and a firewall may open only some.
+                    let address = address_of(&node.peer_address, self.stores[store].location.store);
+                    Problem::PortClosed(node.number, address.unwrap_or_default())
                 }
                 _ if !missing.contains(&store) => continue,
                 _ if node.is_disk_full => Problem::DiskFull(node.number),

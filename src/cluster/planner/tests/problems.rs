@@ -1,6 +1,7 @@
 //! Tests of what the planner does about obstacles, and what it reports.
 
 use super::*;
+use crate::types::ids::StoreId;
 
 fn has(problems: &[String], text: &str) -> bool {
     problems.iter().any(|problem| problem.contains(text))
@@ -75,11 +76,15 @@ fn a_move_that_takes_too_long_is_reported() {
 
 #[test]
 fn a_closed_node_port_is_named() {
-    let problems = while_moving(|observed| {
-        let members = observed.shards.values_mut().flat_map(|(_, load)| &mut load.members);
-        members.filter(|member| member.location.node == NodeId(4)).for_each(|one| one.silent_micros = STEP_MICROS);
-    });
-    assert!(has(&problems, "cannot reach it at db4:8400") && !has(&problems, "start it"), "{problems:?}");
+    for (store, closed, open) in [(0, "db4:8400", "db4:8401"), (1, "db4:8401", "db4:8400")] {
+        let silent = StoreLocation { node: NodeId(4), store: StoreId(store) };
+        let problems = while_moving(|observed| {
+            let members = observed.shards.values_mut().flat_map(|(_, load)| &mut load.members);
+            members.filter(|member| member.location == silent).for_each(|one| one.silent_micros = STEP_MICROS);
+        });
+        assert!(has(&problems, &format!("cannot reach it at {closed}")), "{problems:?}");
+        assert!(!has(&problems, open) && !has(&problems, "start it"), "{problems:?}");
+    }
 }
 
 #[test]
