@@ -509,6 +509,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "oldest-link-wins-ties", what: "a client's oldest connection gets the requests of unlinked stores" },
     Mutant { name: "first-link-kept", what: "all clients keep a connection to the store of their first endpoint" },
     Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
+    Mutant { name: "redials-never-back-off", what: "during an outage, each client connects every other second" },
     Mutant {
         name: "stale-sessions-used",
         what: "a client keeps using a session that servers may have ended to make room",

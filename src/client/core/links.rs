@@ -177,6 +177,8 @@ struct Endpoint {
     seed: bool,
     /// Whether `order` contains it.
     listed: bool,
+    /// Whether the shard map names it. Then it leads to one node, and not to a load balancer.
+    is_advertised: bool,
     /// The node that it belongs to, if that is known.
     node: Option<NodeId>,
     link: Option<LinkId>,
@@ -185,6 +187,8 @@ struct Endpoint {
     not_before: Micros,
     /// No replacement for its link is dialled before.
     redial_at: Micros,
+    /// Replacements that were dialled to its node since that last served.
+    redials: u32,
     /// Requests that were meant for this store and went to another one, since it was last dialled.
     wanted: u32,
     /// Why the last connection ended.
@@ -417,8 +421,11 @@ impl Links {
         if reaches_others {
             link.stop_avoiding();
         }
-        if let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) {
-            endpoint.failures = 0;
+        let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) else { return };
+        endpoint.failures = 0;
+        if reaches_others && endpoint.redials > 0 {
+            let address = Arc::clone(&link.endpoint);
+            self.set_redials(&address, 0, Micros(0));
         }
     }
 
@@ -516,9 +523,11 @@ impl Links {
         }
         addresses.retain(|_, address| self.advertised != Advertised::Ignored || self.is_seed(address));
         self.list_only_seeds();
+        self.endpoints.values_mut().for_each(|endpoint| endpoint.is_advertised = false);
         for ((node, _), address) in &addresses {
             let endpoint = self.endpoints.entry(Arc::clone(address)).or_default();
             endpoint.node = Some(*node);
+            endpoint.is_advertised = true;
             if !std::mem::replace(&mut endpoint.listed, true) {
                 self.order.push(Arc::clone(address));
             }

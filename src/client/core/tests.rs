@@ -4,6 +4,7 @@ mod advertised;
 mod bulk;
 mod cluster;
 mod login;
+mod outage;
 mod periods;
 mod replacement;
 mod spread;

@@ -10,6 +10,7 @@ pub(crate) mod kill;
 pub(crate) mod killed_checkpoints;
 pub(crate) mod local_reads;
 pub(crate) mod old_copies;
+pub(crate) mod outage;
 pub(crate) mod restarts;
 pub(crate) mod stalled_disks;
 pub(crate) mod wrong_disks;

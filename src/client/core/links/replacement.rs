@@ -2,15 +2,24 @@
 //!
 //! The server may also just be slow. So the client dials the same endpoint again, and keeps the old link. The one that
 //! serves first becomes the endpoint's link. The others are *spare*, and are closed when that repeats no bulk transfer.
+//!
+//! In an outage no replacement helps, and thousands of clients would flood the surviving nodes with handshakes. So the
+//! redials back off, and a node that answers at its own address gets none.
 
 use super::{Endpoint, Link, LinkId, Links, Phase, REDIAL_MICROS_MIN, ReplyKind};
 use crate::mutant::mutant;
 use crate::types::ids::Micros;
-use crate::types::limits::{CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX};
+use crate::types::limits::{CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
 use std::sync::Arc;
 
 /// How long a stalled link is kept after its replacement has served. After a stall of the server, both serve at once.
 const GRACE_MICROS: u64 = 250_000;
+/// This many redials in a row do not back off. A load balancer needs that long to notice that a node is not ready.
+const FAST_REDIALS: u32 = 12;
+/// Longest pause between two redials of a node.
+const REDIAL_MICROS_MAX: u64 = 24_000_000;
+/// A node without a leader refuses a request within this time. After a longer silence the connection may be lost.
+const REFUSAL_MICROS_MAX: u64 = LEADER_WAIT_MICROS_MAX + 1_000_000;
 
 impl Link {
     /// Whether it takes longer to connect than requests wait for it.
@@ -103,9 +112,27 @@ impl Links {
             ((needs_seed && endpoint.seed) || endpoint.link.is_some_and(|id| self.is_stalled(id)))
                 && self.links.values().all(|link| link.endpoint != **address || link.is_failing(now))
         };
+
+        // A new link works until it stalls, but that proves nothing.
+        let is_outage = !self.links.values().any(|link| link.is_working() && link.health.first_served.is_some());
         let wanted = self.endpoints.iter().filter(is_wanted);
-        let (at, address) = wanted.map(|(address, endpoint)| (endpoint.redial_at, address)).min()?;
+        let due = |(address, endpoint)| Some((self.redial_due(endpoint, is_outage)?, address));
+        let (at, address) = wanted.filter_map(due).min()?;
         Some((at.max(self.redial_at), address))
+    }
+
+    /// When an endpoint may be dialled again. `None` while its node says that it is cut off, and no node serves: a new
+    /// connection to the node's own address would get the same answers.
+    fn redial_due(&self, endpoint: &Endpoint, is_outage: bool) -> Option<Micros> {
+        let is_cut_off = |link: &Link| link.node == endpoint.node && link.health.is_cut_off;
+        let is_futile = is_outage && endpoint.is_advertised && self.links.values().any(is_cut_off);
+        let link = endpoint.link.and_then(|id| self.links.get(&id));
+        let Some(link) = link.filter(|link| is_futile && link.phase == Phase::Up) else {
+            return Some(endpoint.redial_at);
+        };
+
+        // A firewall may still drop the connection. Then the refusals stop.
+        link.pipeline.is_waiting().then(|| endpoint.redial_at.max(link.silent_since.plus(REFUSAL_MICROS_MAX)))
     }
 
     /// Dials a replacement if one is due. If there is no room for it, returns the link to close first.
@@ -115,18 +142,31 @@ impl Links {
             let rank = |link: &Link| (link.operations.len(), link.phase == Phase::Up, link.last_progress);
             return self.links.iter().min_by_key(|(_, link)| rank(link)).map(|(id, _)| *id);
         }
+
+        // If no redial was needed for long, this is a new fault. A client with only local reads has no other sign of that.
+        let endpoint = self.endpoints.get(&address)?;
+        let is_new_fault = endpoint.redial_at.plus(REDIAL_MICROS_MAX) <= now || mutant!("redials-never-back-off");
+        let redials = if is_new_fault { 1 } else { endpoint.redials.saturating_add(1) };
         self.dial(now, &address);
         self.redial_at = now.plus(CLIENT_DIAL_STAGGER_MICROS);
 
-        // One dial tells enough about a node, however many stores it has.
-        let next = now.plus(REDIAL_MICROS_MIN + self.prng.below(REDIAL_MICROS_MIN));
-        let node = self.endpoints.get(&address)?.node;
+        // Half of the pause is jitter, because all clients have noticed the outage at the same time.
+        let doublings = redials.saturating_sub(FAST_REDIALS).min(16);
+        let half = (REDIAL_MICROS_MIN << doublings).min(REDIAL_MICROS_MAX / 2);
+        let next = now.plus(half + self.prng.below(half));
+        self.set_redials(&address, redials, next);
+        None
+    }
+
+    /// Sets the back-off of an endpoint and its node. One dial tells enough about a node, however many stores it has.
+    pub(super) fn set_redials(&mut self, address: &Arc<str>, redials: u32, next: Micros) {
+        let node = self.endpoints.get(address).and_then(|endpoint| endpoint.node);
         for (other, endpoint) in &mut self.endpoints {
-            if *other == address || (node.is_some() && endpoint.node == node) {
+            if other == address || (node.is_some() && endpoint.node == node) {
+                endpoint.redials = redials;
                 endpoint.redial_at = next;
             }
         }
-        None
     }
 
     /// When a link stalls, or is to be dialled again or closed.

@@ -188,6 +188,22 @@ fn a_balancer_is_dialled_until_it_leads_to_a_node_that_serves() {
 }
 
 #[test]
+fn a_connection_that_is_lost_during_an_outage_is_replaced() {
+    for timeout in TIMEOUTS {
+        let mut site = Site::warm("s0", 1);
+        site.set_paths(Path::RefusesAfter(LEADER_WAIT_MICROS_MAX, ErrorCode::Unavailable));
+        site.call_for(30 * SECOND, timeout);
+        assert!(site.paths.len() <= 3, "{} connections, timeout {timeout}", site.paths.len());
+
+        site.set_paths(Path::Lost);
+        site.replies.clear();
+        site.new_path = FAST;
+        site.call_for(3 * SECOND, timeout);
+        site.assert_recovers(timeout);
+    }
+}
+
+#[test]
 fn a_rare_caller_loses_one_call_with_its_connection() {
     let mut site = Site::warm("s0", 1);
     site.set_paths(Path::Lost);
