@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::namespaces::Namespaces;
 use crate::store::Store;
+use crate::store::counting::tables::{DEFAULT_TABLE, Table};
 use crate::store::health::commits;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
@@ -21,7 +22,8 @@ impl Store {
         let mut warnings = Vec::new();
         if self.memory.is_full(self.config.memory_bytes_max) {
             let (_, id_bytes) = self.event_ids();
-            warnings.push(memory_warning(self.memory.used_bytes(), self.session_bytes(), id_bytes));
+            let largest = self.largest_namespace();
+            warnings.push(memory_warning(self.memory.used_bytes(), largest, self.session_bytes(), id_bytes));
         }
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
@@ -114,6 +116,18 @@ impl Store {
         sizes.into_values().collect()
     }
 
+    /// The namespace that uses the most memory here, in words, and its bytes. `None` if there is only the default one.
+    fn largest_namespace(&self) -> Option<(String, u64)> {
+        let named = self.namespace_sizes().into_iter().max_by_key(|size| size.memory_bytes)?;
+        let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
+        let default_tables = shards.filter_map(|shard| shard.tables.get(DEFAULT_TABLE));
+        let default_bytes: u64 = default_tables.map(Table::memory_bytes).sum();
+        Some(match named.memory_bytes > default_bytes {
+            true => (format!("{:?}", named.name), named.memory_bytes),
+            false => ("the default one".to_owned(), default_bytes),
+        })
+    }
+
     /// How many more bytes of memory the counters would use without compression.
     #[must_use]
     pub fn compression_saved_bytes(&self) -> u64 {
@@ -195,9 +209,13 @@ fn read_only_warning(cluster: &ClusterView, wal: &Wal) -> Option<Warning> {
 }
 
 /// The warning of full memory. Deleting keys frees neither sessions nor event ids, so it names their large shares.
-fn memory_warning(used_bytes: u64, session_bytes: u64, id_bytes: u64) -> Warning {
+fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes: u64, id_bytes: u64) -> Warning {
     let mut text =
         "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys".to_owned();
+    if let Some((namespace, bytes)) = largest {
+        let (own, all) = (bytes.div_ceil(1 << 20), used_bytes.div_ceil(1 << 20));
+        text += &format!(". The largest namespace is {namespace}, with {own} of {all} MiB");
+    }
     let shares = [
         ("Sessions", session_bytes, "clients should close theirs; large ones without a name end after 2 idle minutes"),
         ("Event ids", id_bytes, "only their TTL, or a clear or drop of their namespace, frees them"),
@@ -238,7 +256,7 @@ mod tests {
 
     #[test]
     fn full_memory_names_only_large_shares() {
-        let text = |sessions: u64, ids: u64| memory_warning(32 << 20, sessions << 20, ids << 20).text;
+        let text = |sessions: u64, ids: u64| memory_warning(32 << 20, None, sessions << 20, ids << 20).text;
         assert!(text(1, 1).ends_with("or delete keys"));
         assert!(text(30, 1).contains("Sessions use 30 of 32 MiB") && !text(30, 1).contains("Event ids"));
         assert!(text(1, 30).contains("Event ids use 30 of 32 MiB") && !text(1, 30).contains("Sessions"));
