@@ -242,10 +242,13 @@ impl Pipeline {
             let reply = decode_reply(frame.kind, frame.payload).map_err(|error| violation(error.text))?;
             let Some(waiting) = self.waiting.get(&frame.request_id) else {
                 return Err(match reply {
-                    Reply::Error { code: code @ ErrorCode::Unauthenticated, text } => {
+                    // An error that answers no request says why the server ends the connection.
+                    Reply::Error { code: code @ (ErrorCode::Unauthenticated | ErrorCode::Overloaded), text } => {
                         ClientError::Refused { code, text }
                     }
-                    Reply::Error { text, .. } => violation(format!("the server closed the connection: {text}")),
+                    Reply::Error { text, .. } => {
+                        ClientError::Unreachable { reason: format!("the server closed the connection: {text}") }
+                    }
                     _ => violation(format!("a reply to request {}, which is not in flight", frame.request_id)),
                 });
             };
@@ -317,7 +320,11 @@ impl Pipeline {
     /// Number of increments that a server may have received and has not answered.
     pub(super) fn unknown_increments(&self) -> u64 {
         let increments = |waiting: &Waiting| match waiting.expected {
-            Expected::Increments { count, .. } if waiting.end <= self.transport.sent_bytes() => count as u64,
+            Expected::Increments { count, .. } | Expected::Operations { count }
+                if waiting.end <= self.transport.sent_bytes() =>
+            {
+                count as u64
+            }
             _ => 0,
         };
         self.waiting.values().map(increments).sum()
@@ -395,6 +402,18 @@ mod tests {
         assert!(refused(|e, out| e.error(out, 0, ErrorCode::ShuttingDown, "bye")), "the end of the connection");
         assert!(!refused(|e, out| e.top_k_reply(out, 2, &TopKReply::default())));
         assert!(!refused(|e, out| e.error(out, 1, ErrorCode::DiskFull, "")));
+    }
+
+    #[test]
+    fn a_server_that_says_why_it_closes_follows_the_protocol() {
+        let end = |code| answer(&mut Pipeline::new(Transport::plain()), |e, out| e.error(out, 0, code, "why"));
+        assert_eq!(
+            end(ErrorCode::Overloaded),
+            Err(ClientError::Refused { code: ErrorCode::Overloaded, text: "why".into() })
+        );
+        assert!(
+            matches!(end(ErrorCode::Malformed), Err(ClientError::Unreachable { reason }) if reason.ends_with("why"))
+        );
     }
 
     #[test]

@@ -530,7 +530,10 @@ impl Driver {
     }
 
     fn runtime_warnings(&self) -> impl Iterator<Item = Warning> {
-        self.security.warning().into_iter().chain(self.state.zone_check.warning()).chain(self.disk_watch.warning())
+        let connections = self.clients.warning(self.clock.now());
+        let warnings =
+            [self.security.warning(), self.state.zone_check.warning(), self.disk_watch.warning(), connections];
+        warnings.into_iter().flatten()
     }
 
     fn apply_phase(&mut self, now: Micros, phase: Phase, core: &mut Core) {

@@ -45,6 +45,8 @@ pub enum WarningKind {
     SickNode,
     /// A shard has a leader, and commits nothing.
     CommitsStalled,
+    /// A node or a store has most of the client connections that it may have, or refuses new ones.
+    Connections,
 }
 
 impl WarningKind {
@@ -74,6 +76,7 @@ impl WarningKind {
             WarningKind::NodeNumbers,
             WarningKind::SickNode,
             WarningKind::CommitsStalled,
+            WarningKind::Connections,
         ])
     }
 
@@ -100,6 +103,7 @@ impl WarningKind {
             WarningKind::NodeNumbers => "node_numbers",
             WarningKind::SickNode => "sick_node",
             WarningKind::CommitsStalled => "commits_stalled",
+            WarningKind::Connections => "connections",
             WarningKind::Other => "other",
         }
     }

@@ -60,6 +60,8 @@ use std::num::NonZero;
 
 /// The version of the client protocol that this program speaks.
 pub const PROTOCOL_VERSION: u16 = 1;
+/// The name of a client that only reads the status. A node answers it even if it has no room for more connections.
+pub const STATUS_CLIENT_NAME: &str = "dkc-status";
 
 /// A request, borrowed from its payload.
 #[derive(Clone, Debug)]

@@ -5008,7 +5008,7 @@ impl<'a> Hello<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_CLUSTER_ID, None)}
   }
-  /// The client's name for itself, at most 64 bytes. Servers do not use it yet.
+  /// The client's name for itself, at most 64 bytes. A full node still tells its status to `dkc-status`.
   #[inline]
   pub fn client_name(&self) -> Option<&'a str> {
     // Safety:

@@ -76,6 +76,8 @@ int main(int argc, char **argv) {
         lower_limit(RLIMIT_NOFILE, 4096);
     } else if (strcmp(mode, "cluster-limits") == 0) {
         lower_limit(RLIMIT_NOFILE, 20000);
+    } else if (strcmp(mode, "few-files") == 0) {
+        lower_limit(RLIMIT_NOFILE, 400);
     } else if (strcmp(mode, "small-rings") == 0) {
         refuse(URING_SETUP, 0, GLOMMIO_RING_ENTRIES, ENOMEM);
     } else if (strcmp(mode, "many-cpus") == 0) {
@@ -85,7 +87,7 @@ int main(int argc, char **argv) {
         refuse(SYS_openat, 2, O_DIRECT, EINVAL);
         refuse(SYS_fallocate, 0, 0, EOPNOTSUPP);
     } else {
-        fputs("usage: run container|old-kernel|locked-memory|user-limits|cluster-limits|small-rings|many-cpus|plain-files PROGRAM [ARGUMENT...]\n", stderr);
+        fputs("usage: run container|old-kernel|locked-memory|user-limits|cluster-limits|few-files|small-rings|many-cpus|plain-files PROGRAM [ARGUMENT...]\n", stderr);
         return 2;
     }
     check(execvp(argv[2], argv + 2), argv[2]);

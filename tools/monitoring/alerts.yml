@@ -267,6 +267,21 @@ groups:
           summary: 'A store uses more than 85 % of its memory, and no other one has room'
           description: '`dkc status` names it. Raise `--memory-max`, or add a node.'
 
+      - alert: DkcConnectionsRefused
+        expr: sum without (store) (increase(dkc_connections_refused_total[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} refuses new clients, because it has too many connections'
+          description: '`dkc status` names the limit. See "Too many connections" in docs/operating/troubleshooting.md.'
+
+      - alert: DkcConnectionsHigh
+        expr: dkc_warning{kind="connections"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has seven eighths of the client connections that it may have'
+          description: '`dkc status` names the limit. Raise it, or find the clients that leak connections.'
+
       - alert: DkcOpenFilesHigh
         expr: process_open_fds{job=~".*dkc.*"} / process_max_fds > 0.9
         for: 5m

@@ -5,7 +5,8 @@ use crate::client::{ClientError, Options};
 use crate::types::cluster::ClusterStatus;
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
-use crate::wire::client::Status;
+use crate::types::warning::WarningKind;
+use crate::wire::client::{STATUS_CLIENT_NAME, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
@@ -61,9 +62,10 @@ pub struct Surveyor {
 }
 
 impl Surveyor {
-    /// It connects at the first survey.
+    /// It connects at the first survey. Its client name is one that even a node without room for connections answers.
     #[must_use]
     pub fn new(options: Options) -> Surveyor {
+        let options = options.client_name(STATUS_CLIENT_NAME);
         Surveyor { options, connections: BTreeMap::new(), disk_io: BTreeMap::new() }
     }
 
@@ -87,6 +89,8 @@ impl Surveyor {
                 nodes.push((store.node, &store.address));
             }
         }
+
+        // Each other node gets a thread, so that all silent ones together cost one timeout.
         let (mut kept, options) = (std::mem::take(&mut self.connections), &self.options);
         let (mut replies, mut status) = (Vec::new(), None);
         std::thread::scope(|scope| {
@@ -118,6 +122,13 @@ impl Surveyor {
         });
         let connections = self.connections.iter().chain([(&welcome.node, &first)]);
         self.disk_io = connections.filter_map(|(node, connection)| Some((*node, connection.disk_io()?))).collect();
+
+        // A node without room closes the connection after one survey.
+        for (node, ..) in replies.iter().filter(|(.., status)| status.as_ref().is_ok_and(lacks_connections)) {
+            self.connections.remove(node);
+        }
+
+        // Without the controller's view, a node's number is its position in the welcome.
         let numbered = status.as_ref().map_or(&[][..], |status| &status.nodes);
         let number_of = |node: NodeId| {
             let known = numbered.iter().find(|known| known.description.node == node).map(|known| known.number);
@@ -127,12 +138,18 @@ impl Surveyor {
         let report = |(node, address, status)| NodeReport { number: number_of(node), node, address, status };
         let mut reports: Vec<NodeReport> = replies.into_iter().map(report).collect();
         reports.sort_by_key(|report| report.number);
+
+        // Shards may have split since the welcome.
         let stores = reports.iter().flat_map(|report| &report.status).flat_map(|status| &status.stores);
         let replicas = stores.flat_map(|store| &store.shards).map(|replica| replica.shard);
         let shards = welcome.shards.iter().map(|range| range.shard).collect();
         let shards = after_splits(shards, welcome.map_epoch.saturating_sub(1), replicas);
         Ok(Survey { nodes: reports, shards, status })
     }
+}
+
+fn lacks_connections(status: &Status) -> bool {
+    status.stores.iter().flat_map(|store| &store.warnings).any(|warning| warning.kind == WarningKind::Connections)
 }
 
 /// Connects to one node, and checks that no other node has its address now.

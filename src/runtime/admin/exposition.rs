@@ -100,6 +100,11 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     ("dkc_connections_anonymous", "Open client connections without a login over TLS.", |report| {
         report.metrics.anonymous_connections as f64
     }),
+    (
+        "dkc_connections_refused_total",
+        "Client connections refused because of --connections-max or the limit of open files.",
+        |report| report.metrics.refused_connections as f64,
+    ),
     ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| {
         report.metrics.turns.total().0 as f64
     }),

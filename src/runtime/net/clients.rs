@@ -2,6 +2,7 @@
 
 mod before_login;
 mod intake;
+mod refusal;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -13,6 +14,7 @@ use super::buffered_socket::{BufferedSocket, Received};
 use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
 use super::redis_front::{RedisFront, RedisShared};
+use super::refusals::Refusals;
 use super::security::Security;
 use super::turn_budget::TurnBudget;
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
@@ -37,8 +39,6 @@ const TURN_TIMEOUT_CHECKS_MAX: usize = 512;
 const REPLY_BYTES_AT_ONCE: usize = 32 << 10;
 /// How long a closed connection waits for the client to read the last reply.
 const LINGER_MICROS_MAX: u64 = 1_000_000;
-/// How many connections beyond the limit are held for a moment, to tell them why they are refused.
-const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// How many connections a store closes in one loop iteration if the node has too many.
 const TURN_REVOCATIONS_MAX: usize = 64;
 /// A connection that has been silent this long may be closed although the node has free places.
@@ -57,9 +57,11 @@ const CATCH_UP_MICROS: u64 = 1_000_000;
 
 /// The connections of one store.
 pub struct Clients {
+    store: StoreId,
     inbox: Rc<Inbox>,
     limits: ClientLimits,
     places: Arc<ClientPlaces>,
+    refusals: Refusals,
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Connections with replies to send at the end of the turn.
@@ -114,9 +116,11 @@ impl Clients {
         security: Arc<Security>,
     ) -> Clients {
         Clients {
+            store,
             inbox,
             limits,
             places,
+            refusals: Refusals::default(),
             slots: Vec::new(),
             free: Vec::new(),
             dirty: Vec::new(),
@@ -224,16 +228,9 @@ impl Clients {
         {
             self.end(now, oldest, gateway);
         }
-        if self.count() >= self.limits.connections + REFUSED_CONNECTIONS_MAX {
-            return None;
-        }
+        let (place, is_refused) = self.find_place(now, socket.place.take(), gateway)?;
 
-        // Without any place the socket is closed at once, and the client gets no reason.
-        let has_slot = self.count() < self.limits.connections;
-        let served = || has_slot.then(|| self.places.take_served()).flatten();
-        let place = socket.place.take().or_else(served).or_else(|| self.places.take_refused())?;
-        let is_refused = !has_slot || !place.is_served();
-
+        // The slot comes first, because the events of the socket carry its id.
         let index = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Slot { generation: 0, connection: None, place: None });
             self.slots.len() as u32 - 1
@@ -248,6 +245,8 @@ impl Clients {
                 return None;
             }
         };
+
+        // Until the client has spoken, a newer connection may take its place.
         slot.place = Some(place);
         let connection = slot.connection.insert(Connection::new(
             now,
@@ -258,9 +257,8 @@ impl Clients {
         gateway.connect(id, connection.origin());
         self.reply_bytes += connection.reply_bytes();
         connection.is_refused = is_refused;
-        if !is_refused {
-            self.evictable.insert((now, id));
-        }
+        let queue = if is_refused { &mut self.refusals.open } else { &mut self.evictable };
+        queue.insert((now, id));
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         Some(id)
     }
@@ -285,6 +283,9 @@ impl Clients {
                 take_requests(now, id, connection, &mut decoder, self.receiving, gateway, &mut self.redis, &mut intake);
             if connection.has_received(&decoder) && !connection.awaits_login {
                 self.evictable.remove(&(connection.accepted_at, id));
+            }
+            if connection.status_requests > 0 {
+                self.refusals.open.remove(&(connection.accepted_at, id));
             }
             match taken {
                 Ok(()) if connection.state == ConnectionPhase::Open => {
@@ -570,6 +571,10 @@ impl Clients {
         self.reply_bytes -= connection.reply_bytes();
         self.partial_frames.forget(id);
         self.evictable.remove(&(connection.accepted_at, id));
+        if connection.is_refused {
+            self.refusals.open.remove(&(connection.accepted_at, id));
+            self.refusals.count += u64::from(connection.status_requests == 0);
+        }
         if let Some(check_at) = connection.check_at {
             self.timeout_checks.remove(&(check_at, id));
         }

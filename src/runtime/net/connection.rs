@@ -8,18 +8,16 @@ use crate::gateway::{ClientOrigin, ConnectionId, Unencoded};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
 use crate::tls::Acceptor;
-use crate::types::error::ErrorCode;
 use crate::types::ids::Micros;
 use crate::types::limits::{
     BEFORE_LOGIN_BYTES_MAX, CONNECTION_REPLY_BYTES_MAX, CONNECTION_REQUEST_BYTES_MAX, CONNECTION_REQUESTS_MAX,
     CONNECTION_SEND_BYTES_MAX,
 };
-use crate::wire::client::Encoder;
 use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
 const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
-/// How long a connection for which there is no place may take to say which protocol it speaks.
+/// How long a connection for which there is no place may take for a request.
 const REFUSAL_MICROS_MAX: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
 /// a library that loses its connection sends the whole pipeline again. So a client that never pauses is never closed.
@@ -91,8 +89,10 @@ pub(super) struct Connection {
     /// The socket, and the queued replies.
     socket: BufferedSocket,
     pub(super) protocol: Protocol,
-    /// There is no place for it. It is told so once it is known which protocol it speaks.
+    /// There is no place for it. Its first request is told so, unless it only reads the status (`clients/refusal.rs`).
     pub(super) is_refused: bool,
+    /// The requests that were taken although it is refused.
+    pub(super) status_requests: u8,
     /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
     has_input_ended: bool,
 }
@@ -139,6 +139,7 @@ impl Connection {
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
+            status_requests: 0,
             has_input_ended: false,
         }
     }
@@ -173,7 +174,8 @@ impl Connection {
     /// The next timeout of this connection, if nothing happens before, and which one it is.
     pub(super) fn next_timeout(&self, limits: &ClientLimits) -> Option<(Micros, Timeout)> {
         if self.is_refused && self.state == ConnectionPhase::Open {
-            return Some((self.active_at.plus(REFUSAL_MICROS_MAX), Timeout::Idle));
+            // The gateway limits the time of a status request.
+            return (self.waiting == 0).then(|| (self.active_at.plus(REFUSAL_MICROS_MAX), Timeout::Idle));
         }
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
@@ -241,18 +243,12 @@ impl Connection {
         }
     }
 
-    /// It is known now what the client speaks. If there is no place for it, it is told so.
+    /// It is known now what the client speaks. A Redis client without a place is told so at once.
     pub(super) fn begin(&mut self, id: ConnectionId, is_redis: bool) {
         self.protocol = if is_redis { Protocol::Redis(Box::new(redis::Session::new(id.0))) } else { Protocol::Frames };
-        if self.is_refused {
+        if self.is_refused && is_redis {
             self.state = ConnectionPhase::Closing;
-            match is_redis {
-                true => self.replies().extend_from_slice(b"-ERR max number of clients reached\r\n"),
-                false => {
-                    let text = "too many connections; connect to another store or node, or try again later";
-                    Encoder::new().error(self.replies(), 0, ErrorCode::Overloaded, text);
-                }
-            }
+            self.replies().extend_from_slice(b"-ERR max number of clients reached\r\n");
         }
     }
 

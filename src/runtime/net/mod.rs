@@ -16,6 +16,7 @@
 //!   there are fewer; TCP's flow control then slows the client down. A client whose replies or partial frames take too
 //!   much of the store's memory is disconnected.
 //! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors (`reactor/places.rs`).
+//!   Beyond them, only the status is served (`clients/refusal.rs`).
 //! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being idle
 //!   ([`ClientLimits`](crate::runtime::config::ClientLimits)). Each connection computes its next timeout from its
 //!   state. The store keeps one ordered entry per connection, with the time at which to check it. The entry moves only
@@ -36,6 +37,7 @@ mod cut_off;
 mod listen;
 mod partial_frames;
 mod redis_front;
+mod refusals;
 mod security;
 #[cfg(test)]
 mod tests;

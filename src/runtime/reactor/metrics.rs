@@ -116,6 +116,8 @@ pub struct Metrics {
     requests: [DurationHistogram; 3],
     /// Times of writes to the log, until they were durable.
     pub log_writes: DurationHistogram,
+    /// Client connections that were refused for lack of room.
+    pub refused_connections: u64,
     /// Open connections that a secure port would refuse.
     pub anonymous_connections: u64,
     /// Closed ones, of the whole node.

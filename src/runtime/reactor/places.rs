@@ -79,6 +79,11 @@ impl ClientPlaces {
         self.served.taken() >= self.served.max()
     }
 
+    /// How many connections are served, and how many may be.
+    pub(in crate::runtime) fn served(&self) -> (usize, usize) {
+        (self.served.taken(), self.served.max())
+    }
+
     /// Whether a store with this many silent connections should close old ones before it accepts another.
     ///
     /// A store can close only its own connections. So it begins before the node is full: otherwise silent connections at one

@@ -257,7 +257,7 @@ fn connections_over_the_limit_are_refused_and_can_connect_later() {
     for _ in 0..500 {
         let mut refused = RawConnection::connect(&server.address);
         refused.send(&hello());
-        refused.expect_end_with(0, ErrorCode::Overloaded);
+        refused.expect_end_with(1, ErrorCode::Overloaded);
         still_serves(&mut other);
     }
     // Many at once: more than the server holds until it knows what they speak. So some get no error.
@@ -266,7 +266,7 @@ fn connections_over_the_limit_are_refused_and_can_connect_later() {
     // All of them are refused, so none takes the slot that becomes free.
     for mut raw in crowd {
         let _ = raw.stream.write_all(&hello());
-        assert!(matches!(raw.reply(), None | Some((0, Reply::Error { code: ErrorCode::Overloaded, .. }))));
+        assert!(matches!(raw.reply(), None | Some((1, Reply::Error { code: ErrorCode::Overloaded, .. }))));
     }
     inside.pop();
     await_connection_count(&mut other, 19);

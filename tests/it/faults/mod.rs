@@ -5,6 +5,7 @@ pub(crate) mod chaos;
 pub(crate) mod degraded;
 pub(crate) mod exact;
 pub(crate) mod failover;
+pub(crate) mod full_nodes;
 pub(crate) mod hostile;
 pub(crate) mod kill;
 pub(crate) mod killed_checkpoints;

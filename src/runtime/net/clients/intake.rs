@@ -58,6 +58,10 @@ pub(super) fn take_requests(
         // Take one request from the bytes that have arrived.
         let lacks_bytes = match &mut connection.protocol {
             Protocol::Frames => match decoder.next_frame()? {
+                Some(frame) if connection.is_refused && !connection.count_status_request(frame) => {
+                    connection.refuse(frame.request_id);
+                    false
+                }
                 Some(frame) => {
                     note_request(now, connection, gateway.request(now, id, frame), intake);
                     false

@@ -3,6 +3,7 @@
 use super::redis::{moved, sockets};
 use super::*;
 use crate::gateway::ConnectionId;
+use crate::wire::client::STATUS_CLIENT_NAME;
 
 const PONG: &str = "+PONG\r\n";
 const REFUSAL: &str = "-ERR max number of clients reached\r\n";
@@ -71,6 +72,64 @@ fn stores_share_the_places_and_refusals_have_their_own() {
     assert_eq!(asked.each_ref().map(|(_, line)| line.as_str()), [PONG, PONG, REFUSAL, ""]);
     drop(one);
     assert_eq!(other.ask("ping").1, PONG);
+}
+
+#[test]
+fn the_warning_begins_at_seven_eighths_and_outlasts_a_refusal() {
+    let mut store = TestStore::new(&places(16, 1));
+    let warning =
+        |store: &TestStore, seconds: u64| store.clients.warning(Micros(seconds * 1_000_000)).map(|one| one.text);
+    let mut clients: Vec<_> = (0..13).map(|_| store.ask("ping")).collect();
+    assert_eq!(warning(&store, 0), None);
+    clients.push(store.ask("ping"));
+    let early = warning(&store, 0).expect("14 of 16");
+    assert!(early.starts_with("connections are almost used up: the limit of open files allows 16 "), "{early}");
+
+    clients.extend((0..3).map(|_| store.ask("ping")));
+    assert!(
+        warning(&store, 9).is_some_and(|text| text.starts_with("new clients are refused: the limit of open files"))
+    );
+    assert_eq!((warning(&store, 10), store.clients.refused_connections()), (Some(early), 1));
+}
+
+#[test]
+fn older_refused_connections_give_way_to_new_ones() {
+    let mut store = TestStore::new(&places(1, 2));
+    let _served = store.ask("ping");
+    let _silent: Vec<_> = (0..5).map(|_| store.connect_silently(Micros(0))).collect();
+    let lingering: Vec<_> = (0..5).map(|_| store.ask("ping")).collect();
+    assert!(lingering.iter().all(|(_, line)| line == REFUSAL));
+    assert_eq!(store.clients.refused_connections() as usize + store.clients.count(), 11);
+}
+
+#[test]
+fn a_full_store_answers_a_few_status_requests_and_nothing_else() {
+    let hello = |client_name| {
+        let mut bytes = Vec::new();
+        Encoder::new().hello(&mut bytes, 1, &Hello { protocol_min: 1, protocol_max: 1, cluster_id: None, client_name });
+        bytes
+    };
+    let status = |id| {
+        let mut bytes = Vec::new();
+        Encoder::new().status(&mut bytes, id);
+        bytes
+    };
+    for (requests, refused_id, counted) in [
+        (vec![hello("an application"), status(2)], 1, 1),
+        (vec![hello(STATUS_CLIENT_NAME), get(2)], 2, 0),
+        (vec![hello(STATUS_CLIENT_NAME), status(2), status(3), status(4)], 4, 0),
+    ] {
+        let mut store = TestStore::new(&places(0, 1));
+        let mut client = Client { stream: store.connect_silently(Micros(0)), decoder: Decoder::new(REPLY_BYTES_MAX) };
+        client.stream.set_read_timeout(Some(PATIENCE)).expect("set");
+        client.send(&requests.concat());
+        store.inbox.wait(PATIENCE);
+        store.settle();
+
+        let is_refusal = |(_, reply): &(u64, Reply)| matches!(reply, Reply::Error { code: ErrorCode::Overloaded, .. });
+        assert_eq!(std::iter::from_fn(|| client.reply()).find(is_refusal).map(|(id, _)| id), Some(refused_id));
+        assert_eq!(store.clients.refused_connections(), counted);
+    }
 }
 
 #[test]

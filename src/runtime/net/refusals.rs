@@ -1,0 +1,26 @@
+//! What a store knows about the connections for which it had no room. `clients/refusal.rs` has the rules.
+
+use std::collections::BTreeSet;
+
+use crate::gateway::ConnectionId;
+use crate::types::ids::Micros;
+
+/// A limit of client connections.
+#[derive(Clone, Copy)]
+pub(super) enum Limit {
+    /// `--connections-max`.
+    Store,
+    /// The clients' share of the node's file descriptors.
+    OpenFiles,
+}
+
+/// The refusals of a store.
+#[derive(Default)]
+pub(super) struct Refusals {
+    /// The open connections that are refused, the oldest first. A status client leaves this with its hello.
+    pub(super) open: BTreeSet<(Micros, ConnectionId)>,
+    /// Refused connections since the start, without status clients.
+    pub(super) count: u64,
+    /// When a connection last found no room, and why.
+    pub(super) last: Option<(Micros, Limit)>,
+}
