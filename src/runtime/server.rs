@@ -49,7 +49,7 @@ use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
-use crate::runtime::net::{RedisShared, Security};
+use crate::runtime::net::{RedisShared, ReplyMemory, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::cores::Cores;
 use crate::runtime::os::disk_space::{DiskSpace, DiskWatch, NO_INODES, existing_directory};
@@ -441,6 +441,8 @@ impl Server {
             Arc::new(PeerAddresses::new(node.nodes.iter().flat_map(ClusterMember::peer_addresses).collect()));
         peer_addresses.learn_cluster(&self.nodes);
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
+        let reply_memory =
+            ReplyMemory::new(memory::process_limit(), config.memory_bytes_for(shape.stores), shape.stores);
         let back_ends = std::mem::take(&mut self.back_ends.of_stores);
         let listeners = ports.clients.into_iter().zip(ports.peers);
         for (number, ((listener, peer_listener), back_end)) in listeners.zip(back_ends).enumerate() {
@@ -470,6 +472,7 @@ impl Server {
                 huge_pages: config.huge_pages,
                 clients: config.clients,
                 places: self.client_share.places.clone(),
+                reply_memory: reply_memory.clone(),
                 mailboxes: self.mailboxes.clone(),
                 redis_shared: self.redis_shared.clone(),
                 listener,

@@ -126,7 +126,7 @@ pub const BEFORE_LOGIN_BYTES_MAX: usize = 4 << 10;
 pub const CONNECTION_RECEIVE_BYTES: usize = 64 << 10;
 /// How many bytes of replies are sent to a connection before others get their turn.
 pub const CONNECTION_SEND_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of all queued replies of a store, bytes. The connection whose reply exceeds it is closed.
+/// The most that a store adds to its node's budget for unread replies, bytes. A node with little memory has less.
 pub const STORE_REPLY_BYTES_MAX: usize = 512 << 20;
 /// Pause after accepting a connection failed, because there were no file descriptors or no memory.
 pub const ACCEPT_RETRY_MICROS: u64 = 100_000;

@@ -85,6 +85,16 @@ impl BufferedSocket {
         self.queue.len() - self.sent
     }
 
+    /// The length of the queue, with sent bytes that are not dropped yet.
+    pub(in crate::runtime) fn queue_bytes(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Frees the memory of the bytes that were dropped from the queue.
+    pub(in crate::runtime) fn shrink_queue(&mut self) {
+        self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT);
+    }
+
     /// The queue of bytes to send, to append to.
     pub(in crate::runtime) fn queue(&mut self) -> &mut Vec<u8> {
         &mut self.queue

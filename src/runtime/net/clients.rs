@@ -17,6 +17,7 @@ use super::redis_front::{RedisFront, RedisShared};
 use super::refusals::Refusals;
 use super::security::Security;
 use super::turn_budget::TurnBudget;
+use super::unread_replies::{LargestReader, ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
@@ -26,7 +27,7 @@ use crate::runtime::reactor::source::{LingeringId, Source};
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
-use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, REQUEST_BYTES_MAX, STORE_REPLY_BYTES_MAX};
+use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX};
 use intake::{Intake, take_requests};
 
 pub use intake::Visit;
@@ -72,6 +73,7 @@ pub struct Clients {
     partial_frames: PartialFrames,
     /// Over all connections.
     reply_bytes: usize,
+    unread: UnreadReplies,
     receiving: bool,
     /// See [`CATCH_UP_MICROS`].
     catching_up_until: Micros,
@@ -111,6 +113,7 @@ impl Clients {
         inbox: Rc<Inbox>,
         limits: ClientLimits,
         places: Arc<ClientPlaces>,
+        reply_memory: Arc<ReplyMemory>,
         store: StoreId,
         redis_shared: Arc<RedisShared>,
         security: Arc<Security>,
@@ -128,6 +131,7 @@ impl Clients {
             decoders: DecoderPool::default(),
             partial_frames: PartialFrames::default(),
             reply_bytes: 0,
+            unread: UnreadReplies::new(reply_memory, store),
             receiving: true,
             catching_up_until: Micros(0),
             redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
@@ -274,6 +278,10 @@ impl Clients {
         connection.throttled = false;
         connection.is_deferred = false;
 
+        // While the store has many large replies to come, the connection may ask for fewer.
+        let waiting_before = connection.waiting_bytes;
+        connection.waiting_bytes_max = self.unread.request_bytes_max(waiting_before);
+
         // Connections borrow the decoder, so that an idle connection needs no buffer.
         let share = allowance.share();
         let mut intake = Intake { left: share, visit: Visit::default() };
@@ -345,8 +353,13 @@ impl Clients {
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
+        self.unread.waiting_bytes += connection.waiting_bytes - waiting_before;
+        let has_grown = self.unread.charge(id, connection);
         if connection.awaits_login {
             self.check_login(id, gateway);
+        }
+        if has_grown {
+            self.close_largest_readers();
         }
         while let Some(oldest) = self.partial_frames.oldest_over_limit() {
             let text = "too many partial frames are buffered, and yours is the oldest; try again later";
@@ -495,7 +508,9 @@ impl Clients {
             let before = connection.reply_bytes();
             connection.waiting -= usize::from(frame.answers);
             connection.waiting_bytes -= frame.released;
+            self.unread.waiting_bytes -= frame.released;
             match frame.unencoded.map(|position| &output.unencoded[position as usize]) {
+                _ if connection.state == ConnectionPhase::Broken => {}
                 Some((request_id, reply)) => connection.reply_unencoded(now, *request_id, reply),
                 None => connection.reply(now, &output.bytes[frame.range.clone()]),
             }
@@ -507,16 +522,35 @@ impl Clients {
                 self.partial_frames.forget(frame.connection);
             }
 
-            // Disconnects only a client that has many bytes waiting itself, not the one whose reply happens to exceed
-            // the limit.
-            if self.reply_bytes > STORE_REPLY_BYTES_MAX && connection.reply_bytes() > REQUEST_BYTES_MAX {
-                tracing::warn!(
-                    address = %connection.address,
-                    "client disconnected: too many bytes of unread replies"
-                );
-                connection.state = ConnectionPhase::Broken;
-            }
+            // One output may have many large replies, so the budget is checked after each.
             mark_dirty(&mut self.dirty, frame.connection, connection, true);
+            if self.unread.charge(frame.connection, connection) {
+                self.close_largest_readers();
+            }
+        }
+    }
+
+    /// Disconnects the clients with the most unread replies, while the node has too many. If another store has to do that,
+    /// returns it. It may be asleep.
+    pub fn close_largest_readers(&mut self) -> Option<StoreId> {
+        loop {
+            let id = match self.unread.largest_over_limit()? {
+                LargestReader::Here(id) => id,
+                LargestReader::At(store) => return Some(store),
+            };
+            let connection = connection_mut(&mut self.slots, id).expect("a freed connection is not charged");
+            tracing::warn!(
+                address = %connection.address,
+                bytes = connection.reply_bytes(),
+                "client disconnected: too many bytes of unread replies; the node has {} MiB for those of all clients; \
+                 read replies sooner, or send shorter pipelines",
+                self.unread.bytes_max() >> 20
+            );
+
+            self.reply_bytes -= connection.reply_bytes();
+            connection.abort();
+            self.unread.charge(id, connection);
+            mark_dirty(&mut self.dirty, id, connection, false);
         }
     }
 
@@ -533,6 +567,7 @@ impl Clients {
                 wake_deferred(&self.inbox, id, connection);
             }
             self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
+            self.unread.charge(id, connection);
             if connection.is_over() {
                 self.end(now, id, gateway);
                 continue;
@@ -569,6 +604,8 @@ impl Clients {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
         self.reply_bytes -= connection.reply_bytes();
+        self.unread.replace(id, connection.charged_bytes, 0);
+        self.unread.waiting_bytes -= connection.waiting_bytes;
         self.partial_frames.forget(id);
         self.evictable.remove(&(connection.accepted_at, id));
         if connection.is_refused {

@@ -16,7 +16,7 @@ use crate::types::limits::{
 use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
-const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
+pub(super) const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
 /// How long a connection for which there is no place may take for a request.
 const REFUSAL_MICROS_MAX: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
@@ -56,6 +56,10 @@ pub(super) struct Connection {
     /// Requests that the gateway has not answered yet, and the bytes that they hold there.
     pub(super) waiting: usize,
     pub(super) waiting_bytes: usize,
+    /// Backpressure: the limit of these bytes, as of the last visit.
+    pub(super) waiting_bytes_max: usize,
+    /// What its queue takes of the node's memory for replies.
+    pub(super) charged_bytes: usize,
     /// Backpressure: whether requests are left unread because a limit is reached. When that changes, the connection is
     /// queued again.
     pub(super) throttled: bool,
@@ -121,6 +125,8 @@ impl Connection {
             state: ConnectionPhase::Open,
             waiting: 0,
             waiting_bytes: 0,
+            waiting_bytes_max: CONNECTION_REQUEST_BYTES_MAX,
+            charged_bytes: 0,
             throttled: false,
             dirty: false,
             is_deferred: false,
@@ -149,6 +155,17 @@ impl Connection {
         self.socket.waiting_bytes()
     }
 
+    /// The memory of its queue, which keeps sent replies for a while.
+    pub(super) fn queue_bytes(&self) -> usize {
+        self.socket.queue_bytes()
+    }
+
+    /// Gives the connection up, and frees its queue.
+    pub(super) fn abort(&mut self) {
+        self.state = ConnectionPhase::Broken;
+        self.socket.drop_queue();
+    }
+
     /// Whether another request may be taken.
     pub(super) fn has_room(&self) -> bool {
         let reply_bytes_max = if self.awaits_login {
@@ -160,8 +177,8 @@ impl Connection {
             CONNECTION_REPLY_BYTES_MAX
         };
         self.waiting < CONNECTION_REQUESTS_MAX
-            && self.waiting_bytes < CONNECTION_REQUEST_BYTES_MAX
-            && self.reply_bytes() < reply_bytes_max
+            && self.waiting_bytes < self.waiting_bytes_max
+            && self.queue_bytes() < reply_bytes_max
     }
 
     /// Whether a throttled connection can go on. If not, it is checked again when an answer comes or replies are sent.
@@ -355,6 +372,7 @@ impl Connection {
     /// otherwise the connection becomes ready when it takes more.
     pub(super) fn send(&mut self, now: Micros) -> bool {
         let waiting = self.reply_bytes();
+        let queued = self.queue_bytes();
         let sent =
             if self.state == ConnectionPhase::Broken { Ok(true) } else { self.socket.send(CONNECTION_SEND_BYTES_MAX) };
         match (&sent, &self.protocol) {
@@ -363,6 +381,13 @@ impl Connection {
             (Err(_), Protocol::Redis(_)) => self.socket.drop_queue(),
             (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
+
+        // The budget counts the queue's length. A client that stalls near the end must not keep the memory of all of it.
+        if (1..queued).contains(&self.queue_bytes()) {
+            self.socket.shrink_queue();
+        }
+
+        // The timeout for replies begins again whenever the client reads.
         if self.reply_bytes() == 0 {
             self.active_at = if waiting > 0 { now } else { self.active_at };
             self.reply_since = None;

@@ -13,8 +13,8 @@
 //! - **Sending.** Replies are queued per connection, and the driver sends each queue at the end of the turn. A short
 //!   turn also sends before its jobs.
 //! - **Backpressure.** A connection with too many unanswered requests or too many bytes of replies is not read until
-//!   there are fewer; TCP's flow control then slows the client down. A client whose replies or partial frames take too
-//!   much of the store's memory is disconnected.
+//!   there are fewer; TCP's flow control then slows the client down. A client whose replies (`unread_replies`) or
+//!   partial frames take too much memory is disconnected.
 //! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors (`reactor/places.rs`).
 //!   Beyond them, only the status is served (`clients/refusal.rs`).
 //! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being idle
@@ -42,6 +42,7 @@ mod security;
 #[cfg(test)]
 mod tests;
 mod turn_budget;
+mod unread_replies;
 
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
 pub use clients::{Clients, Visit};
@@ -49,3 +50,4 @@ pub use listen::{ListenError, Listener, bind};
 pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};
 pub use turn_budget::TurnBudget;
+pub use unread_replies::ReplyMemory;

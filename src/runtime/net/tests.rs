@@ -3,6 +3,7 @@
 mod places;
 mod redis;
 mod security;
+mod unread_replies;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Clients, Listener, RedisShared, Security, TurnBudget, bind};
+use super::{Clients, Listener, RedisShared, ReplyMemory, Security, TurnBudget, bind};
 use crate::cluster::FoundingMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
@@ -79,7 +80,7 @@ fn open_port(inbox: &Rc<Inbox>, limits: ClientLimits) -> Clients {
 
 fn open_port_with(inbox: &Rc<Inbox>, limits: ClientLimits, places: Arc<ClientPlaces>) -> Clients {
     let (redis_shared, security) = (Arc::new(RedisShared::new(1)), Security::for_tests(PortSecurity::Open));
-    Clients::new(inbox.clone(), limits, places, StoreId(0), redis_shared, security)
+    Clients::new(inbox.clone(), limits, places, ReplyMemory::new(0, 0, 1), StoreId(0), redis_shared, security)
 }
 
 fn gateway(now: Micros) -> Gateway {

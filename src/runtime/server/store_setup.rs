@@ -17,7 +17,7 @@ use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
 use crate::runtime::links::{Greeter, Links, PeerAddresses, PeerIdentities};
-use crate::runtime::net::{Clients, RedisShared, Security};
+use crate::runtime::net::{Clients, RedisShared, ReplyMemory, Security};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::memory;
@@ -54,6 +54,7 @@ pub(super) struct StoreSetup {
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
     pub(super) places: Arc<ClientPlaces>,
+    pub(super) reply_memory: Arc<ReplyMemory>,
     pub(super) redis_shared: Arc<RedisShared>,
     pub(super) mailboxes: Vec<Arc<Mailbox>>,
     pub(super) listener: TcpListener,
@@ -149,6 +150,7 @@ impl StoreSetup {
                 inbox.clone(),
                 self.clients,
                 self.places,
+                self.reply_memory,
                 id,
                 self.redis_shared,
                 self.security.clone(),

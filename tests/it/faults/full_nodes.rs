@@ -1,15 +1,19 @@
 //! Nodes that are full of connections, keys or unread replies.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::process::Output;
 
 use dkc::client::blocking::{Connection, Surveyor};
 use dkc::client::{Credentials, Options};
 use dkc::types::error::ErrorCode;
+use dkc::wire::client::Reply;
 
 use crate::admin::{get, metric};
 use crate::back_ends::restricted;
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::options;
+use crate::harness::raw::{RawConnection, increment, top};
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, run_dkc};
 
@@ -95,4 +99,84 @@ fn full_memory_names_the_largest_namespace() {
         assert!((0..100).any(is_refused));
         assert_warns(&run_dkc(&server, &["status"]), &format!("The largest namespace is {named}, with "));
     }
+}
+
+/// The smallest memory limit that the manual allows.
+const MEMORY_BYTES_MAX: u64 = 256 << 20;
+/// Its reply has 1 MB.
+const LONG_READ: &str = "ZREVRANGE z 0 999\r\n";
+
+/// A server whose counters leave no memory, so that replies get as little as under [`MEMORY_BYTES_MAX`].
+fn server_with_long_keys(data_dir: &std::path::Path, stores: &str) -> Server {
+    let server = Server::start(data_dir, &[stores, "--memory-max=65536GiB", "--reply-timeout=1h"]);
+    let commands = Vec::from_iter((0..1_000).map(|key| format!("ZINCRBY z 1 {key:01000}\r\n").into_bytes()));
+    assert!(RedisClient::connect(&server.address).pipeline(&commands).iter().all(|reply| reply == "$1 1"));
+    server
+}
+
+#[test]
+fn stalled_redis_readers_stay_within_the_memory_limit() {
+    for stores in ["--stores=1", "--stores=4"] {
+        let folder = tempfile::tempdir().unwrap();
+        let server = server_with_long_keys(folder.path(), stores);
+        let mut other = RedisClient::connect(&server.address);
+
+        // The last command of a reader shows that all its replies are queued.
+        let stall = |number: usize| {
+            let mut stream = TcpStream::connect(&server.address).unwrap();
+            stream.write_all(format!("{}ZINCRBY z -1 done:{number}\r\n", LONG_READ.repeat(60)).as_bytes()).unwrap();
+            stream
+        };
+        let readers = Vec::from_iter((0..6).map(stall));
+        for (number, reader) in readers.iter().enumerate() {
+            let closed = format!("address={} ", reader.local_addr().unwrap());
+            await_that("the reader is closed or has all replies queued", || {
+                other.ask(&format!("ZSCORE z done:{number}")) == "$2 -1" || server.log().contains(&closed)
+            });
+        }
+
+        // A pipeline that is read only after it has been sent still works.
+        let replies = other.pipeline(&vec![LONG_READ.into(); 30]);
+        assert!(replies.iter().all(|reply| reply.starts_with("*1000 ")));
+        let peak = server.peak_resident_bytes();
+        println!("{stores}: {} MiB", peak >> 20);
+        assert!(peak <= MEMORY_BYTES_MAX, "{} MiB", peak >> 20);
+    }
+}
+
+#[test]
+fn one_pipeline_may_have_more_replies_than_the_node_has_memory_for() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = server_with_long_keys(folder.path(), "--stores=2");
+    let mut client = RedisClient::connect(&server.address);
+    client.send(format!("{}ZINCRBY z -1 queued\r\n{}", LONG_READ.repeat(64), LONG_READ.repeat(40)));
+    let mut other = RedisClient::connect(&server.address);
+    await_that("the queue is almost full", || other.ask("ZSCORE z queued") == "$2 -1");
+    assert_eq!((0..105).filter(|_| client.reply().unwrap().starts_with("*1000 ")).count(), 104);
+}
+
+#[test]
+fn stalled_native_readers_stay_within_the_memory_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = server_with_long_keys(folder.path(), "--stores=1");
+    let mut other = RawConnection::connect_with_hello(&server.address);
+    other.send(&increment(2, 1_000, 1_000));
+    assert!(matches!(other.reply(), Some((2, Reply::Increment(_)))));
+
+    // Each reader leaves at least 1 MiB unread, so some number of them exceeds the budget.
+    let requests: Vec<u8> = (2..60).flat_map(|id| top(id, 1_000)).collect();
+    let mut readers = Vec::new();
+    await_that("a reader is closed", || {
+        for _ in 0..if readers.len() < 90 { 6 } else { 0 } {
+            let mut reader = RawConnection::connect_with_hello(&server.address);
+            reader.send(&requests);
+            readers.push(reader);
+        }
+        other.send(&top(3, 10));
+        assert!(matches!(other.reply(), Some((3, Reply::TopK(_)))));
+        server.log().contains("too many bytes of unread replies")
+    });
+    let peak = server.peak_resident_bytes();
+    println!("{} readers: {} MiB", readers.len(), peak >> 20);
+    assert!(peak <= MEMORY_BYTES_MAX, "{} MiB", peak >> 20);
 }
