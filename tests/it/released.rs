@@ -21,6 +21,7 @@ pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/rele
 const THIRD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0");
 const THIRD_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/b014d5c");
 const FOURTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/5ab3e40");
+const FIFTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/bd21012");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -308,4 +309,43 @@ fn a_backup_of_the_fourth_release_is_restored_with_its_event_ids_and_calendar() 
     let server = Server::start(folder.path(), &["--stores", "1"]);
     stdout(&run_dkc(&server, &["restore", &format!("{FOURTH}/backup.dkc")]));
     assert_state_of_fourth_release(&server);
+}
+
+/// Checks what `bd21012/make.sh` has stored, and repeats its events and sessions. None may count again.
+fn assert_state_of_fifth_release(server: &Server) {
+    let printed = |line: &str| stdout(&run_dkc(server, &line.split(' ').collect::<Vec<_>>()));
+    for key in ["early", "late"] {
+        stdout(&run_dkc(server, &["count", "--session", key, &format!("{FIFTH}/lines.txt")]));
+        printed(&format!("incr {key} 5 --id counted"));
+        let row: Value =
+            serde_json::from_str(&printed(&format!("-o json -n quotas list --prefix {key}"))).expect("a row");
+        assert_eq!((row["count"].as_i64(), row["expires_at_millis"].as_u64()), (Some(7), Some(7_258_118_400_000)));
+    }
+    assert_eq!(printed("list --sorted"), "early\t5\nlate\t5\nline\t4\n");
+    assert_eq!(printed("-n yearly --at 2019-06-01 list --sorted"), "early\t2\nlate\t2\n");
+    assert_eq!(printed("namespace list"), "yearly\tresets every 366d, keeps 500 periods\nquotas\tat most 100\n");
+}
+
+#[test]
+fn data_of_the_fifth_release_opens_without_the_session_names_of_dropped_namespaces() {
+    let folder = unpack(&format!("{FIFTH}/one.tar.gz"));
+    let names = |list: &str| list.lines().map(|line| line.split(',').next().map(str::to_owned)).collect::<Vec<_>>();
+    let expected = names(&fs::read_to_string(format!("{FIFTH}/sessions.csv")).expect("the script wrote it"));
+    for is_finalized in [false, true] {
+        let mut server = Server::start(folder.path(), &[]);
+        assert_eq!(names(&stdout(&run_dkc(&server, &["-o", "csv", "session", "list"]))), expected);
+        assert_state_of_fifth_release(&server);
+        if !is_finalized {
+            stdout(&run_dkc(&server, &["cluster", "finalize"]));
+        }
+        server.kill();
+    }
+}
+
+#[test]
+fn a_backup_of_the_fifth_release_is_restored() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    stdout(&run_dkc(&server, &["restore", &format!("{FIFTH}/backup.dkc")]));
+    assert_state_of_fifth_release(&server);
 }
