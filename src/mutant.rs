@@ -661,6 +661,10 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
         what: "only the new node checks whether its invitation has expired",
     },
     Mutant {
+        name: "long-invitations-accepted",
+        what: "an invitation from a clock that is ahead is valid for more than 25 hours",
+    },
+    Mutant {
         name: "second-invitation-stays-valid",
         what: "an invitation with which a node repeats its request admits another node, too",
     },

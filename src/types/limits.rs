@@ -15,6 +15,10 @@ pub const CLUSTER_STATE_BYTES_MAX: usize = 4 << 20;
 pub const CLUSTER_PROBLEMS_MAX: usize = 64;
 /// Maximum number of nodes that leave, and of those that join, in a plan.
 pub const PLANNED_NODES_MAX: usize = 256;
+/// For how long an invitation is valid.
+pub const INVITATION_SECONDS: u64 = 24 * 3_600;
+/// How far ahead of the cluster's time an invitation may expire. The extra hour is for the clock of the inviting node.
+pub const INVITATION_SECONDS_MAX: u64 = INVITATION_SECONDS + 3_600;
 /// Users of a cluster.
 pub const USERS_MAX: usize = 4_096;
 /// Bytes of all users together. They are part of the cluster state, and a restore sends them in one request.

@@ -23,10 +23,9 @@ use crate::sessions::join::identity_of;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{ClusterId, FormatLevel, NodeNumber, UnixSeconds};
+use crate::types::limits::INVITATION_SECONDS;
 use crate::types::operator::{InvitationPurpose, JoinProof};
 
-/// For how long an invitation is valid.
-const INVITATION_SECONDS: u64 = 24 * 3_600;
 /// Maximum number of addresses in an invitation.
 const CONTACTS_MAX: usize = 16;
 

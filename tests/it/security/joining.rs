@@ -70,7 +70,7 @@ fn an_invitation_gives_the_secret_to_one_node() {
 }
 
 #[test]
-fn the_error_for_an_expired_invitation_names_the_clocks() {
+fn the_error_for_an_expired_or_a_long_invitation_names_the_clocks() {
     let library = match faketime() {
         Ok(library) => library,
         Err(advice) => return dkc::skip::skip(advice),
@@ -94,6 +94,12 @@ fn the_error_for_an_expired_invitation_names_the_clocks() {
     // If the node's clock is behind, the cluster refuses the old invitation.
     let error = refusal(days_ahead(-2, join(&mut cluster, 1, &old, &[])));
     assert!(error.contains("has expired") && error.contains("check the clock of the inviting node"), "{error}");
+    assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
+
+    // The cluster also refuses an invitation from a clock that is ahead.
+    let long = cluster.save("long.toml", &days_ahead(365, cluster.subcommand(0, &["invite"])).output().unwrap());
+    let error = refusal(join(&mut cluster, 1, &long, &[]));
+    assert!(error.contains("ahead of the cluster's") && error.contains("the clock of the inviting node"), "{error}");
     assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (None, 1));
 
     // With the right clock, the new invitation is still valid.

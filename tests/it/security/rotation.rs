@@ -72,7 +72,8 @@ fn the_secret_is_rotated_while_a_client_counts() {
     copy_directory(&cluster.data_dir(0), &cluster.data_dir(OLD_COPY));
     cluster.start_node(0);
     let old = Node::read_identity(&cluster.data_dir(OLD_COPY)).unwrap();
-    let join = InvitationPurpose::Join { expires: UnixSeconds(u64::MAX) };
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let join = InvitationPurpose::Join { expires: UnixSeconds(now + dkc::types::limits::INVITATION_SECONDS) };
     let is_refused =
         |result: Result<(), ClientError>| matches!(result, Err(ClientError::Refused { code: ErrorCode::Refused, .. }));
 

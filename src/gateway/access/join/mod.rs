@@ -8,6 +8,7 @@
 //! | the connection is encrypted | the secret crosses the network in clear |
 //! | a node with an accepted secret has made the invitation | anybody joins |
 //! | the invitation has not expired, by the cluster's clock | a forgotten file is a key for ever |
+//! | it expires within 25 hours | a clock that is ahead makes a key for as long |
 //! | the node shows the proof behind its id ([`identity_of`]) | a used invitation and the id of its node get the secret |
 //! | no other node has used the invitation; the meta shard checks that | one invitation admits many nodes |
 //! | this node is not in a rotation | an old disk invites itself, and gets the new secret |
@@ -23,6 +24,7 @@ use crate::sessions::join::identity_of;
 use crate::sessions::token::SessionSecret;
 use crate::types::error::ErrorCode;
 use crate::types::ids::UnixSeconds;
+use crate::types::limits::{INVITATION_SECONDS, INVITATION_SECONDS_MAX};
 use crate::types::operator::InvitationPurpose;
 use crate::wire::calls::admission::{Admit, GrantedSecrets};
 
@@ -40,6 +42,11 @@ pub(crate) enum JoinError {
          of the inviting node"
     )]
     Expired,
+    #[error(
+        "the invitation was made by a clock that is {hours_ahead} h or more ahead of the cluster's; delete the file, \
+         correct the clock of the inviting node, and make another one with `dkc-server invite`"
+    )]
+    ClockAhead { hours_ahead: u64 },
     #[error("this node does not know the cluster's time yet, so it cannot check the invitation")]
     NoClock,
     #[error("the request has the id of another node")]
@@ -78,8 +85,14 @@ pub(crate) fn check(
     if accepted.len() > 1 && !mutant!("admitted-during-a-rotation") {
         return Err(JoinError::Rotating);
     }
-    if expires <= now.ok_or(JoinError::NoClock)? && !mutant!("expired-invitations-accepted") {
+
+    // The inviting node has chosen the expiry by its own clock, which may be wrong in either direction.
+    let seconds_left = expires.0.saturating_sub(now.ok_or(JoinError::NoClock)?.0);
+    if seconds_left == 0 && !mutant!("expired-invitations-accepted") {
         return Err(JoinError::Expired);
+    }
+    if seconds_left > INVITATION_SECONDS_MAX && !mutant!("long-invitations-accepted") {
+        return Err(JoinError::ClockAhead { hours_ahead: (seconds_left - INVITATION_SECONDS) / 3_600 });
     }
     Ok(())
 }

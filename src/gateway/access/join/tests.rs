@@ -125,6 +125,22 @@ fn each_rule_of_joining_is_needed() {
 }
 
 #[test]
+fn an_invitation_is_valid_only_in_the_25_hours_before_it_expires() {
+    const HOUR: u64 = 3_600;
+    let check_with = |seconds_left: u64| {
+        approve(&Secrets::new(OLD), Some(UnixSeconds(1_000)), true, &join_request(1_000 + seconds_left, 1)).err()
+    };
+    assert_eq!([0, 1, 24 * HOUR, 25 * HOUR].map(check_with), [Some(JoinError::Expired), None, None, None]);
+    assert_eq!(check_with(25 * HOUR + 1), Some(JoinError::ClockAhead { hours_ahead: 1 }));
+    assert_eq!(check_with(31 * 24 * HOUR), Some(JoinError::ClockAhead { hours_ahead: 30 * 24 }));
+}
+
+#[test]
+fn a_long_invitation_is_noticed() {
+    assert_caught("long-invitations-accepted", an_invitation_is_valid_only_in_the_25_hours_before_it_expires);
+}
+
+#[test]
 fn a_node_without_the_clusters_time_admits_only_rebuilds() {
     let secrets = Secrets::new(OLD);
     assert_eq!(approve(&secrets, None, true, &join_request(1, 1)), Err(JoinError::NoClock));
