@@ -84,6 +84,8 @@ pub(crate) struct Controller {
     shards: BTreeMap<ShardId, (Micros, StoreLocation, ShardLoad)>,
     /// For how long a node has not answered the leader of a shard, and when that was reported.
     unanswered: BTreeMap<NodeId, (Micros, u64)>,
+    /// When new nodes have asked for their admission. That counts as contact until they report.
+    admitted: BTreeMap<NodeId, Micros>,
     /// Until when nodes are drained, by the change that drained them.
     drains: BTreeMap<(NodeNumber, Revision), Micros>,
     /// What nodes have said about themselves, and was proposed.
@@ -134,7 +136,7 @@ impl Controller {
     /// How long a node has been unreachable.
     fn silent_micros(&self, now: Micros, node: NodeId) -> u64 {
         let reported = |(at, silent): &(Micros, u64)| silent.saturating_add(since(now, *at));
-        match self.heard(node) {
+        match self.heard(node).or(self.admitted.get(&node).copied()) {
             Some(at) => since(now, at),
             None if mutant!("silence-from-before-leading") => now.0,
             None => self.unanswered.get(&node).map_or(0, reported).max(since(now, self.since)),
@@ -244,6 +246,7 @@ impl Controller {
         if is_due {
             self.polled_at = now;
             self.reports.retain(|store, _| stores.binary_search(store).is_ok());
+            self.admitted.retain(|node, at| state.find(*node).is_some() || since(now, *at) <= ANSWER_MICROS_MAX);
             self.shards.retain(|shard, _| !state.splits().contains_key(shard));
         } else {
             stores.retain(|store| !self.reports.contains_key(store));

@@ -29,6 +29,9 @@ impl Controller {
         change: &ClusterChange,
         is_changing: bool,
     ) -> Option<PartResult> {
+        if let ClusterChange::Join { description, .. } = change {
+            self.admitted.insert(description.node, now);
+        }
         match change {
             // It was admitted, and the reply was lost.
             ClusterChange::Join { description, .. } if state.find(description.node).is_some() => None,

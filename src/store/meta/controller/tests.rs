@@ -101,6 +101,26 @@ fn a_node_that_answers_has_to_stay_while_another_one_is_lost() {
 }
 
 #[test]
+fn a_new_node_is_reachable_from_its_admission_on_until_it_has_been_silent() {
+    let (mut state, mut controller) = begin(report([0; 4]));
+    let admitted_at = NOW.plus(25 * SECOND);
+    controller.reports.extend((1..=3).map(|node| (at(node), (admitted_at, Arc::default()))));
+    let (clients, peers) = ("db5:7400".to_owned(), "db5:8400".to_owned());
+    let description = NodeDescription { node: NodeId(5), stores: 1, clients, peers, ..NodeDescription::default() };
+    let join = ClusterChange::Join { invitation: 1, replaces: None, description };
+    state.raise_level(FormatLevel::NEWEST);
+    assert!(controller.refusal(admitted_at, (&state, &many_shards()), &join, false).is_none());
+    state.apply(&ClusterCommand::Change(join)).expect("a fifth node");
+
+    // Node 4 is lost, so node 1 can leave only because of the new node.
+    let later = admitted_at.plus(SECOND);
+    controller.stores_to_poll(later, &state);
+    assert_eq!(controller.silent_micros(later, NodeId(5)), SECOND);
+    assert_eq!(controller.removal_blocker(later, &state, NodeNumber(1)), None);
+    assert!(!controller.answers(admitted_at.plus(NODE_UNREACHABLE_MICROS_MAX + 1), NodeId(5)));
+}
+
+#[test]
 fn silence_counts_only_while_the_controller_listens() {
     let mut controller = Controller::default();
     let mut silent_at = |micros, term| {
