@@ -44,7 +44,8 @@ Exit codes:
      missing right
   5  unknown outcome: some or all of it may have been applied; the message
      says why, and what to do
-  130, 143  stopped by Ctrl-C or SIGTERM; `count` and `import` say how to resume
+  129, 130, 143  stopped by SIGHUP, Ctrl-C or SIGTERM; `count` and `import` say
+     how to resume
 
 Keys:
   Any 1 to 1,024 bytes. In text output, a byte that is not printable UTF-8 is shown as \\xNN and a backslash as \\\\; \

@@ -1,11 +1,11 @@
-//! Handles Ctrl-C and SIGTERM while a command runs that can stop gracefully.
+//! Handles Ctrl-C, SIGTERM and SIGHUP while a command runs that can stop gracefully.
 //!
 //! The first signal is passed to the command, which stops as soon as it can report what was done. A second signal ends
-//! the program at once. While no such command runs, signals have their default effect.
+//! the program at once, unless it is SIGHUP. While no such command runs, signals have their default effect.
 
 use crate::{EXIT_UNKNOWN, warn};
 use dkc::client::blocking::Client;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::{emulate_default_handler, signal_name};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -88,7 +88,7 @@ impl Drop for Interrupt {
 fn start_thread() -> io::Result<()> {
     let (started, result) = mpsc::channel();
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
-        let signals = Signals::new([SIGINT, SIGTERM].iter().filter(|signal| !is_ignored(**signal)));
+        let signals = Signals::new([SIGINT, SIGTERM, SIGHUP].iter().filter(|signal| !is_ignored(**signal)));
         let (mut signals, installed) = match signals {
             Ok(signals) => (Some(signals), Ok(())),
             Err(error) => (None, Err(error)),
@@ -131,11 +131,15 @@ fn listener() -> MutexGuard<'static, Listener> {
 fn handle_signal(signal: i32) {
     let mut listener = listener();
     let Some(command) = &mut listener.command else {
-        // This only fails for signals that cannot be handled, unlike these two.
+        // This only fails for signals that cannot be handled, unlike these.
         let _ = emulate_default_handler(signal);
         return;
     };
-    if command.signal.swap(signal, Ordering::Relaxed) != 0 {
+    if command.signal.compare_exchange(0, signal, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+        // When a terminal closes, both the shell and the kernel send SIGHUP. That is no sign of impatience.
+        if signal == SIGHUP {
+            return;
+        }
         warn("ended at once; requests without an answer may have been counted");
         std::process::exit(EXIT_SIGNAL + signal);
     }

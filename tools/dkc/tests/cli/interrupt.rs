@@ -62,9 +62,11 @@ impl Run {
 
 fn command(server: &Server, program: &str) -> Command {
     // Child processes inherit ignored signals, which scripts and `nohup` leave behind, but not handlers. With a handler
-    // here, SIGINT has its default effect in the child.
-    signal_hook::flag::register_conditional_shutdown(signal_hook::consts::SIGINT, 130, Arc::new(AtomicBool::new(true)))
-        .expect("a handler");
+    // here, a signal has its default effect in the child.
+    for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGHUP] {
+        signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, Arc::new(AtomicBool::new(true)))
+            .expect("a handler");
+    }
     let mut command = Command::new(program);
     command.env("DKC_ENDPOINTS", server.endpoint()).env("DKC_TIMEOUT", PATIENCE.as_secs().to_string());
     command
@@ -159,6 +161,25 @@ fn a_signal_that_was_ignored_from_the_start_stays_so() {
     let (code, said) = run.end();
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(sum_and_highest(&server), (2, 2));
+}
+
+#[test]
+fn a_closed_terminal_stops_a_count_like_sigterm_although_it_sends_two_signals() {
+    let server = Server::start();
+    server.hold_answers(true);
+    let mut run = Run::start(&server, &["count"]);
+    run.write("a\n");
+    wait_for_count(&mut client(&server), "a", 1);
+    run.send(Signal::HUP);
+    run.wait_for("waiting for answers");
+    run.send(Signal::HUP);
+    server.hold_answers(false);
+    let (code, said) = run.end();
+    assert_eq!(code, Some(129), "{said}");
+    assert!(
+        said.contains("stopped by SIGHUP") && said.contains("after line 1") && !said.contains("ended at once"),
+        "{said}"
+    );
 }
 
 /// Writes three keys per line, and so many lines that a run waits for answers long before the end.
