@@ -34,7 +34,7 @@ use interactive::interpreter::Interpreter;
 use interactive::{batch, prompt, usage};
 use interrupt::Interrupt;
 use output::terminal::JsonEscaper;
-use output::{keys, terminal};
+use output::{keys, stdout, terminal};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -126,8 +126,13 @@ fn report_result(result: anyhow::Result<u8>) -> u8 {
     }
 }
 
+/// Runs a command. Returns the exit code.
 fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result<u8> {
-    let mut out = JsonEscaper::new(io::BufWriter::new(io::stdout().lock()), format);
+    dispatch(client, format, command).map_err(|error| stdout::explain(error, command))
+}
+
+fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::Result<u8> {
+    let mut out = JsonEscaper::new(io::BufWriter::new(stdout::lock()), format);
     let parse = |keys: &[std::ffi::OsString], escaped: bool| -> Result<Vec<Vec<u8>>, UsageError> {
         keys.iter().map(|key| keys::from_argument(key, escaped)).collect()
     };

@@ -10,6 +10,7 @@ pub(crate) mod recent;
 pub(crate) mod series;
 pub(crate) mod shell;
 pub(crate) mod spreadsheet;
+pub(crate) mod stdout;
 pub(crate) mod terminal;
 pub(crate) mod time_left;
 

@@ -72,6 +72,38 @@ fn keys_are_incremented_and_read() {
 }
 
 #[test]
+fn a_command_whose_output_fails_says_what_it_has_changed() {
+    let server = Server::start();
+    let said = |line: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
+        command.args(line.split(' ')).env("DKC_ENDPOINTS", server.endpoint());
+        command.env("DKC_OPERATOR_KEY", server.operator_key().to_string());
+        let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+        let output = command.stdout(full).output().expect("the binary runs");
+        assert_fails(&output, 1, "cannot write to standard output: No space left on device");
+        String::from_utf8(output.stderr).expect("text")
+    };
+    for (line, change) in [
+        ("incr a", "was counted"),
+        ("incr a --id 1", "was counted"),
+        ("set b 5", "was set"),
+        ("expire b 1h", "was changed"),
+        ("delete b", "were deleted"),
+        ("namespace create shop", "was created"),
+        ("namespace set shop --max 9", "was changed"),
+        ("cluster set --balance off", "were changed"),
+        ("cluster finalize", "was finalized"),
+    ] {
+        let said = said(line);
+        assert!(said.contains(change) && said.contains("only the output is lost"), "{line}: {said}");
+    }
+    assert_eq!(printed(&server.endpoint(), &["get", "a", "b"]), "a\t2\nb\t0\n");
+    for line in ["get a", "namespace list"] {
+        assert!(said(line).starts_with("dkc: cannot write"), "{line} changes nothing");
+    }
+}
+
+#[test]
 fn text_is_counted_across_batches() {
     let server = Server::start();
     let endpoint = server.endpoint();
