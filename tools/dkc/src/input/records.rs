@@ -6,6 +6,7 @@
 //! | `dialect` | the rows and cells of a table |
 //! | `layout` | the first rows of a table, to detect its separator and its header |
 //! | `selection` | the columns of key and count |
+//! | `extended_log` | logs with a `#Fields` directive |
 //! | `uniq` | the output of `uniq -c` |
 //! | `json` | objects, one per line or in an array |
 //! | `count` | a single count |
@@ -19,6 +20,7 @@
 mod column_tests;
 mod count;
 mod dialect;
+mod extended_log;
 mod json;
 mod layout;
 mod legacy;
@@ -144,6 +146,7 @@ enum Note {
     Separator,
     Quotes,
     Total,
+    NoValue,
     Empty,
 }
 
@@ -174,6 +177,7 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
             rows.note_legacy(LegacyResult::Refused);
             json::read(source, reading.columns, start, &mut rows)?;
         }
+        _ if extended_log::fits(start) => extended_log::read(source, reading, &mut rows)?,
         FileFormat::Text if reading.columns == ColumnArgs::NONE && uniq::fits(start) => uniq::read(source, &mut rows)?,
         FileFormat::Text | FileFormat::Csv => table::read(source, reading, start, &mut rows)?,
     }

@@ -4,7 +4,7 @@
 //! depend only on the bytes, because under a named session each run has to find the same keys.
 
 mod access_log;
-mod extended_log;
+pub(super) mod extended_log;
 mod field_layout;
 mod field_table;
 #[cfg(test)]

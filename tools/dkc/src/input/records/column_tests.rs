@@ -36,6 +36,32 @@ fn assert_refused(arguments: &str, text: &str, expected: &[&str]) {
 const TEAS: [(&str, i64); 2] = [("sencha", 14), ("assam", 6)];
 
 #[test]
+fn a_log_names_its_columns_in_a_directive() {
+    let by_name = "--key-column tea --count-column cups t.log";
+    let iis = "#Software: tea pot 2\n#Fields: time tea agent cups\n09:15 sencha \"Fox 9\" 14\n#Date: 2026-03-03\n09:16 assam - 6\n";
+    for text in [
+        iis,
+        "#Version: 1.0\n#Fields: time tea agent cups\n09:15\tsencha\tFox 9\t14\n09:16\tassam\t\"\t6\n",
+        "#separator \\x09\n#fields\tts\ttea\tcups\n#types\ttime\tstring\tcount\n1.5\tsencha\t14\n2.5\tassam\t6\n#close\t9\n",
+        "#Fields: time tea cups\n09:15 sencha 14\n\n#Fields: cups tea\n6 assam\n",
+    ] {
+        assert_read(by_name, text, &TEAS, &[]);
+    }
+    assert_read("--key-column 2 --count-column 4 t.log", iis, &TEAS, &[]);
+    assert_read(by_name, "#Fields: tea cups\nsencha 14\nmate -\nassam 6\n", &TEAS, &["line 3 has - as its count"]);
+
+    assert_refused("t.log", iis, &[r#"line 2 names the fields 1 "time", 2 "tea""#, "--key-column"]);
+    assert_refused(by_name, "#Fields: tea cups\nsencha 14\n#Fields: tea grams\nassam 80\n", &["line 3 names"]);
+    assert_refused(by_name, "#Fields: tea cups\nsencha 14\nearl grey 6\n", &["line 3", "this row has 3"]);
+}
+
+#[test]
+fn keys_that_look_like_directives_are_keys() {
+    assert_read("t.csv", "#Fields: tea cups,14\n#tea,6\n", &[("#Fields: tea cups", 14), ("#tea", 6)], &[]);
+    assert_read("t.txt", "#fields\t14\n#tea\t6\n", &[("#fields", 14), ("#tea", 6)], &[]);
+}
+
+#[test]
 fn a_field_that_was_not_selected_is_no_deadline() {
     let text = "{\"tea\":\"sencha\",\"cups\":14,\"expires_at_millis\":\"soon\"}\n{\"tea\":\"assam\",\"cups\":6}\n";
     let (found, _) = import("--key-column tea --count-column cups t.jsonl", text).expect("it is read");

@@ -74,16 +74,20 @@ impl ExtendedLog {
 
 impl Header {
     fn cells_for(&self, row: &[u8], options: &FieldOptions) -> Cells {
-        // CloudFront has spaces between the names, and tabs between the values.
-        let has_tabs = self.separator == Separator::Spaces && memchr::memchr_iter(b'\t', row).count() + 1 == self.width;
-        let separator = options.separator.unwrap_or(if has_tabs { Separator::TAB } else { self.separator });
+        let separator = options.separator.unwrap_or(separator_of_row(self.separator, self.width, row));
         let has_quotes = options.format.map_or(separator != Separator::TAB, |format| format == FieldFormat::Csv);
         Cells::new(separator, has_quotes)
     }
 }
 
+/// The separator of a row, if `width` names have this one. CloudFront has spaces between names, and tabs between values.
+pub(in crate::input) fn separator_of_row(of_names: Separator, width: usize, row: &[u8]) -> Separator {
+    let has_tabs = of_names == Separator::Spaces && memchr::memchr_iter(b'\t', row).count() + 1 == width;
+    if has_tabs { Separator::TAB } else { of_names }
+}
+
 /// The separator and the names of the fields, if a line declares at least one.
-fn field_names(line: &[u8]) -> Option<(Separator, Vec<&[u8]>)> {
+pub(in crate::input) fn field_names(line: &[u8]) -> Option<(Separator, Vec<&[u8]>)> {
     let list = line.strip_prefix(b"#Fields:").or(line.strip_prefix(b"#fields\t"))?.trim_ascii();
     let separator = [Separator::TAB, Separator::COMMA].into_iter().find(|separator| list.contains(&separator.byte()));
     let separator = separator.unwrap_or(Separator::Spaces);
