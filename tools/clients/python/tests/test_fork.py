@@ -1,14 +1,17 @@
-"""Forked children of a process whose client is in use."""
+"""Children of a process whose client is in use."""
 
 import asyncio
 import multiprocessing
 import os
+import pickle
 import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -59,6 +62,28 @@ def test_8_children_count_8000_and_the_parent_goes_on(cluster: Cluster, key: str
         assert client.increment(key + "parent") == 2
         join()
         assert client.increment(key) == 8001
+
+
+@pytest.mark.parametrize("method", ["forkserver", "spawn"])
+def test_children_that_are_not_forked_get_a_pickled_client(client: dkc.Client, key: str, method: str) -> None:
+    today = client.create_namespace(key, every=timedelta(days=1), keep=3)
+    yesterday = today.at(time.time() - 86_400)
+    client.increment(key)
+    with multiprocessing.get_context(method).Pool(2) as pool:
+        assert sorted(pool.map(client.increment, [key] * 4)) == [2, 3, 4, 5]
+        assert pool.apply(yesterday.increment, (key, 7)) == 7
+    assert (client.increment(key), yesterday.get(key), today.get(key)) == (6, 7, None)
+
+
+def test_a_pickled_asyncio_client_has_its_own_session(cluster: Cluster, key: str) -> None:
+    async def main() -> None:
+        async with cluster.aio_client() as client:
+            await client.increment(key)
+            async with pickle.loads(pickle.dumps(client)) as copy:
+                assert await copy.increment(key) == 2
+            assert await client.increment(key) == 3
+
+    asyncio.run(main())
 
 
 def test_a_fork_while_another_thread_waits(client: dkc.Client, key: str) -> None:

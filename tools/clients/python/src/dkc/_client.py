@@ -246,8 +246,8 @@ class Client(Namespace):
     """A blocking client of a cluster. It connects at its first call.
 
     One client is enough for a program. Threads can share it, and their requests are in flight together. A forked child
-    can use it too, and gets its own connections. A call that waits releases the GIL. Ctrl-C ends it; a write may then
-    have been applied or not.
+    can use it too, and gets its own connections. So does a pickled copy. A call that waits releases the GIL. Ctrl-C
+    ends it; a write may then have been applied or not.
 
     Args:
         endpoints: One or more servers, as "HOST[:PORT]". The default is $DKC_ENDPOINTS, those in the credentials, or

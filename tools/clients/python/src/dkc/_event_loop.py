@@ -104,6 +104,9 @@ class Driver:
         self._pid = os.getpid()
         self._multiplexer: Multiplexer | None = None
 
+    def __reduce__(self) -> tuple[type["Driver"], tuple[Handle]]:
+        return Driver, (self._handle,)
+
     async def run(self, operation: Operation[T]) -> T:
         """Runs an operation to its end."""
         try:

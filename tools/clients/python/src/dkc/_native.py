@@ -213,6 +213,10 @@ class Handle:
         self._results = map(lib.dkc_next, itertools.repeat(self._client), itertools.repeat(0))
         self._undelivered: list[CData] = []
 
+    def __reduce__(self) -> tuple[type["Handle"], tuple[Options]]:
+        # The copy is a new client. Two processes that shared a session would lose increments.
+        return Handle, (self._options,)
+
     def __del__(self) -> None:
         if not self.busy:
             self.close()

@@ -40,6 +40,16 @@ class Scope:
     unix_time: int = 0
     flags: int = 0
 
+    def __reduce__(self) -> tuple[Callable[..., "Scope"], tuple[float, str | None, int, int]]:
+        name = None if self.namespace == ffi.NULL else str(ffi.string(self.namespace), "utf-8", "surrogateescape")
+        return Scope.unpickle, (self.timeout, name, self.unix_time, self.flags)
+
+    @staticmethod
+    def unpickle(timeout: float, name: str | None, unix_time: int, flags: int) -> "Scope":
+        """The opposite of `__reduce__`. A C string cannot be pickled."""
+        scope = Scope(timeout) if name is None else Scope(timeout).named(name)
+        return replace(scope, unix_time=unix_time, flags=flags)
+
     def named(self, name: str) -> "Scope":
         """The current period of a namespace."""
         if name is None:

@@ -175,7 +175,11 @@ class Driver:
     """What a client shares with its namespaces."""
 
     def __init__(self, handle: Handle) -> None:
+        self._handle = handle
         self._multiplexer = Multiplexer(handle)
+
+    def __reduce__(self) -> tuple[type["Driver"], tuple[Handle]]:
+        return Driver, (self._handle,)
 
     def run(self, operation: Operation[T]) -> T:
         """Runs an operation to its end."""
