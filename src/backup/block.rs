@@ -20,7 +20,7 @@ use crate::types::namespace::{PartScope, Periods};
 use crate::types::operation::KeyState;
 
 /// Maximum number of keys in a block. With the next limit, a block fits into one request.
-pub(super) const BLOCK_KEYS_MAX: usize = 4_096;
+pub const BLOCK_KEYS_MAX: usize = 4_096;
 /// Maximum size of all keys of a block.
 pub(super) const BLOCK_KEY_BYTES_MAX: usize = 256 << 10;
 

@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `walk` | the order of the range reads that cover a cluster; which session names are in doubt |
+//! | `read_ahead` | runs such a walk with many reads in flight |
 //! | `content` | what a backup file holds, as plain values |
 //! | `envelope` | checksums and compression |
 //! | `block` | how keys and counts are encoded |
@@ -50,6 +51,7 @@ mod block;
 mod content;
 mod envelope;
 mod ids;
+mod read_ahead;
 mod reader;
 mod selection;
 mod summary;
@@ -58,9 +60,11 @@ mod tests;
 mod walk;
 mod writer;
 
+pub use block::BLOCK_KEYS_MAX;
 pub use content::{Block, Catalog, Freshness, Header, Range, Table, Totals};
 pub use envelope::{EnvelopeWriter, ReadError};
 pub use ids::{HASH_KEYS_MAX, IdBlock, IdQueue, IdWalk, IdsLeftOut, Row};
+pub use read_ahead::{Piece, Read, ReadAhead, Reply, Wanted};
 pub use reader::{Item, Reader};
 pub use selection::{MixedClusters, Prefer, Selection, SourceId, Span};
 pub use summary::{RangeSummary, Summary};

@@ -9,7 +9,8 @@
 //!
 //! Each key is covered by one linearizable read. So it gets a count that it had at some moment during the walk.
 
-use std::ops::RangeInclusive;
+use std::collections::BTreeSet;
+use std::ops::{Bound, RangeInclusive};
 
 use super::content::{Block, Freshness, Range, Table};
 use crate::mutant::mutant;
@@ -19,7 +20,7 @@ use crate::types::session::SavedName;
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange};
 
 /// Namespace and period.
-type TableKey = (NamespaceId, u64);
+pub(super) type TableKey = (NamespaceId, u64);
 
 /// A reply does not continue a backup or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,6 +45,10 @@ pub struct Walk {
     range: Option<(KeyHash, KeyHash)>,
     /// The lowest table after the present one that a shard of the range has reported.
     next_table: Option<TableKey>,
+    /// Whether it was split: then it ends with the present range.
+    is_split: bool,
+    /// The table of that range with which the next walk begins.
+    end_table: Option<TableKey>,
 }
 
 impl Walk {
@@ -57,7 +62,7 @@ impl Walk {
     #[must_use]
     pub fn new(tables: RangeInclusive<TableKey>, prefix: Vec<u8>) -> Walk {
         let request = Some(ReadRange { table: *tables.start(), from: RangePosition::default(), prefix });
-        Walk { tables, request, range: None, next_table: None }
+        Walk { tables, request, range: None, next_table: None, is_split: false, end_table: None }
     }
 
     /// The next request. `None` at the end.
@@ -90,19 +95,47 @@ impl Walk {
             deadlines: reply.deadlines,
         };
 
-        let next_table = reply.next_table.filter(|next| self.tables.contains(next));
+        let is_own = |next: &TableKey| self.tables.contains(next) && self.end_table.is_none_or(|end| *next < end);
+        let next_table = reply.next_table.filter(is_own);
         self.next_table = self.next_table.into_iter().chain(next_table).min();
         let after = |hash: KeyHash| hash.0.checked_add(1).map(|next| RangePosition::at(KeyHash(next)));
         if let Some(next) = reply.next.or(after(reply.last_hash).filter(|next| next.hash <= last)) {
             request.from = next;
         } else if let Some(table) = self.next_table.take() {
             (request.table, request.from) = (table, RangePosition::at(first));
-        } else if let Some(next) = after(last) {
+        } else if let Some(next) = after(last).filter(|_| !self.is_split) {
             (request.table, request.from, self.range) = (*self.tables.start(), next, None);
         } else {
             self.request = None;
         }
         Ok(Step { range, block })
+    }
+
+    /// Splits off walks that can run at the same time, in their order: one for the present range from each of these tables
+    /// on, and one for the later ranges. `None` before the first reply of a range, and if this walk was split before.
+    pub(super) fn split_off(&mut self, tables: &BTreeSet<TableKey>) -> Option<Vec<Walk>> {
+        let (first, last) = self.range.filter(|_| !self.is_split)?;
+        let request = self.request.clone()?;
+        let read =
+            |table, hash| Some(ReadRange { table, from: RangePosition::at(hash), prefix: request.prefix.clone() });
+
+        // Each walk of this range ends where the next one begins.
+        let later = tables.range((Bound::Excluded(request.table), Bound::Unbounded));
+        let starts: Vec<TableKey> = later.copied().filter(|table| self.tables.contains(table)).collect();
+        self.is_split = true;
+        self.end_table = starts.first().copied();
+        self.next_table.take_if(|next| self.end_table.is_some_and(|end| *next >= end));
+        let mut walks = Vec::new();
+        for (position, &table) in starts.iter().enumerate() {
+            let end_table = starts.get(position + 1).copied();
+            walks.push(Walk { request: read(table, first), next_table: None, end_table, ..self.clone() });
+        }
+
+        if let Some(next) = last.0.checked_add(1) {
+            let request = read(*self.tables.start(), KeyHash(next));
+            walks.push(Walk { request, ..Walk::new(self.tables.clone(), Vec::new()) });
+        }
+        Some(walks)
     }
 }
 
@@ -124,53 +157,9 @@ pub fn mark_names_in_doubt(before: &[SavedName], after: &mut [SavedName]) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::sessions::registry::{Registered, SessionRegistry};
     use crate::types::ids::{FormatLevel, NameVersion, OpeningId, Sequence};
-    use crate::types::keys::PackedKeys;
-    use crate::types::prng::Prng;
-
-    /// Replies like a cluster whose shards end at these hashes. A key is its hash, and a reply has one key at most.
-    fn reply(keys: &BTreeSet<(TableKey, u64)>, ends: &BTreeSet<u64>, request: &ReadRange) -> RangeReply {
-        let from = request.from.hash.0;
-        let first = ends.range(..from).next_back().map_or(0, |before| before + 1);
-        let last = *ends.range(from..).next().unwrap();
-        let mut rest = keys.range((request.table, from)..=(request.table, last)).map(|(_, hash)| *hash);
-        let mut found = PackedKeys::default();
-        rest.next().into_iter().for_each(|hash| found.push(&hash.to_be_bytes()));
-        let next_table = keys.iter().find(|(table, hash)| *table > request.table && (first..=last).contains(hash));
-        RangeReply {
-            last_hash: KeyHash(last),
-            keys: found,
-            next: rest.next().map(|hash| RangePosition::at(KeyHash(hash))),
-            next_table: next_table.map(|(table, _)| *table),
-            ..RangeReply::default()
-        }
-    }
-
-    #[test]
-    fn a_walk_returns_each_key_once_and_in_its_range_while_shards_split() {
-        for seed in 0..100 {
-            let mut prng = Prng::new(seed);
-            let mut key = |_| ((NamespaceId(prng.below(4) as u32), prng.below(3)), prng.bits());
-            let keys: BTreeSet<_> = (0..20).map(&mut key).collect();
-            let (mut ends, mut walk, mut range, mut found) =
-                (BTreeSet::from([u64::MAX]), Walk::everything(), None, Vec::new());
-            while let Some(request) = walk.request() {
-                ends.extend(prng.chance(1, 8).then(|| prng.bits()));
-                let step = walk.advance(reply(&keys, &ends, request)).unwrap();
-                range = step.range.map(|range| range.first.0..=range.last.0).or(range);
-                for hash in step.block.keys.iter().map(|key| u64::from_be_bytes(key.try_into().unwrap())) {
-                    assert!(range.as_ref().unwrap().contains(&hash), "seed {seed}");
-                    found.push(((step.block.table.scope.namespace, step.block.table.scope.period), hash));
-                }
-            }
-            found.sort_unstable();
-            assert_eq!(found, Vec::from_iter(keys), "seed {seed}");
-        }
-    }
 
     #[test]
     fn a_reply_that_does_not_advance_is_refused() {

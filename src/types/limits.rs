@@ -224,8 +224,12 @@ pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
 pub const TURN_WORK_MAX: usize = 4_096;
 /// The work budget of a turn while a store has light clients.
 pub const SHORT_TURN_WORK_MAX: usize = TURN_WORK_MAX / 4;
-/// Keys in one request of `dkc delete --prefix`. They are all of one shard, so applying them is one step.
+/// Keys in one request of `dkc delete --prefix`. If they are all of one shard, applying them is one step.
 pub const DELETE_REQUEST_KEYS: usize = TURN_WORK_MAX;
+/// How many small requests a backup, a restore or a scan of `dkc` sends together, as one *round*.
+pub const ROUND_REQUESTS_MAX: usize = 64;
+/// The expected size of the replies of a round, bytes. The slowest supported link carries that in a quarter of a second.
+pub const ROUND_REPLY_BYTES_TARGET: usize = 640 << 10;
 /// How long a stopping server gives the requests that it has accepted.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 

@@ -119,6 +119,25 @@ pub struct Client {
     interactive: Interactive,
     /// For the event loop of a [`Polled`] client, once that has asked for it.
     descriptor: Option<Descriptor>,
+    round_trips: RoundTrips,
+}
+
+/// Counts round trips as TCP does: one ends with the first result of an operation that was submitted during it.
+#[derive(Debug, Default)]
+struct RoundTrips {
+    count: u64,
+    last_submitted: Option<OpId>,
+    /// The last operation that was submitted before the present round trip.
+    last_counted: Option<OpId>,
+}
+
+impl RoundTrips {
+    fn note_result(&mut self, id: OpId) {
+        if Some(id) > self.last_counted {
+            self.count += 1;
+            self.last_counted = self.last_submitted;
+        }
+    }
 }
 
 impl Client {
@@ -145,6 +164,7 @@ impl Client {
             deadline: None,
             interactive: Interactive::default(),
             descriptor: None,
+            round_trips: RoundTrips::default(),
         }
     }
 
@@ -478,6 +498,11 @@ impl Client {
         self.core.skip_number(number);
     }
 
+    /// See [`core::Client::keep_outcomes_after`].
+    pub fn keep_outcomes_after(&mut self, number: Option<Sequence>) {
+        self.core.keep_outcomes_after(number);
+    }
+
     /// Closes the named session. All of its requests must have been answered. When the name is opened again, however
     /// much later, numbers continue after them.
     ///
@@ -505,14 +530,39 @@ impl Client {
 
     fn run(&mut self, op: AnyOp) -> Result<Answer, ClientError> {
         let id = self.submit_any(op)?;
+        self.await_result(id)
+    }
+
+    /// Waits for the result of one operation that was submitted. Those of others stay for [`Client::next_done`].
+    ///
+    /// # Errors
+    /// Those of the operation; also if its result was taken before.
+    pub fn wait_for(&mut self, id: OpId) -> Result<Answer, ClientError> {
+        self.resume();
+        self.await_result(id)
+    }
+
+    fn await_result(&mut self, id: OpId) -> Result<Answer, ClientError> {
         loop {
             if let Some(index) = self.done.iter().position(|(done, _)| *done == id)
                 && let Some((_, result)) = self.done.remove(index)
             {
+                self.round_trips.note_result(id);
                 return result;
+            }
+            if self.core.in_flight() == 0 {
+                let text = "the operation is not in flight; its result was taken before".to_owned();
+                return Err(ClientError::Refused { code: ErrorCode::Malformed, text });
             }
             self.turn();
         }
+    }
+
+    /// How many round trips the caller has waited for, one after another. Operations in flight together count as one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_trips(&self) -> u64 {
+        self.round_trips.count
     }
 
     /// Starts an operation and returns without waiting for its result, which [`Client::next_done`] returns. If too many
@@ -546,6 +596,7 @@ impl Client {
             let now = self.now();
             match self.core.submit_any(now, op, deadline) {
                 Ok(id) => {
+                    self.round_trips.last_submitted = Some(id);
                     self.take_output();
                     self.send();
                     self.called = Instant::now();
@@ -563,7 +614,7 @@ impl Client {
     pub fn next_done(&mut self) -> Option<(OpId, Result<Answer, ClientError>)> {
         self.resume();
         loop {
-            if let Some(done) = self.done.pop_front() {
+            if let Some(done) = self.try_done() {
                 return Some(done);
             }
             if self.core.in_flight() == 0 {
@@ -575,7 +626,7 @@ impl Client {
 
     /// The next result, if there is one. Does not wait.
     pub fn try_done(&mut self) -> Option<(OpId, Result<Answer, ClientError>)> {
-        self.done.pop_front()
+        self.done.pop_front().inspect(|(id, _)| self.round_trips.note_result(*id))
     }
 
     /// Waits until one of `files` is readable, there is a result ([`Client::try_done`]), or `until` has passed.

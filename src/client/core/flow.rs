@@ -226,7 +226,7 @@ impl Client {
         let (Some(pending), Some(link)) = (self.operations.get_mut(&id), self.links.get_mut(link_id)) else { return };
         let stamp = pending.number.and_then(|(key, sequence)| {
             let numbers = self.sessions.get(&key)?;
-            Some(SessionStamp { credentials: numbers.credentials, sequence, acked_up_to: numbers.acked_up_to() })
+            Some(SessionStamp { credentials: numbers.credentials, sequence, acked_up_to: numbers.acknowledged() })
         });
         let counts_once = pending.delivery().is_some_and(|delivery| delivery != Delivery::AtMostOnce);
         assert!(stamp.is_some() || !counts_once, "what may be sent again has a number, and its session is kept");

@@ -700,6 +700,14 @@ impl Client {
         numbers.mark_answered(number);
     }
 
+    /// Makes the shards keep the outcomes of the named session's requests after this number, although they are answered. A
+    /// run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards have little room.
+    pub fn keep_outcomes_after(&mut self, number: Option<Sequence>) {
+        if let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key)) {
+            numbers.acknowledged_max = number;
+        }
+    }
+
     fn next_operation(&mut self) -> OpId {
         self.last_operation += 1;
         OpId(self.last_operation)

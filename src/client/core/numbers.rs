@@ -57,6 +57,8 @@ pub(super) struct SequenceNumbers {
     /// The highest number that an earlier holder of the session used. If the session were closed at a lower one, the
     /// requests above that would count again in the next session.
     pub(super) reached: Sequence,
+    /// Requests acknowledge no higher number, so that the shards keep the later outcomes.
+    pub(super) acknowledged_max: Option<Sequence>,
 }
 
 impl SequenceNumbers {
@@ -74,12 +76,18 @@ impl SequenceNumbers {
             open: 0,
             closing: false,
             reached: settled,
+            acknowledged_max: None,
         }
     }
 
     /// The highest number with all up to it answered.
     pub(super) fn acked_up_to(&self) -> Sequence {
         self.acked_up_to
+    }
+
+    /// The number that requests acknowledge.
+    pub(super) fn acknowledged(&self) -> Sequence {
+        self.acknowledged_max.map_or(self.acked_up_to, |max| max.min(self.acked_up_to))
     }
 
     /// The next unused number.

@@ -59,7 +59,16 @@ impl Scan {
         Some(Op::ScanPrefix { scan, prefix: prefix.to_vec() })
     }
 
-    /// Takes the reply to that request. After a shard's last piece, the next shard is current.
+    /// The requests for the first pieces of the current shard and the following ones. They are those that
+    /// [`Scan::request`] will return, unless a shard starts again.
+    pub fn first_requests(&self, prefix: &[u8]) -> impl Iterator<Item = (ShardId, Op)> {
+        let ids = std::iter::successors(Some(self.id), |id| Some(Prng::new(*id).bits()));
+        self.remaining.iter().zip(ids).map(|(&(shard, _), scan)| {
+            (shard, Op::ScanPrefix { scan: ScanRequest { shard, scan, piece: 0, cursor: 0 }, prefix: prefix.to_vec() })
+        })
+    }
+
+    /// Takes the reply to [`Scan::request`]. After a shard's last piece, the next shard is current.
     pub fn advance(&mut self, answer: Answer) -> Result<ScanReply, ClientError> {
         let Answer::Scanned(reply) = answer else { return Err(unexpected_reply()) };
         (self.piece, self.cursor) = (self.piece.saturating_add(1), reply.cursor);

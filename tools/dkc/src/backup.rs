@@ -10,7 +10,9 @@ use crate::requests::periods::{Retention, in_scope};
 use crate::requests::{ranges, users};
 use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
-use dkc::backup::{Catalog, Freshness, Header, IdWalk, IdsLeftOut, Totals, Walk, Writer, mark_names_in_doubt};
+use dkc::backup::{
+    Block, Catalog, Freshness, Header, Piece, ReadAhead, Totals, Walk, Wanted, Writer, mark_names_in_doubt,
+};
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
@@ -138,31 +140,34 @@ fn write_keys(
     start: Option<UnixSeconds>,
     progress: &ProgressBar,
 ) -> anyhow::Result<BTreeSet<PartScope>> {
-    let (mut walk, mut periods, mut keys) = (Walk::everything(), BTreeSet::new(), 0);
-    let mut left_out = IdsLeftOut::default();
-    while let Some(request) = walk.request() {
-        let reply = ranges::read(client, request)?;
-        let ids = IdWalk::after(routing_seed, request, &reply);
-        let step = walk.advance(reply.range)?;
+    let mut walk = ReadAhead::new(Walk::everything(), Wanted::KeysAndIds(routing_seed));
+    let (mut block, mut periods, mut keys) = (Block::default(), BTreeSet::new(), 0);
+    while let Some(piece) = ranges::next(client, &mut walk)? {
+        let (step, has_ids) = match piece {
+            Piece::Keys(step) => (step, false),
+            Piece::KeysWithIds(step) => (step, true),
+            Piece::Rows(rows) => {
+                writer.add_rows(&block, &rows)?;
+                continue;
+            }
+        };
         if let Some(mut range) = step.range {
             range.freshness.complete_before = start;
             writer.begin_range(&range)?;
         }
-        let block = step.block;
-        match ids {
-            Some(mut ids) => {
-                while let Some(request) = ids.request() {
-                    writer.add_rows(&block, &ids.advance(&client.control(request)?, &mut left_out)?)?;
-                }
-            }
-            None => block.rows().try_for_each(|(key, state)| writer.add(block.table, key, state))?,
+
+        // Keys with ids are written when their rows come, each before its ids.
+        block = step.block;
+        if !has_ids {
+            block.rows().try_for_each(|(key, state)| writer.add(block.table, key, state))?;
         }
+
         periods.extend(Some(block.table.scope).filter(|scope| scope.periods.is_some()));
         keys += block.keys.len() as u64;
-        progress.set_position(walk.request().map_or(u64::MAX, |next| next.from.hash.0).max(progress.position()));
+        progress.set_position(walk.position().0.max(progress.position()));
         progress.set_message(format!("{} keys", HumanCount(keys)));
     }
-    progress.suspend(|| left_out.lines().for_each(|line| warn(&line)));
+    progress.suspend(|| walk.left_out().lines().for_each(|line| warn(&line)));
     Ok(periods)
 }
 

@@ -1,6 +1,6 @@
 //! `dkc export`: writes all keys and their counts. The counts of each shard are those at one applied index.
 //!
-//! Shards are scanned one after another, piece by piece, and memory is bounded by a few pieces. An open scan costs the
+//! Large shards are scanned one after another, piece by piece, so a few pieces bound the memory. An open scan costs the
 //! server memory and blocks other scans, so it never waits for a slow reader of the output: data that a pipe does not
 //! accept yet is buffered ([`spool`]).
 //!
@@ -18,7 +18,7 @@ use crate::output::keys::escape;
 use crate::output::spreadsheet::tsv_key;
 use crate::output::write_line;
 use crate::requests::periods::in_one_period;
-use crate::requests::scan::{self, Scan};
+use crate::requests::scan::Scan;
 use crate::warn;
 use anyhow::{Context, anyhow};
 use dkc::client::Scope;
@@ -102,7 +102,7 @@ pub(crate) struct Written {
 pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<Written> {
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
-    let shards = scan::begin(client)?;
+    let shards = Scan::begin(client)?;
     let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
@@ -124,7 +124,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 /// # Errors
 /// As for [`run`].
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
-    let (shards, progress) = (scan::begin(client)?, ProgressBar::hidden());
+    let (shards, progress) = (Scan::begin(client)?, ProgressBar::hidden());
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {
@@ -228,7 +228,7 @@ impl Export<'_> {
                     exported.deadlines += deadlines;
                     self.progress.inc(1);
                 }
-                Err(error) if !scan::retry(self.client, &mut self.shards, &error) => return Err(error),
+                Err(error) if !self.shards.retry(self.client, &error) => return Err(error),
                 // It was split before its turn.
                 Err(_) if tally.is_none() => {}
                 Err(error) => {
@@ -253,7 +253,7 @@ impl Export<'_> {
         rows: &mut impl RowSink,
     ) -> anyhow::Result<()> {
         let progress = &self.progress;
-        scan::read_shard(self.client, &mut self.shards, &self.prefix, |_, found| {
+        self.shards.read_shard(self.client, &self.prefix, |_, found| {
             found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;
             let (keys, deadlines) = tally.get_or_insert_default();
             *deadlines += found.iter().filter(|(_, state)| state.deadline.is_some()).count() as u64;

@@ -13,11 +13,13 @@ use crate::requests::event_ids;
 use crate::requests::periods::{Retention, in_scope, unless_expired};
 use crate::{export, warn};
 use anyhow::{Context, bail};
+use dkc::backup::Walk;
 use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
 use dkc::output_file::{AtomicFile, sync_name};
 use dkc::types::error::ErrorCode;
 use manifest::{Summary, Table};
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::Path;
@@ -65,15 +67,16 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
 
 fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a Table>) {
     const HARM: &str = "so copies of their events would count again after an import; `dkc backup` keeps them";
-    for table in tables {
+    let key = |table: &Table| {
         let namespace = table.namespace.clone().unwrap_or_default();
-        let period = namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start));
-        match event_ids::exist(client, (namespace.id, period)) {
-            Ok(false) => {}
-            Ok(true) => return warn(&format!("event ids are left out, {HARM}")),
-            // The export is complete, also if the user may not read ids.
-            Err(error) => return warn(&format!("cannot look for event ids ({error}); any ids are left out, {HARM}")),
-        }
+        (namespace.id, namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start)))
+    };
+    let exported: BTreeSet<_> = tables.map(key).collect();
+    match event_ids::exist(client, Walk::everything(), |table| exported.contains(&table)) {
+        Ok(false) => {}
+        Ok(true) => warn(&format!("event ids are left out, {HARM}")),
+        // The export is complete, also if the user may not read ids.
+        Err(error) => warn(&format!("cannot look for event ids ({error}); any ids are left out, {HARM}")),
     }
 }
 

@@ -1,14 +1,27 @@
-//! Splits any number of keys into requests. A request has a limit of keys and a limit of bytes.
+//! Splits any number of keys into requests, and sends requests together. A request has a limit of keys and of bytes.
 
 pub(crate) mod event_ids;
 pub(crate) mod periods;
 pub(crate) mod ranges;
+#[cfg(test)]
+mod round_trip_tests;
 pub(crate) mod scan;
 pub(crate) mod users;
 
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Client;
-use periods::in_one_period;
+use dkc::client::core::{Answer, AnyOp};
+use dkc::client::{ClientError, Scope};
+use periods::{in_one_period, in_scope};
+
+/// Runs a round: sends requests together, each in its scope, and waits for all. Returns their results in the same order.
+pub(crate) fn call_all(
+    client: &mut Client,
+    requests: impl Iterator<Item = (Scope, AnyOp)>,
+) -> Vec<Result<Answer, ClientError>> {
+    let sent: Vec<_> = requests.map(|(scope, op)| in_scope(client, scope, |client| client.submit_any(op))).collect();
+    sent.into_iter().map(|id| client.wait_for(id?)).collect()
+}
 
 /// The keys of each request, in order. An invalid key stays among them, so that the client reports it.
 pub(crate) fn split<K: AsRef<[u8]>>(mut keys: &[K]) -> impl Iterator<Item = &[K]> {

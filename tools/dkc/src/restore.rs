@@ -204,7 +204,7 @@ impl Restore<'_> {
         }
         let mut sender = opened?;
         let sent = self.sources.read("resuming", &self.part, |content| sender.send_again(client, content));
-        sent.and(sender.drain(client))?;
+        sender.finish(client, sent)?;
         sender.close(client, false)
     }
 
@@ -229,8 +229,7 @@ impl Restore<'_> {
             ensure!(interrupt.signal().is_none(), "stopped");
             sender.send(client, content)
         });
-        // After a failure, the requests in flight still have to end.
-        sent.and(sender.drain(client))?;
+        sender.finish(client, sent)?;
         sender.target.check_not_cleared(client)?;
         sender.tally.save_skipped()?;
         if self.part.has_whole_namespaces() && self.mode == Mode::Empty {

@@ -7,7 +7,7 @@ use crate::output::periods;
 use crate::output::{Row, add_bytes};
 use crate::requests;
 use crate::requests::periods::{at_option, in_each_period, in_one_period, selected_namespace};
-use crate::requests::scan::{self, Scan};
+use crate::requests::scan::Scan;
 use crate::{not_applied, warn};
 use anyhow::Context;
 use dkc::client::blocking::Client;
@@ -198,7 +198,7 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
-    let (shards, mut deleted) = (scan::begin(client)?, 0);
+    let (shards, mut deleted) = (Scan::begin(client)?, 0);
     let mut delete = |client: &mut Client| delete_from_shards(client, shards.clone(), prefix, &mut deleted);
     let result = if all_periods {
         in_each_period(client, delete)
@@ -227,21 +227,27 @@ pub(crate) fn failed_after(has_changed: bool, error: anyhow::Error) -> anyhow::E
 }
 
 fn delete_from_shards(client: &mut Client, mut shards: Scan, prefix: &[u8], deleted: &mut u64) -> anyhow::Result<()> {
+    let mut delete = |client: &mut Client, keys: &mut Vec<Vec<u8>>| {
+        for request in std::mem::take(keys).chunks(DELETE_REQUEST_KEYS).flat_map(requests::split) {
+            *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
+        }
+        anyhow::Ok(())
+    };
+
+    // The few keys of small shards share a request.
+    let mut gathered = Vec::new();
     while shards.current().is_some() {
-        let read = scan::read_shard(client, &mut shards, prefix, |client, found| {
-            let keys: Vec<&[u8]> = found.iter().map(|(key, _)| *key).collect();
-            for request in keys.chunks(DELETE_REQUEST_KEYS).flat_map(requests::split) {
-                *deleted += client.delete(request)?.into_iter().flatten().count() as u64;
-            }
-            Ok(())
+        let read = shards.read_shard(client, prefix, |client, found| {
+            gathered.extend(found.iter().map(|(key, _)| key.to_vec()));
+            if gathered.len() >= DELETE_REQUEST_KEYS { delete(client, &mut gathered) } else { Ok(()) }
         });
         if let Err(error) = read
-            && !scan::retry(client, &mut shards, &error)
+            && !shards.retry(client, &error)
         {
             return Err(error);
         }
     }
-    Ok(())
+    delete(client, &mut gathered)
 }
 
 #[cfg(test)]

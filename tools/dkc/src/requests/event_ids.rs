@@ -1,71 +1,64 @@
 //! Looks for event ids in the cluster, for warnings.
 
-use crate::input::sink::WINDOW;
-use anyhow::{Context, ensure};
-use dkc::backup::BadReply;
+use super::{call_all, ranges};
+use anyhow::ensure;
+use dkc::backup::{BadReply, Piece, ReadAhead, Walk, Wanted};
 use dkc::client::blocking::Client;
-use dkc::client::core::Answer;
 use dkc::types::error::ErrorCode;
 use dkc::types::event::EventVerdict;
-use dkc::types::ids::{Index, KeyHash, NamespaceId};
+use dkc::types::ids::{Index, NamespaceId};
+use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds};
-use std::collections::BTreeMap;
+
+/// Namespace and period.
+pub(crate) type TableKey = (NamespaceId, u64);
 
 /// A log index that is far ahead of every shard. Servers compare 40 bits of it, so `u64::MAX` would hide all ids.
 const ALL_ENTRIES: Index = Index(1 << 39);
 
-/// Whether a table has event ids.
-pub(crate) fn exist(client: &mut Client, table: (NamespaceId, u64)) -> anyhow::Result<bool> {
-    let mut next = Some(IdPosition::default());
-    while let Some(from) = next {
-        let read = ReadEventIds { table, from, last_hash: KeyHash(u64::MAX), up_to: ALL_ENTRIES };
-        let reply = match client.control(read) {
-            // Such a cluster cannot have ids.
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
-            reply => reply?,
-        };
-        if !reply.ids.is_empty() {
+/// Whether any table of a walk has event ids. Only the tables count that `is_wanted` accepts.
+pub(crate) fn exist(client: &mut Client, walk: Walk, is_wanted: impl Fn(TableKey) -> bool) -> anyhow::Result<bool> {
+    match client.control(ReadEventIds::default()) {
+        // Such a cluster cannot have ids.
+        Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
+        reply => reply?,
+    };
+    let mut walk = ReadAhead::new(walk, Wanted::AnyId);
+    while let Some(piece) = ranges::next(client, &mut walk)? {
+        if let Piece::KeysWithIds(step) = piece
+            && is_wanted((step.block.table.scope.namespace, step.block.table.scope.period))
+        {
             return Ok(true);
         }
-        ensure!(reply.next.is_none_or(|next| next > from), BadReply);
-        next = reply.next;
     }
     Ok(false)
 }
 
-/// How many of these events a table has counted. No other request may be in flight.
-pub(crate) fn count_known(
-    client: &mut Client,
-    table: (NamespaceId, u64),
-    mut ids: Vec<IdPosition>,
-) -> anyhow::Result<u64> {
+/// How many of these events their tables have counted.
+pub(crate) fn count_known(client: &mut Client, mut ids: Vec<(TableKey, IdPosition)>) -> anyhow::Result<u64> {
     // Each key has its own reads. One read of the whole range would fetch the ids of all keys in between.
     ids.sort_unstable();
-    let mut waiting: Vec<_> = ids.chunk_by(|(hash, _), (next, _)| hash == next).collect();
-    let mut in_flight = BTreeMap::new();
-    let mut known = 0;
-    loop {
-        while in_flight.len() < WINDOW
-            && let Some(wanted @ &[from @ (last_hash, _), ..]) = waiting.pop()
-        {
-            let read = ReadEventIds { table, from, last_hash, up_to: ALL_ENTRIES };
-            in_flight.insert(client.submit_any(read.into())?, wanted);
-        }
-        if in_flight.is_empty() {
-            return Ok(known);
-        }
+    let mut waiting: Vec<_> = ids.chunk_by(|(table, id), (other, next)| (table, id.0) == (other, next.0)).collect();
+    let (scope, mut known) = (client.scope(), 0);
+    while !waiting.is_empty() {
+        let round = waiting.split_off(waiting.len().saturating_sub(ROUND_REQUESTS_MAX));
+        let reads = round.iter().map(|wanted| {
+            let (table, from) = wanted[0];
+            (scope, ReadEventIds { table, from, last_hash: from.0, up_to: ALL_ENTRIES }.into())
+        });
+        for (wanted, result) in round.iter().zip(call_all(client, reads)) {
+            let reply = result?.into_reply::<ReadEventIds>()?;
+            let is_wanted = |id: IdPosition| wanted.binary_search_by_key(&id, |(_, id)| *id).is_ok();
+            let counted = reply.ids.iter().filter(|(_, id)| id.verdict == EventVerdict::Counted);
+            known += counted.filter(|(hash, id)| is_wanted((*hash, id.digest))).count() as u64;
 
-        let (request, result) = client.next_done().context("the result of a request was lost")?;
-        let Some(wanted) = in_flight.remove(&request) else { continue };
-        let reply = result.and_then(Answer::into_reply::<ReadEventIds>)?;
-        let counted = reply.ids.iter().filter(|(_, id)| id.verdict == EventVerdict::Counted);
-        known += counted.filter(|(hash, id)| wanted.binary_search(&(*hash, id.digest)).is_ok()).count() as u64;
-
-        // A hot key has more ids than fit in a reply.
-        let done = wanted.partition_point(|id| reply.next.is_none_or(|next| *id < next));
-        ensure!(done > 0, BadReply);
-        if done < wanted.len() {
-            waiting.push(&wanted[done..]);
+            // A hot key has more ids than fit in a reply.
+            let done = wanted.partition_point(|(_, id)| reply.next.is_none_or(|next| *id < next));
+            ensure!(done > 0, BadReply);
+            if done < wanted.len() {
+                waiting.push(&wanted[done..]);
+            }
         }
     }
+    Ok(known)
 }

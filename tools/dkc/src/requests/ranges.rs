@@ -1,34 +1,48 @@
 //! Reads keys by hash range. Unlike a scan, this is no snapshot, but servers keep no state for it: it survives restarts,
 //! any load, and pauses of any length.
 
-use dkc::backup::{Step, Walk};
+use super::call_all;
+use dkc::backup::{Piece, Read, ReadAhead, Reply};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
-use dkc::client::core::Operation;
+use dkc::client::core::{AnyOp, Operation};
 use dkc::types::error::ErrorCode;
-use dkc::wire::calls::backups::ReadRange;
-use dkc::wire::calls::event_ids::{KeysReply, ReadKeys};
+use dkc::wire::calls::event_ids::{ReadEventIds, ReadKeys};
 
-/// Runs the next range read of a walk. `None` at the end.
+/// The next result of a walk. `None` at the end. No request is in flight between two calls.
 ///
 /// # Errors
 /// Those of the cluster.
-pub(crate) fn next(client: &mut Client, walk: &mut Walk) -> anyhow::Result<Option<Step>> {
-    let Some(request) = walk.request() else { return Ok(None) };
-    let reply = read(client, request)?.range;
-    Ok(Some(walk.advance(reply)?))
+pub(crate) fn next(client: &mut Client, walk: &mut ReadAhead) -> anyhow::Result<Option<Piece>> {
+    loop {
+        if let Some(piece) = walk.pop() {
+            return Ok(Some(piece));
+        }
+        let reads = walk.begin_round();
+        if reads.is_empty() {
+            return Ok(None);
+        }
+        walk.end_round(read_all(client, &reads)?)?;
+    }
 }
 
-/// Runs a range read. Each one tries the newer call first, because an upgrade may be finalized during a walk.
-///
-/// # Errors
-/// Those of the cluster.
-pub(crate) fn read(client: &mut Client, request: &ReadRange) -> Result<KeysReply, ClientError> {
-    match client.control(ReadKeys(request.clone())) {
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
-            // Both calls have the same reply, so ids are noticed also through a node that is behind.
-            client.call(request.clone().into_op())?.into_reply::<ReadKeys>()
-        }
-        result => result,
+/// Runs a round of reads. Each round tries the newer call first, because an upgrade may be finalized during a walk.
+fn read_all(client: &mut Client, reads: &[Read]) -> Result<Vec<Reply>, ClientError> {
+    let scope = client.scope();
+    let request = |read: &Read, is_older: bool| match read {
+        // Both calls have the same reply, so ids are noticed also through a node that is behind.
+        Read::Keys(read) if is_older => (scope, AnyOp::from(read.clone().into_op())),
+        Read::Keys(read) => (scope, ReadKeys(read.clone()).into()),
+        Read::Ids(read) => (scope, (*read).into()),
+    };
+    let mut results = call_all(client, reads.iter().map(|read| request(read, false)));
+    if results.iter().any(|result| result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::Unsupported))) {
+        results = call_all(client, reads.iter().map(|read| request(read, true)));
     }
+
+    let replies = reads.iter().zip(results).map(|(read, result)| match read {
+        Read::Keys(_) => result?.into_reply::<ReadKeys>().map(Reply::Keys),
+        Read::Ids(_) => result?.into_reply::<ReadEventIds>().map(Reply::Ids),
+    });
+    replies.collect()
 }

@@ -1,11 +1,11 @@
 //! Sends the event ids of the keys whose counts were restored.
 //!
-//! Only the reply to a block says which keys that are. The session keeps that reply until the next block is sent, and the
-//! next block waits for the ids. So a run that resumes gets the same reply, and sends the same ids.
+//! Only the reply to a block says which keys that are. The session keeps the replies to a group of blocks until the next
+//! group is sent, and the next group waits for the ids. So a run that resumes gets the same replies, and sends the same ids.
 
-use crate::input::sink::WINDOW;
 use crate::output::backups::counted;
-use crate::requests::event_ids::count_known;
+use crate::requests::call_all;
+use crate::requests::event_ids::{TableKey, count_known};
 use crate::warn;
 use anyhow::{Context, bail};
 use dkc::backup::{IdBlock, IdQueue};
@@ -16,13 +16,16 @@ use dkc::types::error::ErrorCode;
 use dkc::types::event::EventVerdict;
 use dkc::types::ids::{KeyHash, UnixSeconds};
 use dkc::types::keys::PackedKeys;
+use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::wire::calls::backups::ReadFullCatalog;
-use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
-use std::collections::{BTreeMap, BTreeSet};
+use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds, RestoreEventIds};
+use std::collections::BTreeSet;
 
 #[derive(Clone)]
 pub(super) struct IdSender {
     queue: IdQueue,
+    /// The counted events in the queue whose keys existed before --add.
+    summed: Vec<(TableKey, IdPosition)>,
     routing_seed: u64,
     /// The cluster's time when the restore began; 0 if it was not known.
     start: UnixSeconds,
@@ -50,60 +53,49 @@ impl IdSender {
         }
         let catalog = client.control(ReadFullCatalog::default())?;
         let (queue, start) = (IdQueue::new(catalog.routing_seed), catalog.time.unwrap_or_default());
-        Ok(Some(IdSender { queue, routing_seed: catalog.routing_seed, start, restored: 0, expired: 0, known: 0 }))
+        let (summed, routing_seed) = (Vec::new(), catalog.routing_seed);
+        Ok(Some(IdSender { queue, summed, routing_seed, start, restored: 0, expired: 0, known: 0 }))
     }
 
-    /// Notes how many events of these keys the cluster has counted by itself. Call it before their ids are sent.
-    pub(super) fn note_known(
+    /// Queues the ids that a block has for the `restored` keys. The `existing` keys had a count before.
+    pub(super) fn push(
         &mut self,
-        client: &mut Client,
         (namespace, period): (&Namespace, u64),
-        keys: &BTreeSet<&[u8]>,
+        restored: &PackedKeys,
+        existing: &BTreeSet<Vec<u8>>,
         block: &IdBlock,
-    ) -> anyhow::Result<()> {
-        let mut positions = Vec::new();
-        for (key, ids) in block.rows().filter(|(key, _)| keys.contains(key)) {
+    ) {
+        let restored: BTreeSet<&[u8]> = restored.iter().collect();
+        let rows = || block.rows().filter(|(key, _)| restored.contains(key));
+        for (key, ids) in rows().filter(|(key, _)| existing.contains(*key)) {
             let hash = KeyHash::of(namespace.id.routing_seed(self.routing_seed), key);
-            positions.extend(ids.iter().filter(|id| id.verdict == EventVerdict::Counted).map(|id| (hash, id.digest)));
+            let counted = ids.iter().filter(|id| id.verdict == EventVerdict::Counted);
+            self.summed.extend(counted.map(|id| ((namespace.id, period), (hash, id.digest))));
         }
-        self.known += count_known(client, (namespace.id, period), positions).context("cannot read event ids")?;
-        Ok(())
-    }
 
-    /// Restores the ids that a block has for these keys, and waits for all replies. No other request may be in flight.
-    pub(super) fn send(
-        &mut self,
-        client: &mut Client,
-        (namespace, period): (&Namespace, u64),
-        keys: &PackedKeys,
-        block: &IdBlock,
-    ) -> anyhow::Result<()> {
-        let keys: BTreeSet<&[u8]> = keys.iter().collect();
-        let rows = block.rows().filter(|(key, _)| keys.contains(key));
-        let ids = rows.flat_map(|(key, ids)| ids.iter().map(move |id| (key, *id)));
         // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust it.
-        let ids = ids.inspect(|(_, id)| {
+        let ids = rows().flat_map(|(key, ids)| ids.iter().map(move |id| (key, *id))).inspect(|(_, id)| {
             self.restored += 1;
             self.expired += u64::from(u64::from(id.deadline) < self.start.0);
         });
         self.queue.push(namespace, period, ids);
-        self.flush(client).context("cannot restore event ids")
     }
 
-    fn flush(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        let mut in_flight = BTreeMap::new();
+    /// Restores the queued ids, and waits for all replies.
+    pub(super) fn flush(&mut self, client: &mut Client) -> anyhow::Result<()> {
+        // Only now can the events that the cluster has counted by itself be told from the restored ones.
+        self.known += count_known(client, std::mem::take(&mut self.summed)).context("cannot read event ids")?;
+
+        let scope = client.scope();
         loop {
-            while in_flight.len() < WINDOW
-                && let Some(call) = self.queue.pop()
-            {
-                in_flight.insert(client.submit_any(call.clone().into())?, call);
-            }
-            if in_flight.is_empty() {
+            let calls: Vec<_> = std::iter::from_fn(|| self.queue.pop()).take(ROUND_REQUESTS_MAX).collect();
+            if calls.is_empty() {
                 return Ok(());
             }
-            let (id, result) = client.next_done().context("the result of a request was lost")?;
-            if let Some(call) = in_flight.remove(&id) {
-                self.queue.replied(call, result.and_then(Answer::into_reply::<RestoreEventIds>)?)?;
+            let results = call_all(client, calls.iter().map(|call| (scope, call.clone().into())));
+            for (call, result) in calls.into_iter().zip(results) {
+                let reply = result.and_then(Answer::into_reply::<RestoreEventIds>);
+                self.queue.replied(call, reply.context("cannot restore event ids")?)?;
             }
         }
     }

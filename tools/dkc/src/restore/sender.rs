@@ -3,26 +3,34 @@
 //! The number of a request is the position of its block among the selected ones. It depends only on the files and the
 //! options, so each run gives a block the same number, and the block counts once. A period that the cluster does not keep
 //! any more still uses up its numbers.
+//!
+//! A backup of many periods has many small blocks. These are gathered into *groups* of the size of one full block. What must
+//! precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event ids.
 
 use super::event_ids::IdSender;
 use super::sources::Content;
 use super::tally::{Mode, Tally};
 use super::target::Target;
 use crate::input::sink::WINDOW;
+use crate::requests::call_all;
 use anyhow::{bail, ensure};
-use dkc::backup::{Block, IdBlock};
-use dkc::client::ClientError;
+use dkc::backup::{BLOCK_KEYS_MAX, Block, IdBlock};
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Delivery, Named, Op, OpId};
+use dkc::client::{ClientError, Scope};
+use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, SessionId};
 use dkc::types::keys::PackedKeys;
-use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX};
+use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX};
 use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
 use dkc::wire::client::IncrementReply;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
+
+/// A group is sent when it has this many event ids. A hot key can have any number.
+const GROUP_IDS_MAX: u64 = 32_768;
 
 pub(super) struct Sender {
     pub(super) target: Target,
@@ -32,21 +40,30 @@ pub(super) struct Sender {
     renew_at: Instant,
     /// The number of the last block.
     number: Sequence,
-    in_flight: BTreeMap<OpId, Request>,
+    /// The blocks that are not sent yet.
+    group: Vec<Request>,
+    /// The oldest request first.
+    in_flight: VecDeque<(OpId, Request)>,
     pub(super) tally: Tally,
     /// `None` if no event ids are restored.
     pub(super) ids: Option<IdSender>,
-    /// The table of the last block of the files, if this run has sent that block.
-    last_table: Option<PartScope>,
-    /// The keys of that block that got their counts, once the reply has come.
-    last_restored: PackedKeys,
-    /// The keys of that block that existed before --add.
-    last_existing: BTreeSet<Vec<u8>>,
+    /// The last block of the files, if it was answered before all of its ids were read.
+    answered: Option<Request>,
+    /// Whether this run sends the last block of the files. Otherwise it does not send its ids either.
+    wants_ids: bool,
 }
 
+/// A block, from the file to its reply.
 struct Request {
     number: Sequence,
+    scope: Scope,
     block: Block,
+    /// Its event ids that are not sent yet.
+    ids: Vec<IdBlock>,
+    /// The keys that existed before --add.
+    existing: BTreeSet<Vec<u8>>,
+    /// The keys that got their counts, once the reply has come.
+    restored: PackedKeys,
 }
 
 impl Sender {
@@ -64,20 +81,18 @@ impl Sender {
             let text = "a namespace was cleared or dropped since this restore began; begin again in an empty cluster";
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
         }
-        let (name, in_flight) = (name.to_owned(), BTreeMap::new());
-        let (last_table, last_restored) = Default::default();
         Ok(Sender {
             target,
-            name,
+            name: name.to_owned(),
             named,
             renew_at,
             number: Sequence(0),
-            in_flight,
+            group: Vec::new(),
+            in_flight: VecDeque::new(),
             tally,
             ids,
-            last_table,
-            last_restored,
-            last_existing: BTreeSet::new(),
+            answered: None,
+            wants_ids: false,
         })
     }
 
@@ -85,74 +100,163 @@ impl Sender {
         self.named.session
     }
 
-    /// Sends the next content of the files.
+    /// Takes the next content of the files. Call [`Sender::finish`] after the last.
     pub(super) fn send(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
         match content {
-            Content::Keys(block) => self.send_keys(client, block),
-            Content::Ids(ids) => self.send_ids(client, &ids),
+            Content::Keys(block) => self.add_keys(client, block),
+            Content::Ids(ids) => self.add_ids(client, ids),
         }
     }
 
     /// The same, but only as far as earlier runs have come.
     pub(super) fn send_again(&mut self, client: &mut Client, content: Content) -> anyhow::Result<()> {
         if matches!(content, Content::Keys(_)) && self.number >= self.named.reached {
-            self.last_table = None;
+            self.wants_ids = false;
             return Ok(());
         }
         self.send(client, content)
     }
 
-    fn send_ids(&mut self, client: &mut Client, block: &IdBlock) -> anyhow::Result<()> {
-        let Some(table) = self.last_table else { return Ok(()) };
-        self.drain(client)?;
-        let table = (&self.target.namespaces[&table.namespace], table.period);
-        let Some(ids) = &mut self.ids else { return Ok(()) };
-        let summed = self.last_restored.iter().filter(|key| self.last_existing.contains(*key)).collect();
-        ids.note_known(client, table, &summed, block)?;
-        ids.send(client, table, &self.last_restored, block)
+    /// Sends the last group, unless `sent` is an error. Waits for all replies in any case. Returns the first error.
+    pub(super) fn finish(&mut self, client: &mut Client, sent: anyhow::Result<()>) -> anyhow::Result<()> {
+        let sent = sent.and_then(|()| self.send_group(client));
+        sent.and(self.drain(client).map(drop))
     }
 
-    /// Sends the next block, if it is in the part that is restored and no earlier run has finished it.
-    fn send_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
-        self.last_table = None;
-        self.last_existing.clear();
-        let (table, keys) = (block.table.scope, block.keys.len() as u64);
-        let Some(scope) = self.target.scope(table).filter(|_| keys > 0) else { return Ok(()) };
+    /// Adds the next block to the group, if it is in the part that is restored and no earlier run has finished it.
+    fn add_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
+        (self.wants_ids, self.answered) = (false, None);
+        let Some(scope) = self.target.scope(block.table.scope).filter(|_| !block.keys.is_empty()) else {
+            return Ok(());
+        };
+
         // A session can be closed only after all that earlier runs have sent was sent again.
         if Instant::now() >= self.renew_at && self.number >= self.named.reached {
             self.renew(client)?;
         }
-        while self.in_flight.len() >= WINDOW {
-            self.receive(client)?;
-        }
         self.number = self.number.next();
-        let request = Request { number: self.number, block };
-        if self.target.is_left_out(table) {
-            self.leave_out(client, &request);
-        } else if request.number <= self.named.settled {
-            self.tally.restored += keys;
-        } else {
-            let batch = self.tally.mode.batch(&request.block)?;
-            let delivery = Delivery::Tracked { number: request.number, input_digest: self.target.digest() };
-            client.select(scope);
-            // An earlier run may have created the keys of the requests that it has reached.
-            if self.tally.mode == Mode::Add && request.number > self.named.reached {
-                self.last_existing = existing_keys(client, &request.block)?;
-                self.tally.existed += self.last_existing.len() as u64;
+        if self.number <= self.named.settled {
+            if self.target.is_left_out(block.table.scope) {
+                self.target.note_left_out(block.table.scope, block.keys.len() as u64);
+            } else {
+                self.tally.restored += block.keys.len() as u64;
             }
-            self.in_flight.insert(client.submit(Op::Increment { batch, want_values: false, delivery })?, request);
-            (self.last_table, self.last_restored) = (Some(table), PackedKeys::default());
+            return Ok(());
+        }
+
+        let keys = block.keys.len() + self.group.iter().map(|request| request.block.keys.len()).sum::<usize>();
+        if keys > BLOCK_KEYS_MAX || self.group.len() == ROUND_REQUESTS_MAX {
+            self.send_group(client)?;
+        }
+        let (ids, existing, restored) = Default::default();
+        self.group.push(Request { number: self.number, scope, block, ids, existing, restored });
+        (self.wants_ids, self.answered) = (self.ids.is_some(), None);
+        Ok(())
+    }
+
+    /// Takes event ids of the last block.
+    fn add_ids(&mut self, client: &mut Client, ids: IdBlock) -> anyhow::Result<()> {
+        if !self.wants_ids {
+            return Ok(());
+        }
+        if let Some(last) = self.group.last_mut() {
+            last.ids.push(ids);
+            let count: u64 = self.group.iter().flat_map(|request| &request.ids).map(IdBlock::id_count).sum();
+            return if count >= GROUP_IDS_MAX { self.send_group(client) } else { Ok(()) };
+        }
+        let Some(last) = self.answered.take() else { return Ok(()) };
+        self.send_ids(client, vec![Request { ids: vec![ids], ..last }])
+    }
+
+    /// Sends the counts of the group. If it has event ids, also waits for the replies, and restores the ids.
+    fn send_group(&mut self, client: &mut Client) -> anyhow::Result<()> {
+        let mut group = std::mem::take(&mut self.group);
+        let Some(first) = group.first().map(|first| first.number) else { return Ok(()) };
+        if self.tally.mode == Mode::Add {
+            self.find_existing(client, &mut group)?;
+        }
+
+        // Until the ids are restored, a run that resumes needs the same replies.
+        let has_ids = group.iter().any(|request| !request.ids.is_empty());
+        if has_ids {
+            self.drain(client)?;
+        }
+        client.keep_outcomes_after(has_ids.then_some(Sequence(first.0 - 1)));
+
+        for request in group {
+            // The window has room for a whole group, so no reply that the ids need is taken here.
+            while self.is_window_full() {
+                self.receive(client)?;
+            }
+            self.submit(client, request)?;
+        }
+        if !has_ids {
+            return Ok(());
+        }
+        let answered = self.drain(client)?;
+        self.send_ids(client, answered)
+    }
+
+    /// Finds the keys that exist before --add. An earlier run may have created those of the requests that it has reached.
+    fn find_existing(&mut self, client: &mut Client, group: &mut [Request]) -> anyhow::Result<()> {
+        let is_new = |request: &&mut Request| {
+            request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)
+        };
+        let new: Vec<_> = group.iter_mut().filter(is_new).collect();
+        let get = |keys: &PackedKeys| Op::Get { keys: keys.clone(), reading: ReadConsistency::Linearizable };
+        let results = call_all(client, new.iter().map(|request| (request.scope, get(&request.block.keys).into())));
+
+        for (request, result) in new.into_iter().zip(results) {
+            let counts = match result {
+                Ok(Answer::Counts(reply)) => reply.to_vec(),
+                Ok(_) => bail!("unexpected reply to a read"),
+                Err(error) if may_be_about_period(&error) => continue,
+                Err(error) => return Err(error.into()),
+            };
+            let rows = request.block.keys.iter().zip(counts);
+            request.existing = rows.filter_map(|(key, count)| count.map(|_| key.to_vec())).collect();
+            self.tally.existed += request.existing.len() as u64;
         }
         Ok(())
     }
 
-    /// Waits for all replies, also after an error. Returns the first error.
-    pub(super) fn drain(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        let mut result = Ok(());
-        while !self.in_flight.is_empty() {
-            result = result.and(self.receive(client));
+    /// Whether a few large requests are in flight, or many small ones.
+    fn is_window_full(&self) -> bool {
+        let keys: usize = self.in_flight.iter().map(|(_, request)| request.block.keys.len()).sum();
+        keys >= WINDOW * BLOCK_KEYS_MAX || self.in_flight.len() >= ROUND_REQUESTS_MAX
+    }
+
+    fn submit(&mut self, client: &mut Client, request: Request) -> anyhow::Result<()> {
+        if self.target.is_left_out(request.block.table.scope) {
+            self.leave_out(client, &request);
+            return Ok(());
         }
-        result
+        let batch = self.tally.mode.batch(&request.block)?;
+        let delivery = Delivery::Tracked { number: request.number, input_digest: self.target.digest() };
+        client.select(request.scope);
+        self.in_flight.push_back((client.submit(Op::Increment { batch, want_values: false, delivery })?, request));
+        Ok(())
+    }
+
+    /// Restores the event ids of answered requests. More ids of the last block may follow.
+    fn send_ids(&mut self, client: &mut Client, mut answered: Vec<Request>) -> anyhow::Result<()> {
+        let Some(sender) = &mut self.ids else { return Ok(()) };
+        for Request { block, ids, existing, restored, .. } in &answered {
+            let PartScope { namespace, period, .. } = block.table.scope;
+            ids.iter()
+                .for_each(|ids| sender.push((&self.target.namespaces[&namespace], period), restored, existing, ids));
+        }
+        self.answered = answered.pop().filter(|last| last.number == self.number);
+        sender.flush(client)
+    }
+
+    /// Waits for all replies, also after an error. Returns the answered requests, or the first error.
+    fn drain(&mut self, client: &mut Client) -> anyhow::Result<Vec<Request>> {
+        let mut results = Vec::new();
+        while !self.in_flight.is_empty() {
+            results.extend(self.receive(client).transpose());
+        }
+        results.into_iter().collect()
     }
 
     /// Closes the session. All requests must have been answered.
@@ -162,7 +266,7 @@ impl Sender {
     }
 
     fn renew(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        self.drain(client)?;
+        self.finish(client, Ok(()))?;
         self.close(client, false)?;
         (self.named, self.renew_at) = open_session(client, &self.name)?;
         let is_same = self.named.input.is_some_and(|input| input.digest == self.target.digest());
@@ -170,20 +274,13 @@ impl Sender {
         Ok(())
     }
 
-    /// Waits for one reply.
-    fn receive(&mut self, client: &mut Client) -> anyhow::Result<()> {
-        let Some((id, result)) = client.next_done() else {
-            self.in_flight.clear();
-            bail!("the result of a request was lost");
-        };
-        let Some(request) = self.in_flight.remove(&id) else { return Ok(()) };
-        match result.and_then(accepted) {
+    /// Waits for the reply to the oldest request, and returns that request.
+    fn receive(&mut self, client: &mut Client) -> anyhow::Result<Option<Request>> {
+        let Some((id, mut request)) = self.in_flight.pop_front() else { return Ok(None) };
+        match client.wait_for(id).and_then(accepted) {
             Ok(Some(reply)) => {
                 let table = self.target.distinguish(request.block.table.scope);
-                let restored = self.tally.note(&request.block, &reply, table.as_deref())?;
-                if request.number == self.number {
-                    self.last_restored = restored;
-                }
+                request.restored = self.tally.note(&request.block, &reply, table.as_deref())?;
             }
             Ok(None) => self.tally.restored += request.block.keys.len() as u64,
             // Even if it is unknown whether the request was applied: nobody can read the period any more.
@@ -198,7 +295,7 @@ impl Sender {
             }
             Err(error) => return Err(error.into()),
         }
-        Ok(())
+        Ok(Some(request))
     }
 
     fn leave_out(&mut self, client: &mut Client, request: &Request) {
@@ -227,17 +324,6 @@ fn accepted(answer: Answer) -> Result<Option<IncrementReply>, ClientError> {
     match codes.find(|code| !matches!(code, ErrorCode::Ok | ErrorCode::Overflow | ErrorCode::OutOfBounds)) {
         Some(code) => Err(ClientError::from_code(code, code.advice().to_owned(), reply.len() as u64)),
         None => Ok(Some(reply)),
-    }
-}
-
-/// The keys of a block that exist in the selected table.
-fn existing_keys(client: &mut Client, block: &Block) -> Result<BTreeSet<Vec<u8>>, ClientError> {
-    match client.get(&block.keys.iter().collect::<Vec<_>>()) {
-        Ok(counts) => {
-            Ok(block.keys.iter().zip(counts).filter_map(|(key, count)| count.map(|_| key.to_vec())).collect())
-        }
-        Err(error) if may_be_about_period(&error) => Ok(BTreeSet::new()),
-        Err(error) => Err(error),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::requests::periods::{Retention, time_of};
 use crate::requests::ranges;
 use crate::warn;
 use anyhow::{Context, bail};
-use dkc::backup::Walk;
+use dkc::backup::{Piece, ReadAhead, Walk, Wanted};
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
 use dkc::types::calendar::Calendars;
@@ -123,9 +123,10 @@ impl Target {
 
     /// Whether the cluster has keys in the part that is restored.
     pub(super) fn has_keys(&self, client: &mut Client, part: &Part) -> anyhow::Result<bool> {
-        let mut walk = Walk::new(self.tables(part), part.prefix.clone().unwrap_or_default());
-        while let Some(step) = ranges::next(client, &mut walk)? {
-            if !step.block.keys.is_empty() {
+        let walk = Walk::new(self.tables(part), part.prefix.clone().unwrap_or_default());
+        let mut walk = ReadAhead::new(walk, Wanted::Keys);
+        while let Some(piece) = ranges::next(client, &mut walk)? {
+            if matches!(piece, Piece::Keys(step) if !step.block.keys.is_empty()) {
                 return Ok(true);
             }
         }
