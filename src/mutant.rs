@@ -318,6 +318,13 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
         name: "rounds-not-looked-at-after-changes",
         what: "a read round that a configuration change completes is not noticed (D1)",
     },
+    Mutant {
+        name: "requests-answered-before-the-own-term-commits",
+        what: "a new leader gives a follower its old commit index as a read index (D9)",
+    },
+    Mutant { name: "a-learner-confirms-its-read", what: "a learner's request for a read index needs no round (D9)" },
+    Mutant { name: "two-of-five-confirm-a-read", what: "one of five voters gets a read index without a round (D9)" },
+    Mutant { name: "one-half-confirms-a-read", what: "a joint configuration gives a read index without a round (D9)" },
     Mutant { name: "commit-beyond-what-was-verified", what: "a follower commits what an append did not verify (A7)" },
     Mutant { name: "proposals-unbounded", what: "the size of uncommitted proposals is not limited (B10)" },
     Mutant { name: "room-never-given-back", what: "committed proposals still count against the limit (B10)" },

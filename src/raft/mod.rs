@@ -474,7 +474,7 @@ impl Group {
             Message::ChunkReply { checkpoint, wanted, is_bad, window_bytes } => {
                 self.on_chunk_reply(now, from, ChunkAck { checkpoint, wanted, is_bad, window_bytes }, effects);
             }
-            Message::ReadRequest { number } => self.on_read_request(from, number, effects),
+            Message::ReadRequest { number } => self.on_read_request(now, from, number, effects),
             Message::ReadReply { number, index } => self.on_read_reply(now, number, index, effects),
             // `check_term` has adopted the higher term.
             Message::StaleTerm => {}

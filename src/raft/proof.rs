@@ -62,6 +62,7 @@
 //! | D6 | followers ask the leader for a read index, and answer from their own state | `followers-read-by-themselves` `a_follower_asks_the_leader_and_reads_its_own_state` `reads_after_a_failover_go_to_the_new_leader` |
 //! | D7 | answers carry the applied index | `tops_take_turns_with_everything_else` `reads-do-not-await-apply` |
 //! | D8 | the age of a state counts from when the answered question was sent | `ages-count-from-arrival` `an_age_counts_from_when_a_question_was_asked` `an_age_counts_once_what_was_committed_then_is_applied` `a_leader_of_an_earlier_version_is_asked_for_a_read_index` |
+//! | D9 | a follower's request needs no round if leader and follower are a quorum, and an entry of the leader's term is committed | `requests-answered-before-the-own-term-commits` `a-learner-confirms-its-read` `two-of-five-confirm-a-read` `one-half-confirms-a-read` `a_follower_asks_the_leader_and_reads_its_own_state` `a_follower_of_five_needs_a_round_for_its_read` `a_lone_read_at_a_follower_takes_two_messages` |
 //! | E1 | joint changes, one at a time, and only after an entry of the leader's own term is committed | `changed-before-the-own-term-commits` `voters-changed-in-one-step` `changes-overlap` `one_change_at_a_time` `two_leaders_and_two_changes_make_no_two_majorities` |
 //! | E2 | the latest configuration in the log is in effect, and no other | `configuration-not-reverted` `a_change_that_is_cut_off_is_reverted` `the_latest_configuration_counts_committed_or_not` |
 //! | E3 | both sets of voters elect the leader; a voter that is being removed may have to lead | `joint-elects-by-the-incoming-half` `dismissed-voters-do-not-lead` `a_dismissed_server_leads_until_its_dismissal_is_committed` |
@@ -89,7 +90,7 @@
 //! | G4 | repair from other replicas | waits |
 //! | G5 | a record is valid only at its own position | `a_record_of_another_place_does_not_open` |
 //! | G6 | space is reserved, so that a full disk is no crash | `a_full_disk_leaves_a_reserve_and_recovers` |
-//! | G7 | scrubbing | waits |
+//! | G7 | files are scrubbed while the store runs | `stale-findings-believed` `rotation-taken-for-repair` |
 //! | G8 | a state is saved together with its index, or built again | `a_restart_begins_with_the_newest_checkpoint` `page-taken-as-of-the-start` |
 //! | H1 | the deduplication table is replicated state | `retry-applied-again` `a_retry_is_answered_with_the_original_result_also_after_a_restart` |
 //! | H2 | clients say which answers they have, and only those are forgotten | `unacknowledged-outcomes-dropped` `what_the_client_has_settled_is_forgotten_and_never_counted_again` |

@@ -12,12 +12,16 @@
 //!  follower's read ──► ReadRequest ──► the same ──► ReadReply ──► confirmed at the follower ──applied──► answer
 //! ```
 //!
+//! A follower's request needs no round if leader and follower are a quorum, as with three voters. The request shows that the
+//! follower was in the leader's term after the read began. So no later leader had been elected by then.
+//!
 //! A follower numbers its requests from a random number on. So after a restart it cannot take the answer to an earlier
 //! request for one of its own.
 
 use std::collections::VecDeque;
 
 use super::age::LeadershipCheck;
+use super::progress::{Flow, Progress};
 use super::{Effects, Group, Message, Refusal, Role, Timing, quorum};
 use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReadNumber, ReadToken, ReplicaId, Round};
@@ -329,23 +333,39 @@ impl Group {
         };
 
         let number = self.pending.draw_number();
-        // The reply takes two round trips. If the leader hangs, its successor is usually known by then.
+        // The reply takes up to two round trips. If the leader hangs, its successor is usually known by then.
         let request = IndexRequest { number, sent_at: now, expires_at: now.plus(2 * self.timing.election_micros) };
         self.pending.batches.send(now, self.timing, request);
         self.send_now(leader, Message::ReadRequest { number }, effects);
     }
 
-    pub(super) fn on_read_request(&mut self, from: ReplicaId, number: ReadNumber, effects: &mut Effects) {
-        let can = match &mut self.role {
-            Role::Leader(leader) if !leader.is_transferring() && leader.reads.batches.len() < GROUP_READS_MAX => {
-                leader.reads.batches.gathered.push(ReadRequester::Follower(from, number));
-                true
-            }
-            _ => false,
+    pub(super) fn on_read_request(&mut self, now: Micros, from: ReplicaId, number: ReadNumber, effects: &mut Effects) {
+        let is_confirmed = self.is_quorum_with(from);
+        let leader = match &mut self.role {
+            Role::Leader(leader) if !leader.is_transferring() && leader.reads.batches.len() < GROUP_READS_MAX => leader,
+            _ => return self.send_now(from, Message::ReadReply { number, index: None }, effects),
         };
-        if !can {
-            self.send_now(from, Message::ReadReply { number, index: None }, effects);
+
+        // The commit index is known to be current only after an entry of this term is committed.
+        let is_current = leader.has_committed(self.commit) || mutant!("requests-answered-before-the-own-term-commits");
+        if is_confirmed && is_current {
+            leader.note_work(now, self.timing);
+            leader.reads.answered.push((from, number, self.commit));
+        } else {
+            leader.reads.batches.gathered.push(ReadRequester::Follower(from, number));
         }
+    }
+
+    /// Whether this leader and one follower are a quorum. A follower that has lost its log may also have lost a vote.
+    fn is_quorum_with(&self, follower: ReplicaId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let configuration = self.history.current();
+        let counts = |peer: &Progress| peer.replica == follower && !matches!(peer.flow, Flow::Lost);
+        let is_in_term = leader.reached_by(self.me, true, counts);
+        let is_mistaken = (mutant!("a-learner-confirms-its-read") && !configuration.votes(follower))
+            || (mutant!("two-of-five-confirm-a-read") && configuration.incoming().count() == 5)
+            || (mutant!("one-half-confirms-a-read") && configuration.is_joint());
+        quorum::reached(configuration, is_in_term) || is_mistaken
     }
 
     /// The leader has answered. If this replica is far behind, its reads are refused after a while, so that the owner
@@ -364,6 +384,8 @@ impl Group {
 
         match index {
             Some(index) => {
+                // The index is committed, and the update that says so may wait behind entries.
+                self.commit_to(index.min(self.verified));
                 self.learn_age(now, index, request.sent_at);
                 let until = now.plus(self.timing.election_micros);
                 self.pending.confirmed.extend(tokens.into_iter().map(|token| (token, index, until)));

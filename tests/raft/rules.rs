@@ -96,6 +96,75 @@ impl One {
     }
 }
 
+impl One {
+    /// A leader whose first entry is committed.
+    fn established(voters: &[u64]) -> One {
+        let mut one = One::new(voters, &[]);
+        one.tick();
+        let others = || voters.iter().copied().filter(|voter| *voter != 1);
+        others().for_each(|voter| one.receive(voter, 0, Message::PreVoteReply { campaign: Term(1), granted: true }));
+        others().for_each(|voter| one.receive(voter, 1, Message::VoteReply { granted: true }));
+        others().for_each(|voter| one.receive(voter, 1, appended(1)));
+        assert!(one.group.has_applied_own_term());
+        one
+    }
+
+    /// Appends a change of the members.
+    fn change(&mut self, change: &Change) {
+        let based_on = self.group.configuration().0;
+        self.group.change(self.now, change, based_on, &mut self.effects).expect("the change is possible");
+        self.settle();
+    }
+
+    /// Whether a follower gets a read index without any further message.
+    fn answers_at_once(&mut self, follower: u64) -> bool {
+        self.effects.send_now.clear();
+        self.receive(follower, self.group.term().0, Message::ReadRequest { number: ReadNumber(7) });
+        self.effects.send_now.iter().any(|sent| matches!(sent.message, Message::ReadReply { index: Some(_), .. }))
+    }
+}
+
+/// A leader of the voters 1, 2 and 3, with the learner 4.
+fn leader_with_learner() -> One {
+    let mut one = One::established(&[1, 2, 3]);
+    one.change(&Change::Add(crate::cluster::location(4)));
+    [2, 3, 4].into_iter().for_each(|replica| one.receive(replica, 1, appended(2)));
+    one
+}
+
+#[test]
+fn a_new_leader_gives_no_read_index_before_its_first_commit() {
+    notices("requests-answered-before-the-own-term-commits", || {
+        let mut one = One::new(&[1, 2, 3], &[1]);
+        one.lead();
+        assert!(!one.answers_at_once(2));
+        one.receive(3, 2, appended(2));
+        assert!(one.answers_at_once(2));
+    });
+}
+
+#[test]
+fn a_learner_gets_a_read_index_only_after_a_round() {
+    notices("a-learner-confirms-its-read", || {
+        let mut one = leader_with_learner();
+        assert!(one.answers_at_once(2) && !one.answers_at_once(4));
+    });
+}
+
+#[test]
+fn one_of_five_voters_gets_a_read_index_only_after_a_round() {
+    notices("two-of-five-confirm-a-read", || assert!(!One::established(&[1, 2, 3, 4, 5]).answers_at_once(2)));
+}
+
+#[test]
+fn in_a_joint_configuration_leader_and_follower_must_be_a_quorum_of_both_halves() {
+    notices("one-half-confirms-a-read", || {
+        let mut one = leader_with_learner();
+        one.change(&Change::Voters([1, 2, 4].map(ReplicaId).into()));
+        assert_eq!([2, 3, 4].map(|follower| one.answers_at_once(follower)), [true, false, false]);
+    });
+}
+
 /// A message to replica 1.
 fn from(sender: u64, term: u64, message: Message) -> Envelope {
     Envelope { shard: ShardId(1), from: ReplicaId(sender), to: ReplicaId(1), term: Term(term), message }

@@ -200,6 +200,24 @@ fn a_request_wakes_a_group_and_changes_no_leader() {
 }
 
 #[test]
+fn a_lone_read_at_a_follower_takes_two_messages() {
+    let mut cluster = ClusterHost::idle();
+    let (leader, _) = cluster.leadership();
+    let follower = cluster.follower();
+    let mut keys = PackedKeys::default();
+    keys.push(b"a");
+    cluster.sent.clear();
+    cluster.replies.clear();
+    cluster.ask_shard(follower, SHARD, PartBody::Get { keys, reading: ReadConsistency::Linearizable });
+    cluster.settle();
+
+    assert!(matches!(cluster.replies[0].body, PartResult::Counts { .. }));
+    let routes: Vec<_> = cluster.sent.iter().map(|sent| (sent.from, sent.to)).collect();
+    assert_eq!(routes, [(follower, leader), (leader, follower)]);
+    assert!(!cluster.member(leader).is_idle(), "the read wakes the group");
+}
+
+#[test]
 fn a_lost_heartbeat_at_the_beginning_of_idleness_starts_no_election() {
     let mut cluster = ClusterHost::idle_with_short_timeouts();
     cluster.increment();
