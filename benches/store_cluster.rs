@@ -166,6 +166,6 @@ impl StoreCluster {
         keys.for_each(|key| push_increment(&mut encoded, key, 1));
         let ticket = Ticket { origin: place(leader), slot: shard.0, generation: 0, part: 0 };
         let body = PartBody::Increment { count, encoded, want_values: false, stamp: None };
-        self.step(leader, Input::Part(PartRequest { ticket, shard, body }));
+        self.step(leader, Input::Part(PartRequest::new(ticket, shard, body)));
     }
 }

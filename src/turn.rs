@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | calls [`Core::begin_turn`] |
 //! | 2 | gives the input that has arrived to store, gateway, [`Core::take_part`] or [`Core::take_broadcast`] |
-//! | 3 | calls [`Core::tick`], [`Core::run_without_jobs`] if a light request has arrived, and [`Core::run`] |
+//! | 3 | calls [`Core::tick`], [`Core::run_without_jobs`] if [`Core::should_answer_first`], and [`Core::run`] |
 //! | 4 | calls [`Core::run_background_work`] after all urgent work, and again while that does a step and [`Core::may_continue_background_work`] |
 //! | 5 | sleeps until more input arrives, or until [`Core::deadline`]; not while [`Core::has_work`] |
 //!
@@ -12,7 +12,8 @@
 //! disk can write while the store applies entries.
 //!
 //! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest
-//! waits for the next turn.
+//! waits for the next turn. While there are light clients, turns are *short*: they have a smaller budget, and send what is
+//! ready before they spend it.
 
 use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, GatewayTiming};
 use crate::mutant::mutant;
@@ -20,7 +21,7 @@ use crate::store::Store;
 use crate::store::budget::{Job, TurnLength};
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass};
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
@@ -76,8 +77,6 @@ pub struct Core {
     pub gateway: Gateway,
     /// The work budget of a turn: [`TURN_WORK_MAX`] except in tests.
     pub work_max: usize,
-    /// The length of the next turn. The caller knows whether there are light clients.
-    pub turn_length: TurnLength,
     store_deadline: Option<Micros>,
     gateway_deadline: Option<Micros>,
     has_background_work: bool,
@@ -94,7 +93,6 @@ impl Core {
             store,
             gateway,
             work_max: TURN_WORK_MAX,
-            turn_length: TurnLength::Full,
             store_deadline: None,
             gateway_deadline: Some(now),
             has_background_work: false,
@@ -105,7 +103,8 @@ impl Core {
 
     /// Begins a turn. `wall_clock` is the machine's clock, if it was read again.
     pub fn begin_turn(&mut self, now: Micros, wall_clock: Option<WallClock>) {
-        self.store.begin_turn(self.work_max, self.turn_length);
+        let length = if self.gateway.has_light_clients(now) { TurnLength::Short } else { TurnLength::Full };
+        self.store.begin_turn(self.work_max, length);
 
         // After a suspension, replies may be waiting in sockets, so requests get more time. Not twice in a row: if the
         // process is paused repeatedly, requests must time out.
@@ -131,6 +130,10 @@ impl Core {
 
     /// Handles a part of a request from any gateway.
     pub fn take_part(&mut self, now: Micros, part: PartRequest, host: &mut impl Host) {
+        if part.class == RequestClass::Light && part.ticket.origin != self.store.location() {
+            self.gateway.note_light_request(now);
+        }
+
         // The saved format level belongs to the node, so the host answers parts about it. The store gets all other
         // parts.
         let body = match (host.inspect_part(now, &part), &part.body) {
@@ -233,6 +236,12 @@ impl Core {
     #[must_use]
     pub fn has_jobs_waiting(&self) -> bool {
         self.store.has_backlog() || self.store.has_reads_waiting()
+    }
+
+    /// Whether a light request may have waited for the jobs of the last turn. It need not wait for those of this turn too.
+    #[must_use]
+    pub fn should_answer_first(&self, now: Micros) -> bool {
+        self.has_jobs_waiting() && self.gateway.has_light_clients(now)
     }
 
     /// Like [`Core::run`], but without the jobs of the budget. So the caller can send what is ready before they run.

@@ -5,6 +5,7 @@ use std::mem;
 use std::ops::Range;
 
 use super::ConnectionId;
+use super::fair_shares::{FairShares, weight_of};
 use super::output::{GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
@@ -28,6 +29,10 @@ pub(crate) struct ReplyContext {
     pub(crate) is_framed: bool,
     /// Whether it changes nothing. False until it is admitted.
     pub(crate) is_read: bool,
+    /// Its class (`classes.rs`). False until it is admitted.
+    pub(crate) is_bulk: bool,
+    /// What it counts against the share of its connection, until the reply.
+    pub(crate) weight: u32,
     pub(crate) info: RequestInfo,
 }
 
@@ -35,13 +40,24 @@ impl ReplyContext {
     #[inline]
     pub(crate) fn new(now: Micros, connection: ConnectionId, id: u64, kind: u8, payload_bytes: usize) -> ReplyContext {
         let info = RequestInfo::new(kind, 0, now);
-        ReplyContext { connection, id, payload_bytes, charged_bytes: 0, is_framed: true, is_read: false, info }
+        ReplyContext {
+            connection,
+            id,
+            payload_bytes,
+            charged_bytes: 0,
+            is_framed: true,
+            is_read: false,
+            is_bulk: false,
+            weight: 0,
+            info,
+        }
     }
 }
 
 /// The connections, and their replies since the last [`GatewayOutput`].
 pub(crate) struct Connections {
     states: BTreeMap<ConnectionId, ConnectionState>,
+    pub(super) shares: FairShares,
     encoder: Encoder,
     bytes: Vec<u8>,
     unencoded: Vec<(u64, Unencoded)>,
@@ -50,8 +66,14 @@ pub(crate) struct Connections {
 
 impl Connections {
     pub(crate) fn new() -> Connections {
-        let (states, encoder) = (BTreeMap::new(), Encoder::new());
-        Connections { states, encoder, bytes: Vec::new(), unencoded: Vec::new(), frames: Vec::new() }
+        Connections {
+            states: BTreeMap::new(),
+            shares: FairShares::default(),
+            encoder: Encoder::new(),
+            bytes: Vec::new(),
+            unencoded: Vec::new(),
+            frames: Vec::new(),
+        }
     }
 
     /// Adds a connection, unless it is known.
@@ -60,7 +82,18 @@ impl Connections {
     }
 
     pub(crate) fn remove(&mut self, connection: ConnectionId) {
-        self.states.remove(&connection);
+        if let Some(ConnectionState { mut weight, .. }) = self.states.remove(&connection) {
+            let all = weight;
+            self.shares.remove(&mut weight, all);
+        }
+    }
+
+    /// Counts a request until its reply. Returns whether its connection has more than its share in flight.
+    #[inline]
+    pub(crate) fn add_request(&mut self, context: &mut ReplyContext) -> bool {
+        let Some(state) = self.states.get_mut(&context.connection) else { return false };
+        context.weight = weight_of(context.info.keys, context.payload_bytes);
+        self.shares.add(&mut state.weight, context.weight)
     }
 
     #[inline]
@@ -127,6 +160,15 @@ impl Responder<'_> {
         self.connections.get_mut(self.context.connection)
     }
 
+    /// Gives the request's weight back to its connection. Returns the connection, unless it has ended.
+    #[inline]
+    fn end_request(&mut self) -> Option<&mut ConnectionState> {
+        let state = self.connections.states.get_mut(&self.context.connection)?;
+        let weight = self.context.weight.min(state.weight);
+        self.connections.shares.remove(&mut state.weight, weight);
+        Some(state)
+    }
+
     /// Begins the reply to another request.
     pub(crate) fn for_request<'a>(&'a mut self, context: &'a ReplyContext) -> Responder<'a> {
         self.connections.responder(self.now, self.map_changes, context)
@@ -134,9 +176,10 @@ impl Responder<'_> {
 
     /// Encodes the reply, after a notice if the client's map is outdated. `encode` gets the request's id.
     pub(crate) fn send(&mut self, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) {
-        let Connections { states, encoder, bytes, frames, .. } = &mut *self.connections;
-        let state = states.get_mut(&self.context.connection);
-        if state.is_some_and(|state| state.take_map_notice(self.now, self.map_changes)) {
+        let (now, map_changes) = (self.now, self.map_changes);
+        let is_notice_due = self.end_request().is_some_and(|state| state.take_map_notice(now, map_changes));
+        let Connections { encoder, bytes, frames, .. } = &mut *self.connections;
+        if is_notice_due {
             let start = bytes.len();
             encoder.map_changed(bytes);
             let notice = frame(self.context, start..bytes.len());
@@ -149,6 +192,7 @@ impl Responder<'_> {
 
     #[inline]
     pub(crate) fn send_unencoded(&mut self, reply: Unencoded) {
+        self.end_request();
         let Connections { unencoded, frames, .. } = &mut *self.connections;
         frames.push(ReplyFrame { unencoded: Some(unencoded.len() as u32), ..frame(self.context, 0..0) });
         unencoded.push((self.context.id, reply));
@@ -178,6 +222,8 @@ fn frame(context: &ReplyContext, range: Range<usize>) -> ReplyFrame {
 pub(crate) struct ConnectionState {
     /// Whether the client speaks the Redis protocol.
     pub(crate) is_translated: bool,
+    /// The weight of its requests in flight (`classes.rs`).
+    weight: u32,
     /// The value of `Routes::changes` when the client last got the map of shards, or was told to fetch it again.
     pub(crate) routes_seen: u64,
     /// The earliest time of the next notice that the map has changed.

@@ -128,7 +128,13 @@ impl Gateway {
         // A request that has started and ended already is counted, because its reply releases it.
         let released: usize = at_once.iter().map(|frame| frame.released).sum();
         let in_flight_bytes = self.in_flight.charged_bytes() + released - charged_bytes;
-        Admission { bytes: context.payload_bytes + reply_bytes, in_flight_bytes, close, is_long }
+        Admission {
+            bytes: context.payload_bytes + reply_bytes,
+            in_flight_bytes,
+            close,
+            is_long,
+            is_bulk: context.is_bulk,
+        }
     }
 
     /// Starts, parks or refuses a request.
@@ -151,11 +157,12 @@ impl Gateway {
 
         context.is_read = spec.is_read;
         context.info.keys = keys_of(&request);
+        self.classify(context, is_long);
 
         // Writes over the throttle's window wait here, so that the queues of the shards stay short.
         let throttle = self.in_flight.throttle();
-        let is_throttled = writes_keys(&request) && !throttle.may_start(connection, payload_bytes);
-        if is_throttled && !throttle.may_queue(connection) {
+        let is_throttled = writes_keys(&request) && !throttle.may_start(context);
+        if is_throttled && !throttle.may_queue(context) {
             self.reply_to(context).error(ErrorCode::Overloaded, OVERLOADED);
             return not_started;
         }
@@ -292,7 +299,7 @@ impl Gateway {
         // A stalled shard must not fill the throttle's window. The parts have not left yet, so they can still be
         // refused.
         if self.in_flight.has_stalled_shards() && window_bytes > 0 {
-            for part in self.router.recall(parts, |part| self.in_flight.sheds(part, window_bytes)) {
+            for part in self.router.recall(parts, |part| self.in_flight.sheds(part, &context)) {
                 self.merge(part.ticket, part.shard, PartResult::Refused { code: ErrorCode::Unavailable });
             }
         }
@@ -314,7 +321,7 @@ impl Gateway {
         self.top_rounds.join(self.now, &mut self.in_flight, &mut self.router, kind, member);
         let context = ReplyContext::new(since, ConnectionId::PASSED_ROUND, 0, FrameKind::TopK as u8, 0);
         let pending = Pending {
-            context: ReplyContext { is_read: true, is_framed: !is_translated, ..context },
+            context: ReplyContext { is_read: true, is_bulk: true, is_framed: !is_translated, ..context },
             state: RequestState::AwaitsRound { kind, k, wants_parts: false },
             audit: None,
             started: self.now,

@@ -22,6 +22,7 @@
 //! | `view` | configuration, cluster state, namespaces, the cluster's clock |
 //! | `access` | logins and the audit trail |
 //! | `connections` | client connections and their outgoing replies |
+//! | `fair_shares` | the shares by which `classes` tells light requests from bulk |
 //! | `in_flight` | slots, timeouts, the byte budget, parked requests |
 //! | `neighbours` | messages to the node's other gateways, and which of them forwards a part |
 //! | `routing` | probable leaders and outgoing parts |
@@ -29,7 +30,9 @@
 //! | `top` | TopK rounds, which several requests share |
 
 mod access;
+mod classes;
 mod connections;
+mod fair_shares;
 mod in_flight;
 mod intake;
 mod namespaces;
@@ -136,6 +139,8 @@ pub struct Gateway {
     pub zone_reads: Option<Vec<(Ticket, String)>>,
     started: Micros,
     now: Micros,
+    /// Until when this core counts as one with light clients.
+    light_until: Micros,
     timing: GatewayTiming,
     view: GatewayView,
     access: AccessControl,
@@ -160,6 +165,7 @@ impl Gateway {
             zone_reads: None,
             started: now,
             now,
+            light_until: Micros(0),
             timing: GatewayTiming::default(),
             access: AccessControl::default(),
             connections: Connections::new(),
@@ -200,6 +206,7 @@ impl Gateway {
         }
         let mut output = mem::take(&mut self.spare_output);
         self.router.swap_parts(&mut output.parts);
+        self.set_classes(&mut output.parts);
         self.router.neighbours.take_messages(&mut output.parts, &mut output.messages);
         self.connections.swap_replies(&mut output);
         self.access.swap_events(&mut output.audit);

@@ -78,6 +78,8 @@ pub struct Admission {
     /// Whether it is a long read (a TopK, a scan, or a call that reads a range). Stores queue those, and run them
     /// within the budget of a turn.
     pub is_long: bool,
+    /// Whether it is bulk. A long read always is.
+    pub is_bulk: bool,
 }
 
 /// What the runtime has to do for a gateway.

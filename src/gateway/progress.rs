@@ -7,7 +7,7 @@ use super::requests::finalize::LOST_AFTER_MICROS;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
-use crate::store::part::{PartReply, PartRequest, PartResult, Ticket};
+use crate::store::part::{PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ShardId};
@@ -46,9 +46,9 @@ impl Gateway {
         let PartReply { ticket, shard, body } = reply;
         match body {
             PartResult::Redirect { leader, members, body } => {
-                self.follow_redirect(PartRequest { ticket, shard, body: *body }, leader, members);
+                self.follow_redirect(PartRequest::new(ticket, shard, *body), leader, members);
             }
-            PartResult::Split { body } => self.follow_split(PartRequest { ticket, shard, body: *body }),
+            PartResult::Split { body } => self.follow_split(PartRequest::new(ticket, shard, *body)),
             answer => self.merge(ticket, shard, answer),
         }
     }
@@ -58,6 +58,9 @@ impl Gateway {
         self.now = self.now.max(now);
         match message {
             GatewayMessage::Forward(to, part) => {
+                if part.class == RequestClass::Light {
+                    self.note_light_request(now);
+                }
                 let ticket = part.ticket.forwarded_by(self.router.routes.here.store);
                 self.router.send_to(to, PartRequest { ticket, ..part });
             }

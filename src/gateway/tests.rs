@@ -1,5 +1,6 @@
 //! Tests of a gateway alone: splitting requests, merging answers, limits and timeouts.
 
+mod classes;
 mod clock;
 mod expiry;
 mod lookups;
@@ -554,7 +555,7 @@ fn parts_are_sent_to_new_leaders_at_once_however_many_there_are() {
     subject.increment(1, &keys(200));
     let (_, parts) = subject.output();
     assert_eq!(parts.len(), 20);
-    for PartRequest { ticket, shard, body } in parts {
+    for PartRequest { ticket, shard, body, .. } in parts {
         let leader = Some(StoreLocation { node: NodeId(2), store: StoreId(0) });
         let body = PartResult::Redirect { leader, members: Vec::new(), body: Box::new(body) };
         subject.gateway.on_reply(PartReply { ticket, shard, body });

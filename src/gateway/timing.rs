@@ -1,14 +1,12 @@
 //! The gateway's waits that depend on network and disks.
 
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, RAFT_ELECTION_MICROS, REQUEST_WAIT_MICROS_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, PART_WAIT_MICROS_MAX, RAFT_ELECTION_MICROS};
 
 /// Syncs up to this time count as queueing delay, because large writes make them longer. Slower syncs count less and less,
 /// and not at all from three times this time on: no window would shorten them.
 const FAST_SYNC_MICROS_MAX: u64 = 60_000;
 /// A request waits this many election timeouts for a leader.
 const LEADER_WAIT_ELECTIONS: u64 = 5;
-/// Upper limit of that wait. A part must be refused before its request times out as `Unknown`.
-const LEADER_WAIT_MICROS_CEILING: u64 = REQUEST_WAIT_MICROS_MAX / 5 * 4;
 
 /// The latencies that the gateway's store has measured.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +35,6 @@ impl GatewayTiming {
 
     /// How long a request waits for a leader.
     pub(super) fn leader_wait_micros(self) -> u64 {
-        (LEADER_WAIT_ELECTIONS * self.election_micros).clamp(LEADER_WAIT_MICROS_MAX, LEADER_WAIT_MICROS_CEILING)
+        (LEADER_WAIT_ELECTIONS * self.election_micros).clamp(LEADER_WAIT_MICROS_MAX, PART_WAIT_MICROS_MAX)
     }
 }

@@ -18,6 +18,8 @@ pub const BUDGET: &[Mutant] = &[
         name: "children-apply-before-they-have-their-tables",
         what: "the child of a split applies entries while tables of its parent are not divided yet",
     },
+    Mutant { name: "bulk-ignores-followers", what: "a leader sends bulk writes to a voter with a long backlog" },
+    Mutant { name: "bulk-has-no-share", what: "light writes pass the held bulk writes without a limit" },
     Mutant { name: "one-sweep-entry-at-a-time", what: "a sweep waits for each entry, so a bulk load outruns it" },
     Mutant { name: "trend-reads-see-later-counts", what: "a read of trending keys in steps saves no old counts" },
 ];

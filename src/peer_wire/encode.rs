@@ -9,7 +9,7 @@ use crate::raft::snapshot_transfer::CheckpointId;
 use crate::raft::{Chunk, Entry, Envelope, Message};
 use crate::sessions::registry::Registered;
 use crate::sessions::window::RequestOutcome;
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
@@ -117,8 +117,16 @@ impl Encoder {
     pub fn message_with_durable(&mut self, out: &mut Vec<u8>, message: &PeerMessage, durable: Lsn) {
         let note = match message {
             PeerMessage::Raft(envelope) => return self.raft(out, envelope),
-            PeerMessage::Heartbeats { beats, disk_full, memory_full } => {
-                return self.beats(out, beats, (*disk_full, *memory_full), durable);
+            PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog } => {
+                let fields = fb::BeatsArgs {
+                    disk_full: *disk_full,
+                    durable: durable.0,
+                    memory_full: *memory_full,
+                    backlog_bytes: backlog.bytes,
+                    backlog_bytes_max: backlog.bytes_max,
+                    ..Default::default()
+                };
+                return self.beats(out, beats, fields);
             }
             PeerMessage::SessionsExpired(mark) => {
                 fb::PeerNoteArgs { kind: fb::NoteKind::SessionMark, session_mark: mark.0, ..Default::default() }
@@ -180,7 +188,7 @@ impl Encoder {
             }
             // A heartbeat that is not sent together with others.
             Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => {
-                return self.beats(out, Beat::of(envelope).as_slice(), (false, false), Lsn(0));
+                return self.beats(out, Beat::of(envelope).as_slice(), fb::BeatsArgs::default());
             }
             Message::StaleTerm => (kind(fb::RaftKind::TermIsOver), None),
             Message::Chunk(chunk) => {
@@ -247,7 +255,7 @@ impl Encoder {
         fb::Chunk::create(&mut self.builder, &args)
     }
 
-    fn beats(&mut self, out: &mut Vec<u8>, beats: &[Beat], (disk_full, memory_full): (bool, bool), durable: Lsn) {
+    fn beats(&mut self, out: &mut Vec<u8>, beats: &[Beat], fields: fb::BeatsArgs<'static>) {
         let beat = |beat: &Beat| {
             let (from, to, term) = (beat.from.0, beat.to.0, beat.term.0);
             fb::Beat::new(
@@ -264,22 +272,20 @@ impl Encoder {
         };
         let questions = self.builder.create_vector_from_iter(beats.iter().map(|beat| beat.question.0));
         let beats = self.builder.create_vector_from_iter(beats.iter().map(beat));
-        let args = fb::BeatsArgs {
-            beats: Some(beats),
-            questions: Some(questions),
-            disk_full,
-            durable: durable.0,
-            memory_full,
-        };
+        let args = fb::BeatsArgs { beats: Some(beats), questions: Some(questions), ..fields };
         let root = fb::Beats::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Beats, root);
     }
 
     /// A part of a client's request. The frame leaves out the ticket's origin: that is the store that has connected.
     pub fn part(&mut self, out: &mut Vec<u8>, part: &PartRequest) {
-        let PartRequest { ticket: Ticket { slot, generation, part, .. }, shard, body } = part;
+        let PartRequest { ticket: Ticket { slot, generation, part, .. }, shard, ref body, class } = *part;
         let body = Some(self.body(body));
-        let args = fb::PartRequestArgs { slot: *slot, generation: *generation, part: *part, shard: shard.0, body };
+        let (request_class, wait_micros) = match class {
+            RequestClass::Light => (fb::RequestClass::Light, 0),
+            RequestClass::Bulk { wait_micros } => (fb::RequestClass::Bulk, wait_micros),
+        };
+        let args = fb::PartRequestArgs { slot, generation, part, shard: shard.0, body, request_class, wait_micros };
         let root = fb::PartRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Part, root);
     }

@@ -747,6 +747,95 @@ impl<'a> ::flatbuffers::Verifiable for PartKind {
 
 impl ::flatbuffers::SimpleToVerifyInSlice for PartKind {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MIN_REQUEST_CLASS: u8 = 0;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+pub const ENUM_MAX_REQUEST_CLASS: u8 = 2;
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
+#[allow(non_camel_case_types)]
+pub const ENUM_VALUES_REQUEST_CLASS: [RequestClass; 3] = [
+  RequestClass::Unstated,
+  RequestClass::Light,
+  RequestClass::Bulk,
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[repr(transparent)]
+pub struct RequestClass(pub u8);
+#[allow(non_upper_case_globals)]
+impl RequestClass {
+  /// From a version without classes.
+  pub const Unstated: Self = Self(0);
+  pub const Light: Self = Self(1);
+  pub const Bulk: Self = Self(2);
+
+  pub const ENUM_MIN: u8 = 0;
+  pub const ENUM_MAX: u8 = 2;
+  pub const ENUM_VALUES: &'static [Self] = &[
+    Self::Unstated,
+    Self::Light,
+    Self::Bulk,
+  ];
+  /// Returns the variant's name or "" if unknown.
+  pub fn variant_name(self) -> Option<&'static str> {
+    match self {
+      Self::Unstated => Some("Unstated"),
+      Self::Light => Some("Light"),
+      Self::Bulk => Some("Bulk"),
+      _ => None,
+    }
+  }
+}
+impl ::core::fmt::Debug for RequestClass {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+    if let Some(name) = self.variant_name() {
+      f.write_str(name)
+    } else {
+      f.write_fmt(format_args!("<UNKNOWN {:?}>", self.0))
+    }
+  }
+}
+impl<'a> ::flatbuffers::Follow<'a> for RequestClass {
+  type Inner = Self;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    let b = unsafe { ::flatbuffers::read_scalar_at::<u8>(buf, loc) };
+    Self(b)
+  }
+}
+
+impl ::flatbuffers::Push for RequestClass {
+    type Output = RequestClass;
+    #[inline]
+    unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
+        unsafe { ::flatbuffers::emplace_scalar::<u8>(dst, self.0) };
+    }
+}
+
+impl ::flatbuffers::EndianScalar for RequestClass {
+  type Scalar = u8;
+  #[inline]
+  fn to_little_endian(self) -> u8 {
+    self.0.to_le()
+  }
+  #[inline]
+  #[allow(clippy::wrong_self_convention)]
+  fn from_little_endian(v: u8) -> Self {
+    let b = u8::from_le(v);
+    Self(b)
+  }
+}
+
+impl<'a> ::flatbuffers::Verifiable for RequestClass {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    u8::run_verifier(v, pos)
+  }
+}
+
+impl ::flatbuffers::SimpleToVerifyInSlice for RequestClass {}
+#[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_ANSWER_KIND: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MAX_ANSWER_KIND: u8 = 19;
@@ -3800,6 +3889,8 @@ impl<'a> Beats<'a> {
   pub const VT_DISK_FULL: ::flatbuffers::VOffsetT = 8;
   pub const VT_DURABLE: ::flatbuffers::VOffsetT = 10;
   pub const VT_MEMORY_FULL: ::flatbuffers::VOffsetT = 12;
+  pub const VT_BACKLOG_BYTES: ::flatbuffers::VOffsetT = 14;
+  pub const VT_BACKLOG_BYTES_MAX: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -3812,6 +3903,8 @@ impl<'a> Beats<'a> {
   ) -> ::flatbuffers::WIPOffset<Beats<'bldr>> {
     let mut builder = BeatsBuilder::new(_fbb);
     builder.add_durable(args.durable);
+    builder.add_backlog_bytes_max(args.backlog_bytes_max);
+    builder.add_backlog_bytes(args.backlog_bytes);
     if let Some(x) = args.questions { builder.add_questions(x); }
     if let Some(x) = args.beats { builder.add_beats(x); }
     builder.add_memory_full(args.memory_full);
@@ -3861,6 +3954,22 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<bool>(Beats::VT_MEMORY_FULL, Some(false)).unwrap()}
   }
+  /// The size of the entries that the sender knows to be committed and has not applied, and the size above which leaders
+  /// should hold their bulk writes. A store also sends a frame without heartbeats when it crosses that limit.
+  #[inline]
+  pub fn backlog_bytes(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn backlog_bytes_max(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES_MAX, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Beats<'_> {
@@ -3874,6 +3983,8 @@ impl ::flatbuffers::Verifiable for Beats<'_> {
      .visit_field::<bool>("disk_full", Self::VT_DISK_FULL, false)?
      .visit_field::<u64>("durable", Self::VT_DURABLE, false)?
      .visit_field::<bool>("memory_full", Self::VT_MEMORY_FULL, false)?
+     .visit_field::<u32>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
+     .visit_field::<u32>("backlog_bytes_max", Self::VT_BACKLOG_BYTES_MAX, false)?
      .finish();
     Ok(())
   }
@@ -3884,6 +3995,8 @@ pub struct BeatsArgs<'a> {
     pub disk_full: bool,
     pub durable: u64,
     pub memory_full: bool,
+    pub backlog_bytes: u32,
+    pub backlog_bytes_max: u32,
 }
 impl<'a> Default for BeatsArgs<'a> {
   #[inline]
@@ -3894,6 +4007,8 @@ impl<'a> Default for BeatsArgs<'a> {
       disk_full: false,
       durable: 0,
       memory_full: false,
+      backlog_bytes: 0,
+      backlog_bytes_max: 0,
     }
   }
 }
@@ -3924,6 +4039,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BeatsBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<bool>(Beats::VT_MEMORY_FULL, memory_full, false);
   }
   #[inline]
+  pub fn add_backlog_bytes(&mut self, backlog_bytes: u32) {
+    self.fbb_.push_slot::<u32>(Beats::VT_BACKLOG_BYTES, backlog_bytes, 0);
+  }
+  #[inline]
+  pub fn add_backlog_bytes_max(&mut self, backlog_bytes_max: u32) {
+    self.fbb_.push_slot::<u32>(Beats::VT_BACKLOG_BYTES_MAX, backlog_bytes_max, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BeatsBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     BeatsBuilder {
@@ -3947,6 +4070,8 @@ impl ::core::fmt::Debug for Beats<'_> {
       ds.field("disk_full", &self.disk_full());
       ds.field("durable", &self.durable());
       ds.field("memory_full", &self.memory_full());
+      ds.field("backlog_bytes", &self.backlog_bytes());
+      ds.field("backlog_bytes_max", &self.backlog_bytes_max());
       ds.finish()
   }
 }
@@ -4741,6 +4866,8 @@ impl<'a> PartRequest<'a> {
   pub const VT_PART: ::flatbuffers::VOffsetT = 8;
   pub const VT_SHARD: ::flatbuffers::VOffsetT = 10;
   pub const VT_BODY: ::flatbuffers::VOffsetT = 12;
+  pub const VT_REQUEST_CLASS: ::flatbuffers::VOffsetT = 14;
+  pub const VT_WAIT_MICROS: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -4753,10 +4880,12 @@ impl<'a> PartRequest<'a> {
   ) -> ::flatbuffers::WIPOffset<PartRequest<'bldr>> {
     let mut builder = PartRequestBuilder::new(_fbb);
     builder.add_generation(args.generation);
+    builder.add_wait_micros(args.wait_micros);
     if let Some(x) = args.body { builder.add_body(x); }
     builder.add_shard(args.shard);
     builder.add_slot(args.slot);
     builder.add_part(args.part);
+    builder.add_request_class(args.request_class);
     builder.finish()
   }
 
@@ -4797,6 +4926,21 @@ impl<'a> PartRequest<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<PartBody>>(PartRequest::VT_BODY, None).unwrap()}
   }
+  #[inline]
+  pub fn request_class(&self) -> RequestClass {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<RequestClass>(PartRequest::VT_REQUEST_CLASS, Some(RequestClass::Unstated)).unwrap()}
+  }
+  /// Bulk: how long the store may hold the part. After that it refuses the part, unless it is proposed.
+  #[inline]
+  pub fn wait_micros(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(PartRequest::VT_WAIT_MICROS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for PartRequest<'_> {
@@ -4810,6 +4954,8 @@ impl ::flatbuffers::Verifiable for PartRequest<'_> {
      .visit_field::<u16>("part", Self::VT_PART, false)?
      .visit_field::<u32>("shard", Self::VT_SHARD, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<PartBody>>("body", Self::VT_BODY, true)?
+     .visit_field::<RequestClass>("request_class", Self::VT_REQUEST_CLASS, false)?
+     .visit_field::<u32>("wait_micros", Self::VT_WAIT_MICROS, false)?
      .finish();
     Ok(())
   }
@@ -4820,6 +4966,8 @@ pub struct PartRequestArgs<'a> {
     pub part: u16,
     pub shard: u32,
     pub body: Option<::flatbuffers::WIPOffset<PartBody<'a>>>,
+    pub request_class: RequestClass,
+    pub wait_micros: u32,
 }
 impl<'a> Default for PartRequestArgs<'a> {
   #[inline]
@@ -4830,6 +4978,8 @@ impl<'a> Default for PartRequestArgs<'a> {
       part: 0,
       shard: 0,
       body: None, // required field
+      request_class: RequestClass::Unstated,
+      wait_micros: 0,
     }
   }
 }
@@ -4860,6 +5010,14 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartRequestBuilder<'a, 'b, A>
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<PartBody>>(PartRequest::VT_BODY, body);
   }
   #[inline]
+  pub fn add_request_class(&mut self, request_class: RequestClass) {
+    self.fbb_.push_slot::<RequestClass>(PartRequest::VT_REQUEST_CLASS, request_class, RequestClass::Unstated);
+  }
+  #[inline]
+  pub fn add_wait_micros(&mut self, wait_micros: u32) {
+    self.fbb_.push_slot::<u32>(PartRequest::VT_WAIT_MICROS, wait_micros, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartRequestBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     PartRequestBuilder {
@@ -4883,6 +5041,8 @@ impl ::core::fmt::Debug for PartRequest<'_> {
       ds.field("part", &self.part());
       ds.field("shard", &self.shard());
       ds.field("body", &self.body());
+      ds.field("request_class", &self.request_class());
+      ds.field("wait_micros", &self.wait_micros());
       ds.finish()
   }
 }

@@ -28,10 +28,10 @@ use crate::sessions::ended::SessionRange;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::is_increment_part;
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
-use crate::store::peer::PeerMessage;
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
+use crate::store::peer::{BacklogReport, PeerMessage};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
@@ -42,8 +42,8 @@ use crate::types::ids::{
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     APPEND_ENTRIES_MAX, BATCH_KEYS_MAX, CLUSTER_STATE_BYTES_MAX, ERROR_TEXT_BYTES_MAX, GROUP_MEMBERS_MAX,
-    HEARTBEATS_FRAME_MAX, PEER_FRAME_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSION_NAME_BYTES_MAX, SESSION_RANGES_MAX,
-    SESSIONS_LISTED_MAX, TOP_KEYS_MAX,
+    HEARTBEATS_FRAME_MAX, PART_WAIT_MICROS_MAX, PEER_FRAME_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSION_NAME_BYTES_MAX,
+    SESSION_RANGES_MAX, SESSIONS_LISTED_MAX, TOP_KEYS_MAX,
 };
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, PartScope, Periods};
@@ -116,7 +116,8 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
         Some(FrameKind::Beats) => {
             let table: fb::Beats<'_> = root(payload, 1)?;
             let (disk_full, memory_full) = (table.disk_full(), table.memory_full());
-            let said = PeerMessage::Heartbeats { beats: beats(table)?, disk_full, memory_full };
+            let backlog = BacklogReport { bytes: table.backlog_bytes(), bytes_max: table.backlog_bytes_max() };
+            let said = PeerMessage::Heartbeats { beats: beats(table)?, disk_full, memory_full, backlog };
             Ok(PeerFrame::Beats(said, Lsn(number(table.durable())?)))
         }
         Some(FrameKind::PeerNote) => note(root(payload, 1)?).map(PeerFrame::Message),
@@ -125,7 +126,15 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
             let ticket =
                 Ticket { origin: gateway_at, slot: table.slot(), generation: table.generation(), part: table.part() };
             let shard = ShardId(table.shard());
-            Ok(PeerFrame::Part(PartRequest { ticket, shard, body: part(shard, table.body())? }))
+            let request = PartRequest::new(ticket, shard, part(shard, table.body())?);
+            let class = match table.request_class() {
+                fb::RequestClass::Light => RequestClass::Light,
+                fb::RequestClass::Bulk => {
+                    RequestClass::Bulk { wait_micros: table.wait_micros().min(PART_WAIT_MICROS_MAX as u32) }
+                }
+                _ => request.class,
+            };
+            Ok(PeerFrame::Part(PartRequest { class, ..request }))
         }
         Some(FrameKind::PartReply) => {
             let table: fb::PartReply<'_> = root(payload, 2)?;

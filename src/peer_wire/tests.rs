@@ -77,7 +77,12 @@ fn messages() -> Vec<PeerMessage> {
         is_idle: !is_reply,
     };
     let others = [
-        PeerMessage::Heartbeats { beats: vec![beat(1, false), beat(2, true)], disk_full: true, memory_full: true },
+        PeerMessage::Heartbeats {
+            beats: vec![beat(1, false), beat(2, true)],
+            disk_full: true,
+            memory_full: true,
+            backlog: BacklogReport { bytes: 9, bytes_max: 7 },
+        },
         PeerMessage::SessionsExpired(SessionId(5)),
         PeerMessage::SessionsEnded([(SessionId(2), SessionId(2)), (SessionId(4), SessionId(1 << 40))].into()),
         PeerMessage::MembershipQuery { shard: ShardId(3), replica: ReplicaId(4) },
@@ -300,7 +305,11 @@ fn frames() -> Vec<(Vec<u8>, PeerFrame)> {
     }
     let ticket = Ticket { origin: HERE, slot: 5, generation: u64::MAX, part: 3 };
     for body in bodies() {
-        let part = PartRequest { ticket, shard: ShardId(3), body };
+        let part = PartRequest::new(ticket, ShardId(3), body);
+        frames.push(frame(&mut |encoder, out| encoder.part(out, &part), PeerFrame::Part(part.clone())));
+    }
+    for class in [RequestClass::Light, RequestClass::Bulk { wait_micros: 7 }] {
+        let part = PartRequest { class, ..PartRequest::new(ticket, ShardId(3), bodies().remove(0)) };
         frames.push(frame(&mut |encoder, out| encoder.part(out, &part), PeerFrame::Part(part.clone())));
     }
     for body in answers() {
@@ -340,7 +349,7 @@ fn invalid_increment_parts_are_refused() {
     let refused = |encoder: &mut Encoder, body| {
         let ticket = Ticket { origin: HERE, slot: 5, generation: 0, part: 3 };
         let mut bytes = Vec::new();
-        encoder.part(&mut bytes, &PartRequest { ticket, shard: ShardId(3), body });
+        encoder.part(&mut bytes, &PartRequest::new(ticket, ShardId(3), body));
         decode(bytes[5], &bytes[24..], HERE).is_err()
     };
     for body in bodies() {

@@ -43,6 +43,11 @@ impl CommitCoalescer {
         [waited.filter(|_| !carries_entries), Some(envelope)]
     }
 
+    /// The updates that wait are due now.
+    pub fn hasten(&mut self, now: Micros) {
+        self.due = self.due.map(|due| due.min(now));
+    }
+
     /// When the updates must be sent.
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {

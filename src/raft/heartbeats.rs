@@ -68,6 +68,13 @@ impl HeartbeatBatch {
         Ok(())
     }
 
+    /// Makes sure that a store gets a frame, if need be without heartbeats.
+    pub fn add_receiver(&mut self, to: StoreLocation) {
+        if self.frames.iter().all(|frame| frame.to != to) {
+            self.frames.push(HeartbeatFrame { to, beats: Vec::new() });
+        }
+    }
+
     /// Returns what has been collected.
     pub fn take(&mut self) -> Vec<HeartbeatFrame> {
         std::mem::take(&mut self.frames)

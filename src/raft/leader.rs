@@ -523,6 +523,7 @@ impl Group {
             let previous = Index(peer.next().0 - 1);
             let probes = matches!(peer.flow, Flow::Probe { .. });
             let more = peer.next() <= self.log.last().index;
+            peer.has_caught_up |= !more && !probes;
             // A probe is sent even without entries. Commit index and nudge are sent even if the flow-control window is
             // full.
             let is_learner = || !self.history.current().votes(peer.replica);

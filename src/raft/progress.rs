@@ -95,6 +95,8 @@ pub(super) struct Progress {
     is_catching_up: bool,
     /// For how many heartbeat intervals it has not answered.
     silent_intervals: u32,
+    /// Since its last absence or gap, there was a moment at which the whole log had been sent to it.
+    pub(super) has_caught_up: bool,
 }
 
 impl Progress {
@@ -121,6 +123,7 @@ impl Progress {
             damaged_checkpoints: 0,
             is_catching_up: false,
             silent_intervals: 0,
+            has_caught_up: false,
         }
     }
 
@@ -271,6 +274,7 @@ impl Progress {
         self.flow_since = self.number.next();
         self.window.clear();
         self.credit_bytes = 0;
+        self.has_caught_up = false;
     }
 
     /// Whether it has been away for longer than a short interruption. Then no checkpoint is made for it.
@@ -284,6 +288,7 @@ impl Progress {
     pub(super) fn on_interval(&mut self, is_silent: bool, timing: Timing) {
         self.stalled_intervals = if self.window.len() > 0 { self.stalled_intervals.saturating_add(1) } else { 0 };
         self.silent_intervals = if is_silent { self.silent_intervals + 1 } else { 0 };
+        self.has_caught_up &= !is_silent;
         if is_silent && !self.silent_intervals.is_multiple_of(SILENT_INTERVALS) {
             return;
         }

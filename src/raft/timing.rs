@@ -2,7 +2,7 @@
 //! Only availability depends on them: there are no leases.
 
 use crate::mutant::mutant;
-use crate::types::limits::{RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS, RAFT_IDLE_FACTOR};
+use crate::types::limits::{DISK_STALL_MICROS_MAX, RAFT_ELECTION_MICROS, RAFT_HEARTBEAT_MICROS, RAFT_IDLE_FACTOR};
 
 /// The fsyncs of an election. Candidate and voter each wait for the write in progress, and then for their own.
 const ELECTION_SYNCS: u64 = 4;
@@ -14,8 +14,6 @@ const READ_PAUSE_MICROS_MIN: u64 = 1_000;
 const QUEUE_MICROS_TARGET: u64 = 200_000;
 /// A round trip that takes this long, with its fsync, noticeably delays a failover.
 const SLOW_ROUND_MICROS_MIN: u64 = 20_000;
-/// The longest stall of all disks that a leadership transfer outlasts.
-const STALL_MICROS_MAX: u64 = 1_500_000;
 
 /// The times from which all timeouts of a group follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +87,7 @@ impl Timing {
     /// How much longer the election of a leadership transfer may take. It has no rival, so a late vote waits for a disk. Where
     /// rounds are fast, a second election costs less than this wait does after a crash.
     pub(super) fn transfer_extension_micros(self) -> u64 {
-        if self.has_slow_rounds() { STALL_MICROS_MAX } else { 0 }
+        if self.has_slow_rounds() { DISK_STALL_MICROS_MAX } else { 0 }
     }
 
     /// The number of heartbeat intervals that cover a time.

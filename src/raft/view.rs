@@ -20,6 +20,8 @@ pub struct PeerView {
     pub is_lost: bool,
     /// It receives a checkpoint, or needs entries that only this leader has kept for it. It may be absent.
     pub is_catching_up: bool,
+    /// Since its last absence or gap, the leader has sent it the whole log once. It may lag again, because it is slow.
+    pub has_caught_up: bool,
 }
 
 impl Group {
@@ -68,6 +70,7 @@ impl Group {
             last_contact: peer.last_contact,
             is_lost: matches!(peer.flow, Flow::Lost),
             is_catching_up: self.keeps_entries_for(peer),
+            has_caught_up: peer.has_caught_up,
         })
     }
 

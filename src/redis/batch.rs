@@ -30,15 +30,10 @@ use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
 use crate::types::operation::KeyState;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
-
-/// How long a client waits for its next reply. Then the unfinished commands get errors. It does not grow on slow networks:
-/// some libraries send a command again after 3 s, and it would count twice. It leaves two round trips of 300 ms, or two slow
-/// syncs, after the longest wait for a leader.
-pub(super) const REPLY_MICROS_MAX: u64 = 2_600_000;
 
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 4_096;
@@ -266,7 +261,7 @@ impl Batch {
             self.begin_round(node, out);
         }
         self.note_replies(now);
-        if self.silent_since.plus(REPLY_MICROS_MAX) <= now {
+        if self.silent_since.plus(REDIS_REPLY_MICROS_MAX) <= now {
             self.abandon(now);
         }
         while let Some(request) = self.unsent.pop_front() {
@@ -455,7 +450,7 @@ impl Batch {
 
     /// When to call [`Batch::time_out`], if requests are under way.
     pub(super) fn deadline(&self) -> Option<Micros> {
-        (!self.sent.is_empty()).then(|| self.silent_since.plus(REPLY_MICROS_MAX))
+        (!self.sent.is_empty()).then(|| self.silent_since.plus(REDIS_REPLY_MICROS_MAX))
     }
 
     /// Whether it can go on without another answer.

@@ -62,6 +62,7 @@ use std::mem;
 use crate::mutant::mutant;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{Micros, NamespaceId};
+use crate::types::limits::REDIS_REPLY_MICROS_MAX;
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
@@ -201,7 +202,7 @@ impl Session {
                 let count = request.len();
                 progress.commands += count as u64;
                 self.last_request += 1;
-                self.running = Running::Plain { effect, count, deadline: now.plus(batch::REPLY_MICROS_MAX) };
+                self.running = Running::Plain { effect, count, deadline: now.plus(REDIS_REPLY_MICROS_MAX) };
                 let next = match effect {
                     Effect::Reads => request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT)),
                     _ => request.increments(self.last_request, NamespaceId::DEFAULT),

@@ -23,7 +23,6 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use crate::cluster::FoundingMap;
-use crate::gateway::GatewayMessage;
 use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
@@ -32,7 +31,7 @@ use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::time_zones::ZoneReader;
-use crate::runtime::reactor::fair_scheduler::FairScheduler;
+use crate::runtime::reactor::fair_scheduler::{FairScheduler, TURN_MICROS_MAX};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage, ScrubList, ScrubMessage};
@@ -221,7 +220,6 @@ impl Driver {
             self.state.clock_read_at = Some(now);
             self.links.set_timing(core.store.latencies().timing());
         }
-        core.turn_length = self.state.scheduler.turn_length(now);
         core.begin_turn(now, reads_clock.then(|| self.clock.wall_clock()));
 
         // Disks and other stores come before clients: most clients wait for them, and the next log write can start in
@@ -241,8 +239,7 @@ impl Driver {
         // Timers come after the input, which may make them needless.
         self.run_timers(now, core);
 
-        // A light request has waited for the jobs of the last turn. It need not wait for those of this turn too.
-        if core.has_jobs_waiting() && self.state.scheduler.has_light_request(now) {
+        if core.should_answer_first(now) {
             core.run_without_jobs(now, self);
             self.flush(now, has_light_client, core);
         }
@@ -287,7 +284,7 @@ impl Driver {
 
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
     fn visit_clients(&mut self, now: Micros, core: &mut Core) -> bool {
-        // Light connections go first: those that send a small request now and then (`reactor/fair_scheduler.rs`).
+        // Light connections go first (`reactor/fair_scheduler.rs`).
         let mut allowance = TurnBudget::of_a_turn();
         self.clients.receive_ahead();
         while allowance.is_left() {
@@ -300,7 +297,8 @@ impl Driver {
 
         // Some deferred connections are served in each turn, however much the light ones ask for.
         allowance = allowance.or_a_share();
-        let turn_deadline = self.state.scheduler.turn_deadline(now);
+        let is_short = core.gateway.has_light_clients(now) && !self.clients.is_catching_up(now);
+        let turn_deadline = is_short.then(|| now.plus(TURN_MICROS_MAX));
         while let Some(source) = self.inbox.next_deferred() {
             self.handle_source(now, source, &mut allowance, core);
             if !allowance.is_left() || turn_deadline.is_some_and(|end| self.clock.now() >= end) {
@@ -309,7 +307,7 @@ impl Driver {
         }
 
         self.clients.advance_handshake(now, &mut core.gateway);
-        turn_deadline.is_some()
+        is_short
     }
 
     /// Runs the timers of the engine, the listeners, the clients and the links that are due.
@@ -407,17 +405,9 @@ impl Driver {
     /// Handles a message from another store of this node.
     fn take_message(&mut self, now: Micros, from: StoreId, message: MeshMessage, core: &mut Core) {
         match message {
-            MeshMessage::Request(part) => {
-                self.state.scheduler.note_remote_part(now, &part.body);
-                core.take_part(now, part, self);
-            }
+            MeshMessage::Request(part) => core.take_part(now, part, self),
             MeshMessage::Reply(reply) => core.gateway.on_reply(reply),
-            MeshMessage::Gateway(message) => {
-                if let GatewayMessage::Forward(_, part) = &message {
-                    self.state.scheduler.note_remote_part(now, &part.body);
-                }
-                core.gateway.receive(now, message);
-            }
+            MeshMessage::Gateway(message) => core.gateway.receive(now, message),
             MeshMessage::Zone(ticket, offsets) => core.gateway.zone_read(ticket, offsets),
             // It only causes a turn, whose flush closes the connection.
             MeshMessage::RepliesOverLimit => {}
@@ -446,9 +436,6 @@ impl Driver {
             }
             Source::Connection(id) => {
                 let visit = self.clients.visit(now, id, &mut core.gateway, allowance);
-                if visit.is_light {
-                    self.state.scheduler.note_light_request(now);
-                }
                 if visit.may_move
                     && let Some(store) = self.mesh.next_store()
                     && let Some((client, received)) = self.clients.release(id, &mut core.gateway)
@@ -479,10 +466,7 @@ impl Driver {
         for arrived in self.links.take_events() {
             match arrived {
                 LinkEvent::Message(from, message) => core.store.step(now, Input::Peer(from, message)),
-                LinkEvent::Part(part) => {
-                    self.state.scheduler.note_remote_part(now, &part.body);
-                    core.take_part(now, part, self);
-                }
+                LinkEvent::Part(part) => core.take_part(now, part, self),
                 LinkEvent::Reply(reply) => core.gateway.on_reply(reply),
                 LinkEvent::RoundTrip(node, micros) => core.store.step(now, Input::RoundTrip(node, micros)),
                 LinkEvent::TimedOut { to, age_micros } => core.store.step(now, Input::LinkTimedOut { to, age_micros }),

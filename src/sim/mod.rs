@@ -17,6 +17,7 @@
 //! | `ranges` | checks replies to range reads |
 //! | `audit` | the same checks for clients of real processes |
 //! | `consensus` | a second simulator, for the Raft core alone: several replicas of several groups |
+//! | `flow` | loads that never pause, to check what light requests wait for, and that bulk loads get their share |
 //! | `sabotage` | faults of the simulated runtime that can be switched on, to test the checks |
 //! | `host` | a store with a disk in memory, for tests, benchmarks and fuzzers |
 //! | `report` | what a run did and what it found wrong |
@@ -31,6 +32,8 @@ mod deadlines;
 mod disasters;
 mod disk;
 mod events;
+#[cfg(test)]
+mod flow;
 pub mod host;
 mod ledger;
 mod lineage;

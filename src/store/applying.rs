@@ -8,7 +8,7 @@
 //! |---|---|
 //! | linearizable reads | they note the commit index, and wait until that is applied (`raft/reads.rs`) |
 //! | splits | a replica divides only after it has applied every entry before the split entry (`split.rs`) |
-//! | bulk loads | they wait before the log, so that the backlog stays short (`bulk.rs`) |
+//! | bulk loads | they wait before the log, so that the backlog stays short (`flow/mod.rs`) |
 //! | the size of the backlog | above its limit the store acknowledges nothing, so the windows of its leaders fill |
 //! | memory | near the limit, a leader proposes nothing until its backlog is applied (`proposals.rs`) |
 
@@ -121,6 +121,11 @@ impl Store {
             if let Some(position) = self.backlog.pop(&mut self.replicas) {
                 self.apply(position, 1);
             }
+        }
+
+        // While the jobs are paused, this turn may still apply the backlog.
+        if !self.budget.is_paused() {
+            self.outbox.backlog.measure(self.backlog.bytes(), &self.budget, self.latencies.commit_micros());
         }
     }
 

@@ -195,9 +195,14 @@ impl WorkBudget {
         self.bill(payer, work);
     }
 
-    /// Whether this turn has less than the full budget.
-    pub(super) fn is_short(&self) -> bool {
-        self.work_max < self.full_work_max
+    /// Whether the jobs are paused.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// As many bytes as take the work of this turn.
+    pub(super) fn bytes_of_this_turn(&self) -> usize {
+        self.work_max.saturating_mul(BYTES_PER_UNIT)
     }
 
     /// As many bytes as take the work of a full turn.

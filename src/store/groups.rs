@@ -51,7 +51,8 @@ impl Store {
         }
         match message {
             PeerMessage::Raft(envelope) => self.receive_raft(from, envelope),
-            PeerMessage::Heartbeats { beats, disk_full, memory_full } => {
+            PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog } => {
+                self.flow.note_report(self.now, from, backlog, &self.latencies);
                 self.memory.note_full(self.now, from, memory_full);
                 self.disk_health.note_full(from, disk_full);
                 self.health.links.note_heartbeats(self.now, from);
@@ -110,6 +111,7 @@ impl Store {
 
         // Entries must not pile up in memory behind a stalled log, nor take the reserve of a full disk.
         if let Message::Append { entries, .. } = &envelope.message {
+            self.outbox.backlog.note_append(from);
             if self.disk_health.drops_append(self.now, !entries.is_empty()) {
                 return;
             }
@@ -290,6 +292,11 @@ impl Store {
             replica.is_touched = false;
             replica.group.flush(self.now, &mut self.effects);
             self.dispatch_effects(position);
+        }
+
+        // Followers report only entries that they know to be committed. Late updates would give them bursts.
+        if self.flow.has_held() {
+            self.outbox.commit_updates.hasten(self.now);
         }
         let disk_full = self.disk_health.was_full_lately(self.now);
         let memory_full = self.memory.is_full(self.config.memory_bytes_max);

@@ -10,7 +10,7 @@ use crate::store::counting::tables::Table;
 use crate::store::meta::cluster_view::MetaLeader;
 use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, KeyHash, SessionId, ShardId, UnixMillis, UnixSeconds};
-use crate::types::namespace::Periods;
+use crate::types::namespace::{PartScope, Periods};
 use crate::types::update::Update;
 
 impl Store {
@@ -52,6 +52,13 @@ impl Store {
         let is_due = |id: StoredId| u64::from(id.record.deadline) < (time.0 / 1_000).min(u32::MAX.into());
         let mut tables = state.into_iter().flat_map(|state| state.tables.iter());
         tables.any(|(_, table)| table.counters.may_have_due(time) || table.ids.iter_from(IdKey::FIRST).any(is_due))
+    }
+
+    /// The sum of the counts of the default namespace in all replicas here.
+    #[must_use]
+    pub fn sum_of_counts(&self) -> i128 {
+        let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
+        shards.filter_map(|shard| shard.counters_of(PartScope::DEFAULT)).map(|counters| counters.totals().sum).sum()
     }
 
     /// What `dkc node list` would show, if this store is the controller.

@@ -24,7 +24,7 @@
 //! | `calls` | which handler a control request has, and when it runs |
 //! | `salvage/` | what is left in a stopped store that may be damaged |
 //! | `budget` | how much work a turn does, and which job gets it |
-//! | `bulk` | when the parts of bulk loads may go on to the log |
+//! | `flow/` | when the parts of bulk writes may go on to the log |
 //! | `proposals` | which parts become entries |
 //! | `applying` | when committed entries are applied |
 //! | `background` | which background job runs next |
@@ -55,12 +55,12 @@
 mod applying;
 mod background;
 pub mod budget;
-mod bulk;
 mod calls;
 pub mod checkpoint;
 mod checkpoints;
 pub mod command;
 pub(crate) mod counting;
+mod flow;
 mod groups;
 mod health;
 pub mod input;
@@ -102,7 +102,7 @@ use crate::store::checkpoint::purge::PurgeTimer;
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
-use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, PartSpec, Target};
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, PartSpec, RequestClass, Target};
 use crate::store::replica::Replica;
 pub use crate::store::replica::SessionLimits;
 use crate::types::clock::WallClock;
@@ -114,12 +114,12 @@ use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskError, DiskOp, RecoveryError, Wal, WalConfig, WalIdentity};
 use applying::Backlog;
 use budget::{Job, TurnLength, WorkBudget};
-use bulk::BulkWindow;
 use checkpoints::Checkpoints;
 use counting::expiry::SweepTotals;
 use counting::id_backups::OlderBackups;
 use counting::idle_sessions::IdleSessions;
 use counting::memory_use::MemoryUse;
+use flow::FlowControl;
 use health::disks::DiskHealth;
 use health::elections::Elections;
 pub use health::latencies::Latencies;
@@ -268,7 +268,7 @@ pub struct Store {
     replicas: Vec<Replica>,
     outbox: Outbox,
     budget: WorkBudget,
-    bulk: BulkWindow,
+    flow: FlowControl,
     backlog: Backlog,
     /// The background job that runs first next time.
     next_job: Job,
@@ -364,7 +364,7 @@ impl Store {
             announcements: Announcements::default(),
             outbox: Outbox::default(),
             budget: WorkBudget::default(),
-            bulk: BulkWindow::default(),
+            flow: FlowControl::default(),
             backlog: Backlog::default(),
             next_job: Job::Snapshots,
             proposing: VecDeque::new(),
@@ -473,7 +473,6 @@ impl Store {
         if self.wal.poisoned().is_none() {
             self.release_synced();
             self.apply_backlog();
-            self.bulk.adapt(self.has_backlog(), &self.budget, &self.latencies);
         }
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
@@ -483,7 +482,6 @@ impl Store {
         // Each step may have poisoned the log. A poisoned store must propose and send nothing.
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
-            self.bulk.time_commits(self.now, &self.replicas);
             self.maintain_sessions();
             self.flush_groups();
         }
@@ -506,7 +504,9 @@ impl Store {
         let checkpoints = self.checkpoints.deadline(self.now, self.shutdown.is_some());
         let clock = self.clock.deadline(self.now, &self.cluster);
         let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
-        let deadlines = [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller];
+        let flow = self.flow.deadline().filter(|_| self.wal.poisoned().is_none());
+        let deadlines =
+            [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller, flow];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
         output.deadline = deadlines.into_iter().flatten().chain(scans).min();
         if let Some(until) = self.lingers_until() {
@@ -598,7 +598,7 @@ impl Store {
         let hands_over = |replica| self.shutdown.is_some() && self.followers(replica).successor().is_some();
         self.wal.is_all_durable()
             && self.reads.is_empty()
-            && !self.bulk.has_held()
+            && !self.flow.has_held()
             && self.replicas.iter().all(|replica| replica.is_quiet() && !hands_over(replica))
             && self.lingers_until().is_none()
     }
@@ -652,18 +652,22 @@ impl Store {
         replica::position_of(&self.replicas, shard)
     }
 
-    /// Takes a part from a gateway. A large part may first wait in the bulk window (`bulk.rs`).
+    /// Takes a part from a gateway. A part of a bulk write is held first (`flow/mod.rs`).
     fn part(&mut self, request: PartRequest) {
-        if !BulkWindow::is_large(&request.body, &self.budget) {
-            self.route_part(request);
-        } else if let Some(request) = self.bulk.admit(request, &self.replicas, &self.budget) {
-            self.route_part(request);
+        match (request.class, &request.body) {
+            (RequestClass::Bulk { wait_micros }, PartBody::Increment { .. }) => {
+                self.output.replies.extend(self.flow.hold(request, self.now.plus(wait_micros.into())));
+            }
+            _ => {
+                self.flow.note_light_write(flow::log_bytes(&request));
+                self.route_part(request);
+            }
         }
     }
 
     /// Answers a part, or gives it to its replica.
     fn route_part(&mut self, request: PartRequest) {
-        let PartRequest { ticket, shard, body } = request;
+        let PartRequest { ticket, shard, body, class } = request;
         let PartSpec { target, is_read, .. } = body.spec();
 
         // Parts for the store itself need no replica.
@@ -698,7 +702,7 @@ impl Store {
         if is_read && target != Target::Controller {
             return self.read(position, ticket, body);
         }
-        if let Err(answer) = self.queue(position, ticket, body) {
+        if let Err(answer) = self.queue(position, ticket, body, class) {
             self.output.replies.push(PartReply { ticket, shard, body: answer });
         }
     }

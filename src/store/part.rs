@@ -22,7 +22,7 @@ use crate::types::ids::{
     UnixMillis, UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{STORE_REQUESTS_MAX, STORES_MAX};
+use crate::types::limits::{PART_WAIT_MICROS_MAX, STORE_REQUESTS_MAX, STORES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, NamespaceList, PartScope};
 use crate::types::session::{InputProgress, RequestSeq};
@@ -84,9 +84,38 @@ pub struct PartRequest {
     pub shard: ShardId,
     /// What it is asked.
     pub body: PartBody,
+    /// The class of its request.
+    pub class: RequestClass,
 }
 
+/// The class of a request. Its gateway decides it (`gateway/classes.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestClass {
+    /// It waits behind little other work.
+    Light,
+    /// It gets the throughput that light requests leave, and at least a minimum share.
+    Bulk {
+        /// How long a store may hold the part. After that the store refuses it, unless it is proposed.
+        wait_micros: u32,
+    },
+}
+
+/// Nodes before version 0.4.0 send no class. They take a write above this size for bulk.
+const UNCLASSIFIED_BYTES_MAX: usize = 1 << 10;
+
 impl PartRequest {
+    /// A part whose class no gateway has stated. It gets the class that nodes before version 0.4.0 would give it.
+    #[inline]
+    #[must_use]
+    pub fn new(ticket: Ticket, shard: ShardId, body: PartBody) -> PartRequest {
+        let is_bulk = match body.unscoped() {
+            PartBody::Increment { encoded, .. } => encoded.len() > UNCLASSIFIED_BYTES_MAX,
+            body => matches!(body, PartBody::TopK { .. } | PartBody::TopRecent { .. } | PartBody::Scan(_)),
+        };
+        let bulk = RequestClass::Bulk { wait_micros: PART_WAIT_MICROS_MAX as u32 };
+        PartRequest { ticket, shard, body, class: if is_bulk { bulk } else { RequestClass::Light } }
+    }
+
     /// About how much memory it takes.
     #[must_use]
     pub fn bytes(&self) -> usize {

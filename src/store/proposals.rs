@@ -4,10 +4,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::raft::PeerView;
-use crate::store::bulk::BulkWindow;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
-use crate::store::part::{PartBody, PartResult, Ticket};
+use crate::store::flow::FlowConditions;
+use crate::store::part::{PartBody, PartResult, RequestClass, Ticket};
 use crate::store::replica::WaitingPart;
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
@@ -24,7 +24,13 @@ const ANSWERED_MICROS_MAX: u64 = 1_000_000;
 
 impl Store {
     /// Queues a part that changes something, or returns its result if it gets no entry: mostly a refusal or a redirect.
-    pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody) -> Result<(), PartResult> {
+    pub(super) fn queue(
+        &mut self,
+        position: usize,
+        ticket: Ticket,
+        body: PartBody,
+        class: RequestClass,
+    ) -> Result<(), PartResult> {
         let replica = &mut self.replicas[position];
         let refused = |code| Err(PartResult::Refused { code });
 
@@ -91,7 +97,7 @@ impl Store {
             PartBody::OpenSession { name, .. } => replica.has_room_to_open(name),
             _ => true,
         };
-        let is_bulk = BulkWindow::is_large(&body, &self.budget);
+        let is_bulk = class != RequestClass::Light;
         let Ok(part) = WaitingPart::new(ticket, body, replica.machine.level()) else {
             return refused(ErrorCode::Unsupported);
         };
@@ -110,16 +116,25 @@ impl Store {
         Ok(())
     }
 
-    /// Lets the held parts of bulk loads go on, as far as their window has room.
+    /// Lets the held parts of bulk writes go on, as far as flow control allows.
     fn release_bulk(&mut self) {
-        while let Some(part) = self.bulk.release(&self.replicas, &self.budget) {
+        let conditions = FlowConditions {
+            now: self.now,
+            replicas: &self.replicas,
+            budget: &self.budget,
+            marks: &self.health.marks,
+            timing: self.latencies.timing(),
+            has_backlog: !self.backlog.is_empty(),
+            is_congested: self.outbox.backlog.is_congested(),
+        };
+        for part in self.flow.release(&conditions, &mut self.output.replies) {
             self.route_part(part);
         }
     }
 
     /// Turns waiting parts into entries, one entry per shard in turn, for as long as the log has room.
     pub(super) fn propose_waiting(&mut self) {
-        if self.bulk.has_held() {
+        if self.flow.has_held() {
             self.release_bulk();
         }
         if self.proposing.is_empty() {

@@ -206,11 +206,36 @@ pub const SESSION_AGE_MICROS_MAX: u64 = 366 * 24 * 3_600_000_000;
 pub const STORE_REQUESTS_MAX: usize = 65_536;
 /// Maximum size of the requests in flight in one store's gateway, with the largest answers that they may get, bytes.
 pub const STORE_REQUEST_BYTES_MAX: usize = 256 << 20;
+/// The longest stall of all disks that causes no error and no election.
+pub const DISK_STALL_MICROS_MAX: u64 = 1_500_000;
+/// How long a write waits in the queue of a gateway, before it is refused.
+pub const WRITE_QUEUE_MICROS_MAX: u64 = 1_800_000;
+/// How long a shard may leave a write without a reply, besides round trips, before its gateway counts it as stalled.
+pub const SHARD_STALL_MICROS: u64 = 1_900_000;
+/// How long a request waits in a gateway while its shard has no leader, before it is refused. A failover takes
+/// less, also that of an idle group. A store holds the bulk write of a Redis client no longer than that either.
+pub const LEADER_WAIT_MICROS_MAX: u64 = 2_000_000;
+/// How long a Redis client waits for its next reply. Then the unfinished commands get errors. It does not grow on slow
+/// networks, and leaves two round trips of 300 ms, or two slow syncs, after the longest wait for a leader.
+pub const REDIS_REPLY_MICROS_MAX: u64 = 2_600_000;
+/// Clients expect an overloaded server to apply or refuse a write within this time. Some Redis libraries then send the
+/// command again, and it would count twice.
+pub const OVERLOADED_REPLY_MICROS: u64 = 3_000_000;
+/// How long a part of a native request waits at most, for a leader or in a store, where elections are slow.
+pub const PART_WAIT_MICROS_MAX: u64 = 8_000_000;
 /// Timeout of a request in a gateway. After that it is answered with `Unknown`, a read with `Unavailable`.
 pub const REQUEST_WAIT_MICROS_MAX: u64 = 10_000_000;
-/// How long a request waits in a gateway while its shard has no leader, before it is refused. A failover takes
-/// less, also that of an idle group.
-pub const LEADER_WAIT_MICROS_MAX: u64 = 2_000_000;
+// Each wait outlasts the one before it. So a disk stall causes no error, and a refusal arrives before a timeout leaves the
+// outcome of a write unknown.
+const _: () = assert!(
+    DISK_STALL_MICROS_MAX < WRITE_QUEUE_MICROS_MAX
+        && WRITE_QUEUE_MICROS_MAX < SHARD_STALL_MICROS
+        && SHARD_STALL_MICROS < LEADER_WAIT_MICROS_MAX
+        && LEADER_WAIT_MICROS_MAX < REDIS_REPLY_MICROS_MAX
+        && REDIS_REPLY_MICROS_MAX < OVERLOADED_REPLY_MICROS
+        && OVERLOADED_REPLY_MICROS < PART_WAIT_MICROS_MAX
+        && PART_WAIT_MICROS_MAX < REQUEST_WAIT_MICROS_MAX
+);
 /// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if it is known
 /// this exactly.
 pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
@@ -220,6 +245,8 @@ pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
 pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 /// Fairness: for how long after a light request a store limits heavy clients.
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
+/// The most keys that a connection can have in flight and be light (`gateway/classes.rs`).
+pub const LIGHT_KEYS_MAX: u32 = 512;
 /// The work budget of a turn, in keys touched: about a millisecond (`store/budget.rs`).
 pub const TURN_WORK_MAX: usize = 4_096;
 /// The work budget of a turn while a store has light clients.

@@ -10,8 +10,8 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, REQUEST_WAIT_MICROS_MAX,
-    SCAN_PIECE_BYTES, USERS_CONFIRM_MICROS_MAX,
+    CLIENT_RETRY_DOUBLINGS_MAX, CLIENT_RETRY_MICROS_MAX, CLIENT_RETRY_MICROS_MIN, OVERLOADED_REPLY_MICROS,
+    REQUEST_WAIT_MICROS_MAX, SCAN_PIECE_BYTES, USERS_CONFIRM_MICROS_MAX,
 };
 use crate::types::namespace::Scope;
 use crate::types::operation::Operations;
@@ -39,8 +39,6 @@ const BULK_TIMEOUTS_MIN: u64 = 3;
 const BULK_BYTES_PER_TIMEOUT: u64 = 512 << 10;
 /// Estimated size of a key and its count in the reply to a TopK, bytes.
 const TOP_ENTRY_BYTES: usize = 32;
-/// An overloaded server may take this long to apply or refuse a write.
-const OVERLOADED_REPLY_MICROS: u64 = 3_000_000;
 
 /// The request that is sent for an operation. It can change: opening or forgetting a named session can take two
 /// requests.

@@ -138,7 +138,7 @@ impl InFlight {
     pub(crate) fn insert(&mut self, ticket: Ticket, pending: Pending, window_bytes: usize) {
         self.requests += 1;
         self.charged_bytes += pending.context.charged_bytes;
-        self.throttle.acquire(window_bytes);
+        self.throttle.acquire(window_bytes, pending.context.is_bulk);
         let slot = &mut self.slots[ticket.slot as usize];
         slot.window_bytes = window_bytes;
         slot.pending = Some(pending);
@@ -173,7 +173,7 @@ impl InFlight {
                 self.throttle.measured(slot.window_bytes, now.0.saturating_sub(started.0), timing.transit_micros());
             }
         }
-        self.throttle.release(slot.window_bytes);
+        self.throttle.release(slot.window_bytes, context.is_bulk);
         slot.pending.take()
     }
 

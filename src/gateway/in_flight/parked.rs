@@ -129,8 +129,7 @@ impl InFlight {
     pub(crate) fn unpark_for_clock(&mut self, now: Micros, has_clock: bool) -> Option<Unparked> {
         while self.clock_deadline(has_clock)? <= now {
             let parked = self.awaiting_clock.pop_front()?;
-            let ReplyContext { connection, payload_bytes, is_read, .. } = parked.context;
-            if !has_clock || is_read || self.throttle.may_start(connection, payload_bytes) {
+            if !has_clock || parked.context.is_read || self.throttle.may_start(&parked.context) {
                 return Some(self.unpark(parked, (!has_clock).then_some((ErrorCode::Unavailable, NO_CLUSTER_TIME))));
             }
             self.throttle.push(parked);

@@ -1,24 +1,21 @@
 //! Keeps a stalled shard from filling the throttle's window.
 //!
-//! A shard is *stalled* if it leaves a write without a reply for [`STALL_MICROS`] while others wait. Its writes then leave the
-//! window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one large write at a time, as with a half-open circuit
+//! A shard is *stalled* if it leaves a write without a reply for [`SHARD_STALL_MICROS`] while others wait. Its writes then leave the
+//! window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one bulk write at a time, as with a half-open circuit
 //! breaker, and its parts of further writes are refused. That ends when it applies a write, or has a new leader.
 
 use std::mem;
 
 use super::InFlight;
-use super::throttle::is_small;
 use crate::cluster::ShardMap;
+use crate::gateway::connections::ReplyContext;
 use crate::gateway::requests::RequestState;
 use crate::gateway::timing::GatewayTiming;
 use crate::store::part::PartRequest;
 use crate::types::ids::{Micros, ShardId};
+use crate::types::limits::SHARD_STALL_MICROS;
 
-/// How long a write may hold its bytes of the window, besides its round trips. It outlasts a disk stall of 1.5 s, and is
-/// shorter than the wait for a leader.
-pub(crate) const STALL_MICROS: u64 = 1_900_000;
-
-/// The bytes of large writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which adds load to
+/// The bytes of bulk writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which adds load to
 /// all other shards.
 pub(crate) const GRACE_BYTES: usize = 1 << 20;
 
@@ -40,14 +37,14 @@ impl InFlight {
     }
 
     pub(super) fn find_stalled_shards(&mut self, now: Micros, timing: GatewayTiming, map: &ShardMap) {
-        let stall_micros = STALL_MICROS + timing.transit_micros();
+        let stall_micros = SHARD_STALL_MICROS + timing.transit_micros();
         for (number, slot) in (0..).zip(&mut self.slots) {
             if let Some(pending) = &slot.pending
                 && slot.window_bytes > 0
                 && pending.started.plus(stall_micros) <= now
                 && let RequestState::Increment(write) = &pending.state
             {
-                self.throttle.release(mem::take(&mut slot.window_bytes));
+                self.throttle.release(mem::take(&mut slot.window_bytes), pending.context.is_bulk);
                 for shard in write.unapplied_shards() {
                     let probe = (number, slot.generation);
                     self.stalled.entry(shard).or_insert(Stall { probe, grace_bytes: GRACE_BYTES }).probe = probe;
@@ -57,22 +54,22 @@ impl InFlight {
         self.stalled.retain(|shard, _| map.contains(*shard));
     }
 
-    /// Applies these rules to a part of a write of `bytes` that has just started. Returns whether the part is refused.
+    /// Applies these rules to a part of a write that has just started. Returns whether the part is refused.
     #[cold]
-    pub(crate) fn sheds(&mut self, part: &PartRequest, bytes: usize) -> bool {
+    pub(crate) fn sheds(&mut self, part: &PartRequest, write: &ReplyContext) -> bool {
         let Some(Stall { probe: (slot, generation), grace_bytes }) = self.stalled.get_mut(&part.shard) else {
             return false;
         };
         if self.slots[*slot as usize].generation != *generation {
             // The last probe has ended, so this write is the next.
             (*slot, *generation) = (part.ticket.slot, part.ticket.generation);
-        } else if !is_small(bytes) {
+        } else if write.is_bulk {
             if *grace_bytes == 0 {
                 return true;
             }
-            *grace_bytes = grace_bytes.saturating_sub(bytes);
+            *grace_bytes = grace_bytes.saturating_sub(write.payload_bytes);
         }
-        self.throttle.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes));
+        self.throttle.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes), write.is_bulk);
         false
     }
 }

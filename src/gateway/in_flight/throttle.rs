@@ -2,8 +2,8 @@
 //!
 //! - A [`CongestionWindow`] limits the bytes that have started. It keeps their queueing delay near [`DELAY_MICROS_TARGET`].
 //! - Further writes wait in a queue for each connection. Connections get equal shares of bytes (self-clocked fair queueing,
-//!   Golestani 1994). A small write of a connection without a queue starts at once.
-//! - A write is refused with `Overloaded` after [`QUEUE_MICROS_MAX`], or at once if the queues are full.
+//!   Golestani 1994). A light write of a connection without a queue starts at once.
+//! - A write is refused with `Overloaded` after [`WRITE_QUEUE_MICROS_MAX`], or at once if the queues are full.
 //!
 //! Sockets are still read. A request that stayed in its socket would be in doubt for its client.
 
@@ -11,20 +11,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::parked::Parked;
 use crate::gateway::ConnectionId;
+use crate::gateway::connections::ReplyContext;
 use crate::types::ids::Micros;
+use crate::types::limits::WRITE_QUEUE_MICROS_MAX;
 use crate::types::window::CongestionWindow;
 
 /// The delay that heavy clients may cause for light ones. Round trips and slow syncs come on top.
 const DELAY_MICROS_TARGET: u64 = 150_000;
 /// The first and smallest window, bytes. A link of 20 Mbit/s carries it in 50 ms.
 const WINDOW_BYTES_MIN: usize = 128 << 10;
-/// Maximum size of a write that may start although the window is full, bytes.
-const SMALL_WRITE_BYTES_MAX: usize = 2 << 10;
-/// Maximum size of all small writes in flight for that, bytes. It leaves room for large ones in the smallest window.
-const SMALL_WRITES_BYTES_MAX: usize = WINDOW_BYTES_MIN / 2;
-/// Longest wait in the queue. It outlasts a disk stall of 1.5 s, and ends before a Redis client's timeout.
-pub(crate) const QUEUE_MICROS_MAX: u64 = 1_800_000;
-/// Maximum size of all queues, bytes. The first write of a connection is accepted up to twice that.
+/// Maximum size of the light writes in flight that may start although the window is full, bytes. The rest of the smallest
+/// window is the minimum share of bulk writes.
+const LIGHT_BYTES_MAX: usize = WINDOW_BYTES_MIN / 2;
+/// Maximum size of all queues, bytes. Light writes, and the first of a connection, are accepted up to twice that.
 pub(crate) const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Interval of ticks while the window is busy. Replies carry no time, so this is the precision of measured delays.
 const TICK_MICROS: u64 = 10_000;
@@ -34,8 +33,8 @@ const CHECK_MICROS: u64 = 50_000;
 /// The window and the queues of one gateway.
 pub(crate) struct Throttle {
     window: CongestionWindow,
-    /// The small writes among the window's bytes.
-    small_bytes: usize,
+    /// The light writes among the window's bytes.
+    light_bytes: usize,
     /// No queue is empty.
     queues: BTreeMap<ConnectionId, VecDeque<Parked>>,
     /// Each connection with a queue, by the virtual time at which its first write is due.
@@ -50,7 +49,7 @@ impl Throttle {
     pub(crate) fn new() -> Throttle {
         Throttle {
             window: CongestionWindow::new(WINDOW_BYTES_MIN, DELAY_MICROS_TARGET),
-            small_bytes: 0,
+            light_bytes: 0,
             queues: BTreeMap::new(),
             schedule: BTreeSet::new(),
             virtual_time: 0,
@@ -61,14 +60,15 @@ impl Throttle {
 
     /// Whether a new write may start without waiting.
     #[inline]
-    pub(crate) fn may_start(&self, connection: ConnectionId, bytes: usize) -> bool {
+    pub(crate) fn may_start(&self, write: &ReplyContext) -> bool {
         (self.window.has_room() && !self.has_queue())
-            || (is_small(bytes) && self.small_bytes < SMALL_WRITES_BYTES_MAX && !self.queues.contains_key(&connection))
+            || (!write.is_bulk && self.light_bytes < LIGHT_BYTES_MAX && !self.queues.contains_key(&write.connection))
     }
 
-    /// Whether the queues have room for another write of a connection.
-    pub(crate) fn may_queue(&self, connection: ConnectionId) -> bool {
-        self.queued_bytes < if self.queues.contains_key(&connection) { QUEUE_BYTES_MAX } else { 2 * QUEUE_BYTES_MAX }
+    /// Whether the queues have room for another write.
+    pub(crate) fn may_queue(&self, write: &ReplyContext) -> bool {
+        let is_further_bulk = write.is_bulk && self.queues.contains_key(&write.connection);
+        self.queued_bytes < if is_further_bulk { QUEUE_BYTES_MAX } else { 2 * QUEUE_BYTES_MAX }
     }
 
     #[inline]
@@ -113,7 +113,9 @@ impl Throttle {
         self.check_at = now.plus(CHECK_MICROS);
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
-            while let Some(write) = queue.pop_front_if(|write| write.context.info.since.plus(QUEUE_MICROS_MAX) <= now) {
+            while let Some(write) =
+                queue.pop_front_if(|write| write.context.info.since.plus(WRITE_QUEUE_MICROS_MAX) <= now)
+            {
                 self.queued_bytes -= write.context.payload_bytes;
                 expired.push(write);
             }
@@ -125,9 +127,9 @@ impl Throttle {
 
     /// A write has started.
     #[inline]
-    pub(crate) fn acquire(&mut self, bytes: usize) {
+    pub(crate) fn acquire(&mut self, bytes: usize, is_bulk: bool) {
         self.window.acquire(bytes);
-        self.small_bytes += if is_small(bytes) { bytes } else { 0 };
+        self.light_bytes += if is_bulk { 0 } else { bytes };
     }
 
     /// Records the latency of a write that has gone through a log, and the share that is no queueing delay.
@@ -138,9 +140,9 @@ impl Throttle {
 
     /// A write leaves the window.
     #[inline]
-    pub(crate) fn release(&mut self, bytes: usize) {
+    pub(crate) fn release(&mut self, bytes: usize, is_bulk: bool) {
         self.window.release(bytes);
-        self.small_bytes -= if is_small(bytes) { bytes } else { 0 };
+        self.light_bytes -= if is_bulk { 0 } else { bytes };
     }
 
     /// When the gateway needs its next tick. The window is busy whenever writes wait.
@@ -149,10 +151,4 @@ impl Throttle {
         let tick = self.window.is_busy().then(|| now.plus(TICK_MICROS))?;
         Some(if self.has_queue() { tick.min(self.check_at) } else { tick })
     }
-}
-
-/// Whether a write of this size can be that of a light client.
-#[inline]
-pub(crate) fn is_small(bytes: usize) -> bool {
-    bytes <= SMALL_WRITE_BYTES_MAX
 }

@@ -104,7 +104,7 @@ impl ScanTracker {
         self.cancelled += 1;
         let ticket =
             Ticket { origin: router.routes.here, slot: Ticket::UNAWAITED_SLOT, generation: self.cancelled, part: 0 };
-        let part = PartRequest { ticket, shard: scan.shard, body: PartBody::Scan(scan) };
+        let part = PartRequest::new(ticket, scan.shard, PartBody::Scan(scan));
         router.send_to(at, part);
     }
 }

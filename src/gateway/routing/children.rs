@@ -40,7 +40,7 @@ pub(crate) fn parts_for_children(
     part: PartRequest,
     reply: Option<KeyParts<'_>>,
 ) -> Result<Vec<PartRequest>, ErrorCode> {
-    let PartRequest { ticket, shard: parent, body } = part;
+    let PartRequest { ticket, shard: parent, body, .. } = part;
     let mut children: Vec<ShardId> = map.successors_of(parent).iter().map(|child| child.shard).collect();
     if !map.is_split(parent) {
         return Err(ErrorCode::Unknown);
@@ -66,7 +66,7 @@ pub(crate) fn parts_for_children(
     }
     let part = |shard: ShardId| {
         let ticket = Ticket { part: (CHILD_PARTS_FIRST + shard.0 as usize) as u16, ..ticket };
-        PartRequest { ticket, shard, body: body.clone() }
+        PartRequest::new(ticket, shard, body.clone())
     };
     Ok(children.into_iter().map(part).collect())
 }
@@ -123,10 +123,8 @@ fn divide(
     let keys: usize = shares.iter().map(|(_, offsets)| offsets.len()).sum();
     reply.parts.get(usize::from(ticket.part)).filter(|part| part.keys as usize == keys)?;
     let numbers = reply.divide(usize::from(ticket.part), shares);
-    let part = |(number, (shard, offsets)): (usize, &(ShardId, Vec<u32>))| PartRequest {
-        ticket: Ticket { part: number as u16, ..ticket },
-        shard: *shard,
-        body: body(offsets),
+    let part = |(number, (shard, offsets)): (usize, &(ShardId, Vec<u32>))| {
+        PartRequest::new(Ticket { part: number as u16, ..ticket }, *shard, body(offsets))
     };
     Some(numbers.into_iter().zip(shares).map(part).collect())
 }

@@ -95,7 +95,7 @@ impl PartSender<'_> {
     /// Sends the part with this number to a shard. Returns the location of the chosen replica.
     #[inline]
     pub(crate) fn send(&mut self, part: u16, shard: ShardId, body: PartBody) -> StoreLocation {
-        self.router.send(self.now, PartRequest { ticket: Ticket { part, ..self.ticket }, shard, body })
+        self.router.send(self.now, PartRequest::new(Ticket { part, ..self.ticket }, shard, body))
     }
 
     pub(crate) fn send_to_all_shards(&mut self, body: &PartBody) {
@@ -111,7 +111,7 @@ impl PartSender<'_> {
     }
 
     pub(crate) fn send_to_store(&mut self, part: u16, to: StoreLocation, body: PartBody) {
-        self.router.send_to(to, PartRequest { ticket: Ticket { part, ..self.ticket }, shard: ShardId::META, body });
+        self.router.send_to(to, PartRequest::new(Ticket { part, ..self.ticket }, ShardId::META, body));
     }
 
     /// Assigns keys to parts, for the methods below. Returns the number of parts.

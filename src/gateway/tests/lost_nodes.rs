@@ -20,7 +20,7 @@ fn finalize(third: impl Fn(Micros) -> Option<PartResult>) -> (FinalizeReply, Mic
             subject.now = output.deadline.expect("it waits");
             subject.gateway.tick(subject.now);
         }
-        for (to, PartRequest { ticket, shard, body }) in output.parts {
+        for (to, PartRequest { ticket, shard, body, .. }) in output.parts {
             let is_raise = matches!(body, PartBody::RaiseLevel(_));
             if is_raise {
                 // Late answers must not be taken for that of the meta shard.

@@ -20,7 +20,7 @@ fn ask(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answer: PartResult) -> 
     subject.send(request);
     let (replies, mut parts) = subject.output();
     assert_eq!((replies.len(), parts.len(), parts[0].shard), (0, 1, ShardId::META), "{replies:?}");
-    let PartRequest { ticket, shard, body } = parts.remove(0);
+    let PartRequest { ticket, shard, body, .. } = parts.remove(0);
     subject.gateway.on_reply(PartReply { ticket, shard, body: answer });
     assert_eq!(subject.gateway.in_flight(), 0);
     (body, subject.output().0.remove(0).1)
@@ -127,7 +127,7 @@ fn only_a_reply_over_tls_that_the_meta_shard_has_confirmed_has_the_secret() {
         let join = ClusterChange::Join { invitation: 5, replaces: None, description: call.description.clone() };
         subject.send(|encoder, out| encoder.control(out, 1, &call.into()));
         let (mut replies, parts) = subject.output();
-        for PartRequest { ticket, shard, body } in parts {
+        for PartRequest { ticket, shard, body, .. } in parts {
             assert_eq!(body, PartBody::ChangeCluster(join.clone()), "neither the code nor the proof leaves the node");
             subject.gateway.on_reply(PartReply { ticket, shard, body: answer.clone() });
         }

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use super::*;
 use crate::gateway::GatewayTiming;
-use crate::gateway::in_flight::stalled::{GRACE_BYTES, STALL_MICROS};
-use crate::gateway::in_flight::throttle::{QUEUE_BYTES_MAX, QUEUE_MICROS_MAX};
+use crate::gateway::in_flight::stalled::GRACE_BYTES;
+use crate::gateway::in_flight::throttle::QUEUE_BYTES_MAX;
+use crate::types::limits::{SHARD_STALL_MICROS, WRITE_QUEUE_MICROS_MAX};
 
 const LIGHT: ConnectionId = ConnectionId(5);
 const SECOND: u64 = 1_000_000;
@@ -145,7 +146,7 @@ fn a_batch_does_not_wait_behind_the_queue_of_another_connection() {
     let mut cluster = Bottleneck::new(2_000_000, 0, 0);
     cluster.offer(CLIENT, 0, BATCH_KEYS, 400);
     cluster.offer(LIGHT, 0, BATCH_KEYS, 1);
-    cluster.run(QUEUE_MICROS_MAX + SECOND, 0);
+    cluster.run(WRITE_QUEUE_MICROS_MAX + SECOND, 0);
     assert!(cluster.light_micros_max < SECOND / 2, "{} µs", cluster.light_micros_max);
     let applied = cluster.applied_bytes / BATCH_BYTES;
     assert!((401..405).contains(&(applied + cluster.errors.len() as u64)), "each is applied or refused by now");
@@ -179,7 +180,7 @@ fn a_stalled_shard_gets_a_bounded_number_of_further_batches() {
 fn a_shard_that_hangs_holds_up_the_others_only_once() {
     let mut cluster = Bottleneck::new(100_000_000, 0, 0);
     cluster.hung = Some(cluster.subject.gateway.router.routes.map().shards()[1].shard);
-    cluster.run(STALL_MICROS + SECOND, 1);
+    cluster.run(SHARD_STALL_MICROS + SECOND, 1);
     for _ in 0..12 {
         cluster.applied_bytes = 0;
         cluster.run(SECOND, 1);
@@ -201,7 +202,7 @@ fn the_wait_for_a_leader_follows_the_election_timeout_except_for_redis_clients()
         });
         subject.gateway.connections.open(CLIENT).is_translated = is_redis;
         subject.increment(1, &keys(1));
-        while let Some(PartRequest { ticket, shard, body }) = subject.output().1.pop() {
+        while let Some(PartRequest { ticket, shard, body, .. }) = subject.output().1.pop() {
             let body = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
             subject.gateway.on_reply(PartReply { ticket, shard, body });
             subject.now = subject.now.plus(SECOND / 10);

@@ -314,7 +314,7 @@ fn listed(request: impl FnOnce(&mut Encoder, &mut Vec<u8>), answers: Vec<PartRes
     subject.send(request);
     let mut bodies = Vec::new();
     for answer in answers {
-        let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
+        let PartRequest { ticket, shard, body, .. } = subject.output().1.remove(0);
         subject.gateway.on_reply(PartReply { ticket, shard, body: answer });
         bodies.push(body);
     }

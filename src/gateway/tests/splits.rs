@@ -46,7 +46,7 @@ impl Subject {
         (replies.into_iter().map(|(_, reply)| reply).collect(), parts)
     }
 
-    fn return_split(&mut self, PartRequest { ticket, shard, body }: PartRequest) {
+    fn return_split(&mut self, PartRequest { ticket, shard, body, .. }: PartRequest) {
         self.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Split { body: Box::new(body) } });
     }
 
@@ -148,7 +148,7 @@ impl Shards {
                 assert!(waiting.is_empty() && subject.gateway.in_flight() == 0);
                 return reply;
             }
-            let PartRequest { ticket, shard, body } =
+            let PartRequest { ticket, shard, body, .. } =
                 waiting.swap_remove(self.prng.below(waiting.len() as u64) as usize);
             subject.gateway.on_reply(PartReply { ticket, shard, body: self.answer(shard, body) });
         }
@@ -228,7 +228,7 @@ fn conditional_operations_keep_their_cases_and_their_outcomes_keep_their_order()
         operations.push(key.as_bytes(), &[Case::new(Guard::Always, CountEffect::Set(count), DeadlineEffect::Keep)]);
     }
     subject.send(|encoder, out| encoder.operate(out, 1, &operations, OperateOptions::default()));
-    for PartRequest { ticket, shard, body } in subject.parts_after(&[1, 2]) {
+    for PartRequest { ticket, shard, body, .. } in subject.parts_after(&[1, 2]) {
         let PartBody::Increment { count, encoded, .. } = body else { panic!("{body:?}") };
         assert!(command::is_increment_part(&encoded, count, None));
         let part = command::Batch::of_part(&encoded).next_part();
@@ -326,7 +326,7 @@ fn a_scan_of_a_split_shard_is_lost_and_one_of_a_future_shard_is_refused() {
     let mut scan = |shard, answer: fn(Box<PartBody>) -> PartResult| {
         let request = ScanRequest { shard: ShardId(shard), scan: 1, piece: 0, cursor: 0 };
         subject.send(|encoder, out| encoder.scan(out, 1, &request, &[]));
-        let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
+        let PartRequest { ticket, shard, body, .. } = subject.output().1.remove(0);
         subject.gateway.on_reply(PartReply { ticket, shard, body: answer(Box::new(body)) });
         let (replies, parts) = subject.replies_and_parts();
         let ([Reply::Error { code, .. }], []) = (&replies[..], &parts[..]) else { panic!("{replies:?} {parts:?}") };
@@ -347,7 +347,7 @@ fn a_part_that_waits_for_a_leader_follows_a_split_that_is_learned_otherwise() {
     for learn in [child_leads, state_arrives] {
         let mut subject = Subject::greeted(1);
         subject.increment(1, &keys(20));
-        let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
+        let PartRequest { ticket, shard, body, .. } = subject.output().1.remove(0);
         let body = PartResult::Redirect { leader: None, members: vec![StoreLocation::default()], body: Box::new(body) };
         subject.gateway.on_reply(PartReply { ticket, shard, body });
         learn(&mut subject);

@@ -267,7 +267,7 @@ fn a_round_outlives_the_connection_that_carries_it_and_follows_a_split() {
         other,
         Frame::parse(&bytes, REQUEST_BYTES_MAX).expect("intact").expect("whole"),
     );
-    let PartRequest { ticket, shard, body } = subject.output().1.remove(0);
+    let PartRequest { ticket, shard, body, .. } = subject.output().1.remove(0);
     subject.gateway.disconnect(other);
     subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Split { body: Box::new(body) } });
     let (_, children) = subject.output();

@@ -132,7 +132,7 @@ fn drop_own_user(unreachable: Option<StoreLocation>) -> UsersChanged {
             subject.now = output.deadline.expect("it waits for a limited time");
             subject.gateway.tick(subject.now);
         }
-        for (to, PartRequest { ticket, shard, body }) in output.parts {
+        for (to, PartRequest { ticket, shard, body, .. }) in output.parts {
             let lost = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
             let body = if Some(to) == unreachable { lost } else { PartResult::Called(Vec::new()) };
             subject.gateway.on_reply(PartReply { ticket, shard, body });

@@ -14,7 +14,7 @@ fn a_reply_names_the_last_shard_and_what_it_waited_for() {
         subject.increment(1, &keys(40));
         let (_, parts) = subject.output();
         if is_leaderless {
-            let PartRequest { ticket, shard, body } = parts[1].clone();
+            let PartRequest { ticket, shard, body, .. } = parts[1].clone();
             let body = PartResult::Redirect { leader: None, members: Vec::new(), body: Box::new(body) };
             subject.gateway.on_reply(PartReply { ticket, shard, body });
         }

@@ -101,7 +101,7 @@ fn describe(node: u64, listener: &TcpListener) -> NodeDescription {
 }
 
 fn heartbeat() -> PeerMessage {
-    PeerMessage::Heartbeats { beats: Vec::new(), disk_full: false, memory_full: false }
+    PeerMessage::Heartbeats { beats: Vec::new(), disk_full: false, memory_full: false, backlog: Default::default() }
 }
 
 /// One node sends the other one a heartbeat, or tries to. Then both handle what is ready.
@@ -223,7 +223,7 @@ fn an_older_program_is_reported_only_while_it_responds() {
     let [mut new, mut old, _] = witness_original_and_copy();
     old.links.greeter.handshake.here.level = FormatLevel::TIMES;
     let ticket = Ticket { origin: new.at, slot: 0, generation: 0, part: 0 };
-    let part = PartRequest { ticket, shard: ShardId::META, body: PartBody::AskLevel(FormatLevel::NEWEST) };
+    let part = PartRequest::new(ticket, ShardId::META, PartBody::AskLevel(FormatLevel::NEWEST));
     let refused = |code| Err(PartResult::Refused { code });
     for now in [Micros(1), Micros(60_000_000)] {
         let ask = |new: &mut Peer, to| new.links.request(now, to, part.clone()).map_err(|reply| reply.body);

@@ -48,12 +48,10 @@ const SILENT_MICROS_MIN: u64 = 1_000_000;
 const STALE_EVICTIONS_MAX: usize = 2;
 /// From how many connections a store receives before it handles their requests.
 const RECEIVE_AHEAD_MAX: usize = 256;
-/// Fairness: a connection is heavy if the requests of one visit and their replies are larger than this.
-const LIGHT_VISIT_BYTES_MAX: usize = 16 << 10;
 /// If unread requests wait this long for the next visit, they spend seconds in their socket, and may time out there. The
 /// store then reads at full speed, so that the gateway can refuse what is too much.
 const UNREAD_MICROS_MAX: u64 = 100_000;
-/// For how long it does that. Meanwhile light clients still come first, but do not shorten the turns.
+/// For how long it does that. Meanwhile light clients still come first, but no turn ends early for them.
 const CATCH_UP_MICROS: u64 = 1_000_000;
 
 /// The connections of one store.
@@ -308,7 +306,7 @@ impl Clients {
                 }
             }
         }
-        let Intake { left, mut visit } = intake;
+        let Intake { left, visit } = intake;
         allowance.settle(share, left);
 
         // A new Redis connection may move to another store first. A TLS handshake waits in its own queue.
@@ -323,23 +321,20 @@ impl Clients {
 
         // Requests that stay in their socket too long cannot even be refused. So the store then catches up.
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
-        let unread_since = mem::replace(&mut connection.unread_since, (may_ask_more && visit.is_light).then_some(now));
+        let unread_since =
+            mem::replace(&mut connection.unread_since, (may_ask_more && visit.has_short_request).then_some(now));
         if unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
             self.catching_up_until = now.plus(CATCH_UP_MICROS);
         }
 
-        // A connection is heavy if it has more to do than its share, or has sent a large request.
-        if may_ask_more || !all_sent {
+        // A connection is heavy if it has more to do than its share, or has sent a bulk request.
+        let has_more = may_ask_more || !all_sent;
+        if has_more {
             wake_deferred(&self.inbox, id, connection);
-            visit.is_light = false;
         }
-        visit.is_light &= share.bytes - left.bytes <= LIGHT_VISIT_BYTES_MAX;
-        if visit.asked && !visit.is_light {
+        if visit.has_bulk_request || (visit.asked && has_more) {
             connection.heavy_until = now.plus(LIGHT_CLIENT_MICROS);
         }
-
-        // Short turns for light clients would slow the catching up. Nor does a bulk load get them for a small batch.
-        visit.is_light &= self.catching_up_until.max(connection.heavy_until) <= now;
 
         // After `RESET`, the limits before a login hold again.
         if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())
@@ -393,6 +388,12 @@ impl Clients {
             wake_deferred(&self.inbox, id, connection);
         }
         is_heavy
+    }
+
+    /// Whether requests have waited in their sockets for too long, so that turns should read as much as they may.
+    #[must_use]
+    pub fn is_catching_up(&self, now: Micros) -> bool {
+        now < self.catching_up_until
     }
 
     /// When to call [`close_timed_out`](Clients::close_timed_out).

@@ -346,7 +346,7 @@ fn a_reply_that_the_client_does_not_read_holds_up_nobody_else() {
 fn a_connection_with_a_backlog_stays_deferred_and_the_store_catches_up() {
     let (inbox, mut gateway) = (Rc::new(Inbox::new().expect("a descriptor")), gateway(Micros(0)));
     let mut clients = open_port(&inbox, PATIENT);
-    let [(heavy, _heavy_stream), (light, mut light_stream)] = [100, 0].map(|requests| {
+    let [(heavy, _heavy_stream), (light, _light_stream)] = [100, 0].map(|requests| {
         let ((mut client, server), mut bytes) = (redis::sockets(), Vec::new());
         let hello = Hello { protocol_min: 1, protocol_max: 1, cluster_id: None, client_name: "test" };
         Encoder::new().hello(&mut bytes, 0, &hello);
@@ -357,13 +357,11 @@ fn a_connection_with_a_backlog_stays_deferred_and_the_store_catches_up() {
         let Some(Source::Connection(id)) = inbox.next() else { panic!("it has requests") };
         (id, client)
     });
-    let mut is_light =
-        |clients: &mut Clients, now, id| clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn()).is_light;
-    assert!(!is_light(&mut clients, Micros(0), heavy) && is_light(&mut clients, Micros(0), light));
+    let mut visit = |clients: &mut Clients, now, id| clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
+    [heavy, light].into_iter().for_each(|id| _ = visit(&mut clients, Micros(0), id));
     let later = Micros(500_000);
     assert!(clients.defer_if_heavy(later, heavy) && !clients.defer_if_heavy(later, light));
-    is_light(&mut clients, later, heavy);
-    light_stream.write_all(&get(1)).expect("sends");
-    inbox.wait(PATIENCE);
-    assert!(!is_light(&mut clients, later, light), "it does not shorten the turns");
+    assert!(!clients.is_catching_up(later));
+    visit(&mut clients, later, heavy);
+    assert!(clients.is_catching_up(later));
 }

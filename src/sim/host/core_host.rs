@@ -117,6 +117,9 @@ impl CoreHost {
         self.complete_log_ops(now);
         self.parts.drain(..).for_each(|part| self.core.take_part(now, part, outbox));
         self.core.tick(now);
+        if self.core.should_answer_first(now) {
+            self.core.run_without_jobs(now, outbox);
+        }
         self.core.run(now, outbox);
     }
 

@@ -99,7 +99,7 @@ impl StoreHost {
     pub fn ask_shard(&mut self, shard: ShardId, body: PartBody) -> u32 {
         self.asked += 1;
         let ticket = Ticket { origin: StoreLocation::default(), slot: self.asked, generation: 0, part: 0 };
-        self.step(Input::Part(PartRequest { ticket, shard, body }));
+        self.step(Input::Part(PartRequest::new(ticket, shard, body)));
         self.asked
     }
 

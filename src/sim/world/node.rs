@@ -21,7 +21,6 @@ use crate::sim::lineage::check_cover;
 use crate::sim::physics::{DiskQueue, LinkSpeed};
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
-use crate::store::budget::TurnLength;
 use crate::store::checkpoint::CheckpointNotice;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
@@ -33,7 +32,9 @@ use crate::turn::Core;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, Micros, NodeId, ShardId, StoreId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{DRIVER_SLEEP_MICROS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, TURN_WORK_MAX};
+use crate::types::limits::{
+    DRIVER_SLEEP_MICROS_MAX, LIGHT_KEYS_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX, TURN_WORK_MAX,
+};
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::prng::mix;
@@ -266,7 +267,6 @@ impl World {
             return Ok(());
         };
         let pass_micros = self.pass_micros();
-        let turn_length = self.turn_length(site);
         let mut outbox = Outbox::new(self.nodes[site / self.stores].levels.adopted);
         outbox.traffic.get_or_insert_default();
         let Some(process) = self.nodes[site / self.stores].process.as_mut() else { return Ok(()) };
@@ -277,7 +277,6 @@ impl World {
         let mut pongs = Vec::new();
         let segment = core.store.segment();
         core.store.set_scrub_every(pass_micros);
-        core.turn_length = turn_length;
         core.begin_turn(now, Some(wall_clock));
         self.model.clocks.note(core.store.clock(), now);
         let mut latest_clock = core.store.clock();
@@ -309,7 +308,7 @@ impl World {
         }
         core.tick(now);
         self.model.clocks.note(core.store.clock(), now);
-        if turn_length == TurnLength::Short && core.has_jobs_waiting() {
+        if core.should_answer_first(now) {
             core.run_without_jobs(now, &mut outbox);
         }
         core.run(now, &mut outbox);
@@ -634,21 +633,14 @@ impl World {
             .then(|| Compression::restless([1, 1, 1, 1, 2, 3, 7, 16][(of_start >> 2) as usize % 8]))
     }
 
-    /// In half of the worlds with faults, most starts of a node have a tiny budget. So applying pauses, and parts are held.
+    /// In half of the worlds with faults, most starts of a node have a tiny budget. So applying pauses. Its share for light
+    /// requests shrinks alike, so parts are held.
     fn work_max(&self, node: usize) -> usize {
         let HashSecret([of_world, seed]) = self.config.secret;
         if (of_world >> 8).is_multiple_of(2) || self.is_slow() {
             return TURN_WORK_MAX;
         }
         [4, 16, 64, TURN_WORK_MAX][mix(!seed ^ mix(self.now.0) ^ node as u64) as usize % 4]
-    }
-
-    /// In a quarter of the worlds, each store has light clients in most seconds.
-    fn turn_length(&self, site: usize) -> TurnLength {
-        let HashSecret([of_world, seed]) = self.config.secret;
-        let of_second = mix(seed ^ mix(self.now.0 / 1_000_000) ^ site as u64);
-        let is_short = (of_world >> 40).is_multiple_of(4) && !of_second.is_multiple_of(4);
-        if is_short { TurnLength::Short } else { TurnLength::Full }
     }
 
     /// Worlds are too small for forwarding, so most starts of a node forward at any size.
@@ -743,6 +735,7 @@ impl World {
             store.keep_applied_entries();
             let mut engine = Core::new(store, gateway, now);
             engine.work_max = self.work_max(node);
+            engine.gateway.set_light_keys_max((LIGHT_KEYS_MAX as usize * engine.work_max / TURN_WORK_MAX) as u32);
             stores.push(SimCore {
                 engine,
                 last_turn: now,

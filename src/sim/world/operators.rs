@@ -139,7 +139,7 @@ impl World {
             let Some(member) = group.current_configuration().member(group.replica()) else { continue };
             let ticket = Ticket { origin: member.location, slot: OPERATOR_SLOT, generation, part: 0 };
             let body = PartBody::ChangeCluster(change.clone());
-            core.inbox.push_back(Event::Part(PartRequest { ticket, shard: ShardId::META, body }));
+            core.inbox.push_back(Event::Part(PartRequest::new(ticket, ShardId::META, body)));
         }
     }
 

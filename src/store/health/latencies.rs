@@ -29,6 +29,8 @@ pub struct Latencies {
     nodes: BTreeMap<NodeId, Samples>,
     last_write_micros: u64,
     base_sync_micros: u64,
+    /// The round-trip time within which half of the other nodes answer.
+    median_round_trip_micros: u64,
     timing: Timing,
 }
 
@@ -36,7 +38,14 @@ impl Latencies {
     pub(crate) fn new(fixed_election_micros: Option<u64>) -> Latencies {
         let mut timing = Timing::default();
         timing.election_micros = fixed_election_micros.unwrap_or(timing.election_micros);
-        Latencies { fixed_election_micros, nodes: BTreeMap::new(), last_write_micros: 0, base_sync_micros: 0, timing }
+        Latencies {
+            fixed_election_micros,
+            nodes: BTreeMap::new(),
+            last_write_micros: 0,
+            base_sync_micros: 0,
+            median_round_trip_micros: 0,
+            timing,
+        }
     }
 
     /// The timing that fits the farthest node and the store's disk.
@@ -51,6 +60,11 @@ impl Latencies {
         self.base_sync_micros
     }
 
+    /// How long a commit takes without a queue, if the other nodes have disks like this store.
+    pub(crate) fn commit_micros(&self) -> u64 {
+        self.base_sync_micros + self.median_round_trip_micros
+    }
+
     /// The round-trip time to each node that the store talks to, in microseconds.
     pub fn round_trips(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.nodes.iter().map(|(node, samples)| (*node, samples.micros.into_iter().fold(u64::MAX, u64::min)))
@@ -61,8 +75,10 @@ impl Latencies {
         let samples = self.nodes.entry(node).or_insert(Samples { micros: [micros; SAMPLES_MAX], measured_at: now });
         samples.micros.rotate_right(1);
         (samples.micros[0], samples.measured_at) = (micros, now);
-        let farthest = self.round_trips().map(|(_, micros)| micros).fold(0, u64::max);
-        let fitting = Timing::for_round_trip(farthest.min(ROUND_TRIP_MICROS_MAX));
+        let mut sorted: Vec<u64> = self.round_trips().map(|(_, micros)| micros.min(ROUND_TRIP_MICROS_MAX)).collect();
+        sorted.sort_unstable();
+        self.median_round_trip_micros = sorted[(sorted.len() - 1) / 2];
+        let fitting = Timing::for_round_trip(sorted[sorted.len() - 1]);
         self.timing.round_trip_micros = fitting.round_trip_micros;
         self.timing.election_micros = self.fixed_election_micros.unwrap_or(fitting.election_micros);
     }
@@ -92,6 +108,15 @@ mod tests {
         assert_eq!(after(SAMPLE_AGE_MICROS_MAX, 1, 1_000), 402_000, "node 2 has left");
         let slower = [u64::MAX; SAMPLES_MAX].map(|micros| after(SAMPLE_AGE_MICROS_MAX, 1, micros));
         assert_eq!(slower[SAMPLES_MAX - 2..], [402_000, 2_400_000]);
+    }
+
+    #[test]
+    fn a_commit_takes_an_fsync_and_the_round_trip_to_a_quorum() {
+        let mut latencies = Latencies::new(None);
+        (0..2).for_each(|_| latencies.note_log_write(4_096, 8_000));
+        latencies.note_round_trip(Micros(0), NodeId(1), 300_000);
+        latencies.note_round_trip(Micros(0), NodeId(2), 1_000);
+        assert_eq!(latencies.commit_micros(), 9_000);
     }
 
     #[test]

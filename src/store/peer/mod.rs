@@ -32,6 +32,8 @@ pub enum PeerMessage {
         disk_full: bool,
         /// The sender has no memory for new keys.
         memory_full: bool,
+        /// The sender's backlog.
+        backlog: BacklogReport,
     },
     /// The meta shard has expired all sessions up to this id. The receiving node tells all its stores.
     SessionsExpired(SessionId),
@@ -72,6 +74,22 @@ pub enum PeerMessage {
     },
     /// A message from or to the cluster's controller. Needs at least format level 1.
     Control(ControlMessage),
+}
+
+/// What a store has committed and not applied yet. It paces the bulk writes of its leaders (`store/flow`). An older version
+/// reports zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BacklogReport {
+    /// The size of the entries.
+    pub bytes: u32,
+    /// Above this size the store is *congested*. It is lower while the store has light clients.
+    pub bytes_max: u32,
+}
+
+impl BacklogReport {
+    pub(crate) fn is_congested(self) -> bool {
+        self.bytes > self.bytes_max
+    }
 }
 
 /// The queue in which a message travels to another store. Messages keep their order only within a lane.
@@ -235,7 +253,7 @@ pub fn deferred(part: PartRequest, to: StoreLocation) -> PartReply {
 }
 
 fn returned(part: PartRequest, leader: Option<StoreLocation>) -> PartReply {
-    let PartRequest { ticket, shard, body } = part;
+    let PartRequest { ticket, shard, body, .. } = part;
     let body = match body {
         body if body.spec().target == Target::Store => PartResult::Refused { code: ErrorCode::Unavailable },
         body => PartResult::Redirect { leader, members: Vec::new(), body: Box::new(body) },
@@ -260,7 +278,7 @@ mod tests {
         let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
         let ticket = Ticket { origin: at(1), slot: 0, generation: 0, part: 0 };
         let body = PartBody::Increment { count: 0, encoded: Vec::new(), want_values: false, stamp: None };
-        let part = PartRequest { ticket, shard: ShardId(1), body };
+        let part = PartRequest::new(ticket, ShardId(1), body);
         let mut remote = RemoteParts::default();
         remote.sent(at(2), &part);
         // There is a new leader. The old one redirects the part at once, and it is sent to the new one.
@@ -282,7 +300,7 @@ mod tests {
         let mut remote = RemoteParts::default();
         for (part, body) in (0..).zip([read.clone(), increment]) {
             let ticket = Ticket { origin: at(1), slot: 0, generation: 0, part };
-            remote.sent(at(2), &PartRequest { ticket, shard: ShardId(1), body });
+            remote.sent(at(2), &PartRequest::new(ticket, ShardId(1), body));
         }
         let replies = remote.give_up(&remote.sent_to_others(ShardId(1), at(3)), at(3));
         let resent = PartResult::Redirect { leader: Some(at(3)), members: Vec::new(), body: Box::new(read) };

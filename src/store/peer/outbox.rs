@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use crate::raft::commit_coalescer::CommitCoalescer;
 use crate::raft::heartbeats::{HeartbeatBatch, HeartbeatFrame};
 use crate::raft::{Envelope, LinkWindows};
+use crate::store::flow::BacklogReporter;
 use crate::store::peer::PeerMessage;
 use crate::types::ids::{Lsn, Micros};
 use crate::types::location::StoreLocation;
@@ -17,7 +18,9 @@ pub(crate) struct Outbox {
     /// Heartbeats of this loop iteration.
     heartbeats: HeartbeatBatch,
     /// Commit indices that other stores have yet to be told.
-    commit_updates: CommitCoalescer,
+    pub(crate) commit_updates: CommitCoalescer,
+    /// The backlog, which travels with the heartbeats.
+    pub(crate) backlog: BacklogReporter,
     /// The flow control that all groups of the store share.
     pub(crate) links: LinkWindows,
 }
@@ -57,10 +60,12 @@ impl Outbox {
     ) {
         let updates = self.commit_updates.take_due(now);
         out.extend(updates.map(|(to, envelope)| (to, PeerMessage::Raft(envelope))));
-        let frames = self.heartbeats.take().into_iter();
-        out.extend(
-            frames.map(|HeartbeatFrame { to, beats }| (to, PeerMessage::Heartbeats { beats, disk_full, memory_full })),
-        );
+
+        self.backlog.take_receivers().for_each(|to| self.heartbeats.add_receiver(to));
+        for HeartbeatFrame { to, beats } in self.heartbeats.take() {
+            let backlog = self.backlog.report_to(to);
+            out.push((to, PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog }));
+        }
     }
 
     /// When commit updates have to leave.

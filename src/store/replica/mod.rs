@@ -66,7 +66,7 @@ pub(super) struct WaitingPart {
     pub(super) body: PartBody,
     /// In the log's encoding. It is kept after the proposal, because a deposed leader may have to redirect it.
     pub(super) encoded: Vec<u8>,
-    /// Whether it counts against the bulk window (`store/bulk.rs`).
+    /// Whether it counts against the window of bulk writes (`store/flow/mod.rs`).
     pub(super) is_bulk: bool,
 }
 

@@ -1,14 +1,14 @@
-//! Tests of the work budget of a turn: pauses in applying, and bulk loads beside light clients.
+//! Tests of the work budget of a turn: pauses in applying, and the shares of the jobs.
 
 use crate::cluster::FoundingMap;
 use crate::mutant::assert_caught;
 use crate::raft::{Envelope, Group, Message};
 use crate::sim::host::{ClusterHost, Outbox, location};
 use crate::store::StoreConfig;
-use crate::store::budget::TurnLength;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::store::counting::tables::Tables;
-use crate::store::part::{PartBody, PartReply, PartResult};
+use crate::store::input::Input;
+use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::store::peer::PeerMessage;
 use crate::store::tests::expiry::operations;
 use crate::store::tests::store::increments;
@@ -18,19 +18,20 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Index, KeyHash, Micros, ShardId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{ENTRY_KEYS_TARGET, PAGE_KEYS_MAX, TURN_WORK_MAX};
+use crate::types::location::StoreLocation;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::wal::WalConfig;
 
-const SHARD: ShardId = ShardId(1);
-const PART_KEYS: usize = 1_000;
+pub(super) const SHARD: ShardId = ShardId(1);
+pub(super) const PART_KEYS: usize = 1_000;
 
 /// A shard with this many replicas, and its leader.
-fn start(replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
+pub(super) fn start(replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
     start_shards(1, replicas, tune)
 }
 
 /// Like [`start`], with further shards beside [`SHARD`].
-fn start_shards(shards: u32, replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
+pub(super) fn start_shards(shards: u32, replicas: usize, tune: fn(StoreConfig) -> StoreConfig) -> (ClusterHost, usize) {
     let founders: Vec<_> = (0..replicas).map(|node| (location(node).node, 1)).collect();
     let map = FoundingMap::formatted(9, &founders, shards, replicas);
     let wal = WalConfig::with_segments_of(16 << 20);
@@ -42,17 +43,26 @@ fn start_shards(shards: u32, replicas: usize, tune: fn(StoreConfig) -> StoreConf
 }
 
 /// A part that adds 1 to each of these keys, which are numbers of this width.
-fn part(keys: std::ops::Range<usize>, width: usize) -> PartBody {
+pub(super) fn part(keys: std::ops::Range<usize>, width: usize) -> PartBody {
     let keys: Vec<String> = keys.map(|key| format!("{key:0width$}")).collect();
     increments(&keys.iter().map(|key| (key.as_str(), 1)).collect::<Vec<_>>(), None)
 }
 
-fn send_bulk(cluster: &mut ClusterHost, leader: usize, parts: usize) {
-    (0..parts).for_each(|_| cluster.ask_shard(leader, SHARD, part(0..PART_KEYS, 1)));
+pub(super) fn group(cluster: &ClusterHost, node: usize) -> &Group {
+    cluster.group(node, SHARD).expect("each node has a replica")
 }
 
-fn group(cluster: &ClusterHost, node: usize) -> &Group {
-    cluster.group(node, SHARD).expect("each node has a replica")
+/// The next turns of a node are short.
+pub(super) fn note_light_client(cluster: &mut ClusterHost, node: usize) {
+    let now = cluster.now;
+    cluster.hosts[node].gateway.note_light_request(now);
+}
+
+/// Sends a part that flow control does not hold, and that does not shorten the turns. Many of them make a backlog.
+fn send_unheld(cluster: &mut ClusterHost, node: usize, shard: ShardId, body: PartBody) {
+    let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
+    let part = PartRequest { ticket, shard, body, class: RequestClass::Light };
+    cluster.input(node, Input::Part(part));
 }
 
 fn tables(cluster: &ClusterHost) -> &Tables {
@@ -60,7 +70,7 @@ fn tables(cluster: &ClusterHost) -> &Tables {
     &store.replicas[store.position_of(SHARD).expect("it is here")].machine.counting().expect("it counts").tables
 }
 
-fn get(reading: ReadConsistency) -> PartBody {
+pub(super) fn get(reading: ReadConsistency) -> PartBody {
     let mut keys = PackedKeys::default();
     keys.push(b"0");
     PartBody::Get { keys, reading }
@@ -76,7 +86,7 @@ fn await_backlog(cluster: &mut ClusterHost) -> Index {
 fn a_turn_applies_as_much_as_its_budget_whatever_the_backlog() {
     let test = || {
         let (mut cluster, _) = start(1, |config| config);
-        send_bulk(&mut cluster, 0, 60);
+        (0..60).for_each(|_| send_unheld(&mut cluster, 0, SHARD, part(0..PART_KEYS, 1)));
         for _ in 0..200 {
             let applied = group(&cluster, 0).applied();
             cluster.turn(0);
@@ -135,7 +145,7 @@ fn a_page_does_not_split_late_in_a_turn_but_in_the_next_one() {
 fn a_sole_voter_answers_a_read_only_after_all_that_was_committed() {
     let test = || {
         let (mut cluster, _) = start(1, |config| config);
-        send_bulk(&mut cluster, 0, 18);
+        (0..18).for_each(|_| send_unheld(&mut cluster, 0, SHARD, part(0..PART_KEYS, 1)));
         let commit = await_backlog(&mut cluster);
         cluster.ask_shard(0, SHARD, get(ReadConsistency::Local));
         cluster.ask_shard(0, SHARD, get(ReadConsistency::Linearizable));
@@ -152,98 +162,15 @@ fn a_sole_voter_answers_a_read_only_after_all_that_was_committed() {
 }
 
 #[test]
-fn a_light_write_passes_a_bulk_load() {
-    for replicas in [1, 3] {
-        let (mut cluster, leader) = start(replicas, |config| config);
-        send_bulk(&mut cluster, leader, 100);
-        cluster.ask_shard(leader, SHARD, increments(&[("light", 1)], None));
-        cluster.run_until(|cluster| cluster.replies.len() == 101);
-
-        let is_light =
-            |reply: &PartReply| matches!(&reply.body, PartResult::Incremented { values, .. } if values.len() == 1);
-        let ahead = cluster.replies.iter().position(is_light);
-        assert!(ahead.is_some_and(|parts| parts <= 30), "{ahead:?} parts were ahead of the light write");
-        cluster.replies.clear();
-        cluster.ask_shard(leader, SHARD, get(ReadConsistency::Linearizable));
-        assert!(matches!(cluster.next_reply(), PartResult::Counts { counts, .. } if counts == [Some(100)]));
-    }
-}
-
-#[test]
-fn large_writes_progress_beside_small_writes_that_never_pause() {
-    for replicas in [1, 3] {
-        let (mut cluster, leader) = start(replicas, |config| config);
-        let is_large =
-            |reply: &&PartReply| matches!(&reply.body, PartResult::Incremented { values, .. } if values.len() > 1);
-
-        // The small writes in flight are always larger than the window.
-        let mut sent = 0;
-        for round in 0..40 {
-            while sent < cluster.replies.len() + 400 {
-                cluster.ask_shard(leader, SHARD, part(0..1, 900));
-                sent += 1;
-            }
-            if round == 10 {
-                send_bulk(&mut cluster, leader, 5);
-            }
-            cluster.round();
-        }
-        assert_eq!(cluster.replies.iter().filter(is_large).count(), 5);
-    }
-}
-
-#[test]
-fn a_slow_disk_gets_a_large_window() {
-    // 4 MB would take over 30 log writes with the smallest window.
-    let (mut cluster, _) = start(1, |config| config);
-    (0..200).for_each(|_| cluster.ask_shard(0, SHARD, part(0..20, 1_000)));
-    let mut writes = 0;
-    while cluster.replies.len() < 200 && writes < 100 {
-        cluster.hosts[0].is_log_stalled = true;
-        cluster.settle();
-        cluster.hosts[0].finish_log_write(cluster.now);
-        writes += 1;
-    }
-    assert!(writes <= 20, "{writes} log writes");
-}
-
-/// How many log writes of the followers 4 MB take in short turns, if each write takes this long.
-fn follower_writes_in_short_turns(write_micros: u64) -> usize {
-    let (mut cluster, leader) = start(3, |config| config);
-    let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    cluster.hosts[leader].turn_length = TurnLength::Short;
-    followers.into_iter().for_each(|node| cluster.hosts[node].is_log_stalled = true);
-    (0..200).for_each(|_| cluster.ask_shard(leader, SHARD, part(0..20, 1_000)));
-
-    let mut writes = 0;
-    while cluster.replies.len() < 200 {
-        cluster.settle();
-        cluster.now = cluster.now.plus(write_micros);
-        for node in followers {
-            cluster.hosts[node].finish_log_write(cluster.now);
-        }
-        writes += 1;
-        assert!(writes < 1_000, "the load does not end");
-    }
-    writes
-}
-
-#[test]
-fn beside_light_clients_only_slow_disks_get_a_large_window() {
-    let [fast, slow] = [100, 8_000].map(follower_writes_in_short_turns);
-    assert!(fast >= 80 && slow <= 40, "{fast} fast and {slow} slow log writes");
-}
-
-#[test]
 fn a_short_turn_applies_less_and_can_answer_before_it_applies() {
     let (mut cluster, _) = start(1, |config| config);
-    send_bulk(&mut cluster, 0, 18);
+    (0..18).for_each(|_| send_unheld(&mut cluster, 0, SHARD, part(0..PART_KEYS, 1)));
     await_backlog(&mut cluster);
     let applied = group(&cluster, 0).applied();
     let now = cluster.now;
     let mut outbox = Outbox::new(FormatLevel::SPLITS);
 
-    cluster.hosts[0].turn_length = TurnLength::Short;
+    note_light_client(&mut cluster, 0);
     cluster.hosts[0].begin_turn(now, None);
     cluster.hosts[0].run_without_jobs(now, &mut outbox);
     assert_eq!(group(&cluster, 0).applied(), applied);
@@ -261,14 +188,14 @@ fn a_shard_that_a_read_waits_for_is_applied_first_and_starves_no_other() {
         ('0'..='z').find(is_owned).expect("each shard has some").to_string()
     };
     for shard in (1..=4).cycle().take(40).map(ShardId) {
-        cluster.ask_shard(0, shard, increments(&vec![(&key_of(shard)[..], 1); PART_KEYS], None));
+        send_unheld(&mut cluster, 0, shard, increments(&vec![(&key_of(shard)[..], 1); PART_KEYS], None));
     }
     await_backlog(&mut cluster);
 
     let mut keys = PackedKeys::default();
     keys.push(key_of(SHARD).as_bytes());
     cluster.replies.clear();
-    cluster.hosts[0].turn_length = TurnLength::Short;
+    note_light_client(&mut cluster, 0);
     cluster.ask_shard(0, SHARD, PartBody::Get { keys, reading: ReadConsistency::Linearizable });
     cluster.settle();
 
@@ -280,26 +207,17 @@ fn a_shard_that_a_read_waits_for_is_applied_first_and_starves_no_other() {
 }
 
 #[test]
-fn held_parts_go_back_when_their_leader_is_deposed() {
-    let (mut cluster, leader) = start(3, |config| config);
-    cluster.hosts[leader].is_cut_off = true;
-    send_bulk(&mut cluster, leader, 200);
-    cluster.run_until(|cluster| cluster.replies.len() == 200);
-    let redirects = cluster.replies.iter().filter(|reply| matches!(reply.body, PartResult::Redirect { .. })).count();
-    assert!(redirects >= 150, "only {redirects} parts were kept out of the log");
-}
-
-#[test]
 fn a_follower_with_a_full_backlog_acknowledges_nothing_and_catches_up() {
     let (mut cluster, leader) = start(3, |config| config);
     let slow = (leader + 1) % 3;
     cluster.hosts[slow].work_max = 8;
-    send_bulk(&mut cluster, leader, 60);
+    (0..60).for_each(|_| send_unheld(&mut cluster, leader, SHARD, part(0..PART_KEYS, 1)));
 
     let mut full_rounds = 0;
     for _ in 0..300 {
         let was_full = group(&cluster, slow).unapplied_bytes() > 16 << 10;
         cluster.sent.clear();
+        cluster.now = cluster.now.plus(100);
         cluster.round();
         let acknowledges = cluster.sent.iter().any(|sent| {
             sent.from == slow
@@ -319,7 +237,7 @@ fn a_follower_with_a_full_backlog_acknowledges_nothing_and_catches_up() {
 #[test]
 fn a_part_is_not_accepted_while_the_backlog_may_fill_the_memory() {
     let (mut cluster, _) = start(1, |config| StoreConfig { memory_bytes_max: 200 << 10, compression: None, ..config });
-    (0..14).for_each(|nth| cluster.ask_shard(0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 7)));
+    (0..14).for_each(|nth| send_unheld(&mut cluster, 0, SHARD, part(nth * PART_KEYS..(nth + 1) * PART_KEYS, 7)));
     await_backlog(&mut cluster);
     cluster.ask_shard(0, SHARD, increments(&[("new", 1)], None));
     cluster.settle();

@@ -27,7 +27,7 @@ impl Deposed {
         let mut entries = Vec::new();
         for (slot, key) in (0..).zip(KEYS) {
             let ticket = Ticket { origin: LEADER, slot, generation: 0, part: 0 };
-            replica.step(Input::Part(PartRequest { ticket, shard: SHARD, body: increments(&[(key, 1)], None) }));
+            replica.step(Input::Part(PartRequest::new(ticket, SHARD, increments(&[(key, 1)], None))));
             let group = replica.store.group(SHARD).expect("it lives here");
             entries.extend(group.entry(group.last()).cloned());
         }

@@ -204,7 +204,7 @@ impl Follower {
 
     fn commit_increment_of(&mut self, stamp: Option<RequestSeq>) -> Output {
         let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
-        self.step(Input::Part(PartRequest { ticket, shard: SHARD, body: increments(&[("a", 1)], stamp) }));
+        self.step(Input::Part(PartRequest::new(ticket, SHARD, increments(&[("a", 1)], stamp))));
         let matched = self.store.group(SHARD).expect("it lives here").last();
         for node in [1, 3] {
             let (from, message) = (ReplicaId(node), Message::Appended { matched });
@@ -529,13 +529,18 @@ fn a_voter_says_that_its_memory_is_full() {
     let mut refusals_of = |key, memory_full, waits| {
         leader.now = leader.now.plus(waits);
         if let Some(memory_full) = memory_full {
-            let said = PeerMessage::Heartbeats { beats: Vec::new(), disk_full: false, memory_full };
+            let said = PeerMessage::Heartbeats {
+                beats: Vec::new(),
+                disk_full: false,
+                memory_full,
+                backlog: Default::default(),
+            };
             leader.step(Input::Peer(LEADER, said));
         }
         leader.settle();
         leader.replies.clear();
         let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
-        leader.step(Input::Part(PartRequest { ticket, shard: SHARD, body: increments(&[(key, 1)], None) }));
+        leader.step(Input::Part(PartRequest::new(ticket, SHARD, increments(&[(key, 1)], None))));
         leader.settle();
         refusals(&leader.replies)
     };

@@ -104,7 +104,7 @@ impl Follower {
         let names: Vec<String> = (0..40).map(|number| format!("{:016x}", mix(round * 40 + number))).collect();
         let items: Vec<(&str, i64)> = names.iter().map(|name| (&name[..], 1)).collect();
         let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
-        self.step(Input::Part(PartRequest { ticket, shard: SHARD, body: increments(&items, None) }));
+        self.step(Input::Part(PartRequest::new(ticket, SHARD, increments(&items, None))));
         self.step(Input::RunLongReads);
     }
 
@@ -400,7 +400,7 @@ fn read_between_a_checkpoint_and_its_last_entry() {
     keys.push(b"x");
     let ticket = Ticket { origin: LEADER, slot: 1, generation: 0, part: 0 };
     let body = PartBody::Get { keys, reading: ReadConsistency::Local };
-    follower.step(Input::Part(PartRequest { ticket, shard: SHARD, body }));
+    follower.step(Input::Part(PartRequest::new(ticket, SHARD, body)));
     assert!(!follower.replies.iter().any(|reply| matches!(reply.body, PartResult::Counts { .. })));
 }
 
@@ -414,7 +414,7 @@ fn readers_do_not_wait_for_a_checkpoint_to_arrive() {
             let mut keys = PackedKeys::default();
             keys.push(b"a");
             let ticket = Ticket { origin: here, slot, generation: 0, part: 0 };
-            follower.step(Input::Part(PartRequest { ticket, shard: SHARD, body: PartBody::Get { keys, reading } }));
+            follower.step(Input::Part(PartRequest::new(ticket, SHARD, PartBody::Get { keys, reading })));
         };
         // One read comes before the replica knows that there is a checkpoint to wait for, and one after.
         follower.append(2, 9, EntryId { index: Index(4), term: Term(9) }, 0, &[]);

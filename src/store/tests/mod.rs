@@ -8,6 +8,7 @@ mod compression;
 mod deposed;
 mod expiry;
 pub(super) mod fixtures;
+mod flow;
 mod follower;
 mod idle;
 mod idle_sessions;

@@ -177,7 +177,7 @@ fn scans_end_on_restart_and_late_copies_begin_new_ones() {
     for shard in [ShardId::META, ShardId(9_000)] {
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
         let body = PartBody::Scan(ScanRequest { shard, scan: 1, piece: 0, cursor: 0 });
-        subject.store.step(subject.now, Input::Part(PartRequest { ticket, shard, body }));
+        subject.store.step(subject.now, Input::Part(PartRequest::new(ticket, shard, body)));
         subject.store.step(subject.now, Input::RunLongReads);
         let answer = subject.settle().pop().expect("an answer").body;
         assert_eq!(answer, PartResult::Refused { code: ErrorCode::WrongShard });

@@ -311,7 +311,7 @@ fn draining_finishes_what_was_accepted() {
     for (node, delta) in [(subject.store.cluster.here.node, 10), (NodeId(9), 100)] {
         let ticket = Ticket { origin: StoreLocation { node, store: StoreId(1) }, slot: 0, generation: 0, part: 0 };
         let body = increments(&[("a", delta)], None);
-        subject.store.step(NOW, Input::Part(PartRequest { ticket, shard: SHARD, body }));
+        subject.store.step(NOW, Input::Part(PartRequest::new(ticket, SHARD, body)));
     }
     assert!(!subject.store.is_quiet());
     let replies = subject.settle();

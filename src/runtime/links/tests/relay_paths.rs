@@ -71,7 +71,7 @@ impl Cluster {
     /// Sends a part from node 1, and returns it as node 2 receives it.
     fn send_part(&mut self, body: PartBody) -> PartRequest {
         let ticket = Ticket { origin: self.peers[0].at, slot: 0, generation: 0, part: 0 };
-        let (sent, to) = (PartRequest { ticket, shard: ShardId(1), body }, self.peers[1].at);
+        let (sent, to) = (PartRequest::new(ticket, ShardId(1), body), self.peers[1].at);
         self.peers[0].links.request(self.now, to, sent.clone()).expect("the link is open");
         let received = self.run_until(|cluster| {
             cluster.peers[1].arrived.drain(..).find_map(|event| match event {

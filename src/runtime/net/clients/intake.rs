@@ -21,9 +21,10 @@ const VISIT_RECEIVES_MAX: usize = 64;
 pub struct Visit {
     /// Whether a request was taken.
     pub asked: bool,
-    /// Whether the request was light: no long read, no large batch, and no more than the connection's share of a turn.
-    /// False while the store catches up with its sockets, and shortly after a heavy visit of the same connection.
-    pub is_light: bool,
+    /// Whether a request was no long read. Long reads wait in the store, not in their socket.
+    pub has_short_request: bool,
+    /// Whether a request was bulk.
+    pub has_bulk_request: bool,
     /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
     /// nothing is taken from it.
     pub may_move: bool,
@@ -180,7 +181,8 @@ fn note_request(now: Micros, connection: &mut Connection, taken: Admission, inta
     connection.frame_taken(now, taken.in_flight_bytes);
     intake.left.spend(taken.bytes);
     intake.visit.asked = true;
-    intake.visit.is_light |= !taken.is_long;
+    intake.visit.has_short_request |= !taken.is_long;
+    intake.visit.has_bulk_request |= taken.is_bulk;
     if taken.close {
         connection.state = ConnectionPhase::Closing;
     }

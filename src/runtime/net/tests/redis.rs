@@ -7,6 +7,7 @@ use crate::redis::{Next, Node, Progress, Scratch};
 use crate::runtime::net::buffered_socket::BufferedSocket;
 use crate::runtime::net::connection::{Connection, Timeout};
 use crate::types::ids::UnixMillis;
+use crate::types::limits::LIGHT_KEYS_MAX;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -28,13 +29,13 @@ fn a_session_that_waits_is_woken_by_its_answer_and_deferred_only_if_it_is_heavy(
     let light = inbox_after_answer(1);
     assert!(light.next().is_some() && light.is_empty());
 
-    let heavy = inbox_after_answer(100);
+    let heavy = inbox_after_answer(LIGHT_KEYS_MAX as usize + 1);
     assert!(heavy.next_deferred().is_some() && heavy.is_empty());
 }
 
-/// Sends `PING`, `GET` of this many long keys, and `QUIT`. Then answers the reads.
+/// Sends `PING`, `GET` of this many keys, and `QUIT`. Then answers the reads.
 fn inbox_after_answer(keys: usize) -> Rc<Inbox> {
-    let reads: String = (0..keys).map(|key| format!("get {key:0500}\n")).collect();
+    let reads: String = (0..keys).map(|key| format!("get {key}\n")).collect();
     let (now, inbox) = (Micros(0), Rc::new(Inbox::new().expect("a descriptor")));
     let mut clients = open_port(&inbox, PATIENT);
     let (mut gateway, (_client, server)) = (gateway(now), sockets());

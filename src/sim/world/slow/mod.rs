@@ -27,8 +27,8 @@ use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::limits::{
-    CHECKPOINT_LOG_BYTES_MIN, CHECKPOINT_RATE_DEFAULT, KEY_BYTES_MAX, PAGE_KEYS_MAX, REQUEST_WAIT_MICROS_MAX,
-    SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX,
+    CHECKPOINT_LOG_BYTES_MIN, CHECKPOINT_RATE_DEFAULT, DISK_STALL_MICROS_MAX, KEY_BYTES_MAX, PAGE_KEYS_MAX,
+    REQUEST_WAIT_MICROS_MAX, SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX,
 };
 use crate::types::update::Update;
 use crate::wal::{Record, WalConfig};
@@ -39,9 +39,8 @@ const SLOW_EVERY: u64 = 8;
 const STEP_MICROS: u64 = 2_000;
 /// The longest time for one phase.
 const PHASE_MICROS_MAX: u64 = 120_000_000;
-/// The longest pause of a process, and the longest stall of all disks, that are supported.
+/// The longest pause of a process that is supported.
 const PAUSE_MICROS_MAX: u64 = 250_000;
-const STALL_MICROS_MAX: u64 = 1_500_000;
 /// The time after a pause or a stall in which no other begins.
 const RECOVERY_MICROS: u64 = 1_000_000;
 /// The mean time between two requests of light clients, and between two attempts of an operator.
@@ -160,11 +159,11 @@ impl World {
         let before = self.prng.below(RECOVERY_MICROS / 2);
         self.serve_for(before)?;
         if self.prng.chance(1, 3) {
-            let until = self.now.plus(STALL_MICROS_MAX);
+            let until = self.now.plus(DISK_STALL_MICROS_MAX);
             self.nodes.iter_mut().for_each(|node| node.disk_queue.stall(until));
             self.report.disk_stalls += 1;
             self.note(&format!("all disks stall until {until}"));
-            return self.serve_for(STALL_MICROS_MAX + RECOVERY_MICROS);
+            return self.serve_for(DISK_STALL_MICROS_MAX + RECOVERY_MICROS);
         }
         for node in 0..self.nodes.len() {
             if self.prng.chance(1, 2) {
