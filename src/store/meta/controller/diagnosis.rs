@@ -124,7 +124,7 @@ impl Diagnosis {
             let text = match condition {
                 Condition::Marked => format!("node {number} {fault}, so other nodes lead its shards: {remedy}"),
                 Condition::Recovered => {
-                    format!("node {number} was sick and seems to have recovered; it leads again soon")
+                    format!("node {number} was sick, and shows no fault now; its mark ends within two minutes")
                 }
                 Condition::Unmarked => {
                     format!("node {number} {fault}, and keeps its shards while another node counts as sick: {remedy}")
