@@ -155,6 +155,26 @@ fn a_marked_node_leaves_a_failover_to_a_node_with_the_same_log() {
 }
 
 #[test]
+fn a_marked_voter_of_five_campaigns_at_once_only_if_a_quorum_needs_it() {
+    for (lagging, is_needed) in [(1, false), (2, true)] {
+        let (mut cluster, leader) = super::budget::start(5, |config| config);
+        let marked = (leader + 1) % 5;
+        assert_eq!(count(&mut cluster), 1);
+        cluster.lose(move |sent| sent.from == leader && (sent.to + 5 - leader) % 5 > 4 - lagging && is_data(sent));
+        send_increment(&mut cluster);
+        cluster.settle();
+
+        let mark = Mark { node: location(marked).node, sickness: Sickness::Flapping, micros_left: 60 * SECOND };
+        cluster.hosts[marked].store.health.marks = Marks::new(cluster.now, vec![mark]);
+        cluster.down.insert(leader);
+        cluster.down.extend(is_needed.then_some((leader + 2) % 5));
+        let micros = cluster.run_until(|cluster| cluster.leader(SHARD).is_some_and(|new| new != leader));
+        assert_eq!(cluster.leader(SHARD) == Some(marked), is_needed);
+        assert!(micros <= 2 * RAFT_ELECTION_MICROS + 40_000, "{micros} µs");
+    }
+}
+
+#[test]
 fn outages_are_flapping_unless_stalled_links_explain_them() {
     for has_stalls in [false, true] {
         let (mut cluster, _) = start(FormatLevel::SICK_NODES);
