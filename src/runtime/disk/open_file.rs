@@ -7,8 +7,7 @@
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::mpsc::Sender;
 
-use super::syscall::FileStatus;
-use super::threads::Job;
+use super::syscall::{FileStatus, Job};
 
 /// A file or directory. Dropping it never waits.
 pub(super) struct OpenFile {

@@ -1,7 +1,7 @@
 //! The system calls of a disk, as data. The steps of log and checkpoints describe them, and a back end runs them.
 
 use std::ffi::CStr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
@@ -78,4 +78,12 @@ pub(super) struct Completion {
     pub(super) result: i32,
     /// The file's status, after an `Open` or a `Status` that has succeeded.
     pub(super) status: FileStatus,
+}
+
+/// Work for a thread of the disk.
+pub(super) enum Job {
+    /// A submission and its slot.
+    Run(usize, Submission<'static>),
+    /// It has no completion.
+    Close(OwnedFd),
 }

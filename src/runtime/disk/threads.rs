@@ -24,7 +24,7 @@ use rustix::io::{Errno, pread, pwrite, pwritev2, retry_on_intr};
 
 use super::open_file::OpenFile;
 use super::segment_dir::FILE_MODE;
-use super::syscall::{Completion, FileStatus, Submission, Syscall};
+use super::syscall::{Completion, FileStatus, Job, Submission, Syscall};
 use crate::runtime::os::helper_thread;
 use crate::types::disk_io::DiskIo;
 
@@ -33,13 +33,6 @@ const BACKGROUND_THREADS: usize = 3;
 
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
-
-pub(super) enum Job {
-    /// A submission and its slot.
-    Run(usize, Submission<'static>),
-    /// It has no completion.
-    Close(OwnedFd),
-}
 
 pub(super) struct Threads {
     files: Sender<Job>,
