@@ -111,7 +111,7 @@ impl ReadAhead {
         Some(piece)
     }
 
-    /// The requests to send together. There are none at the end.
+    /// The next batch of requests to pipeline. It is empty when the walk has ended.
     pub fn begin_round(&mut self) -> Vec<Read> {
         self.round.clear();
         let (mut bytes, mut unknown) = (0, BTreeSet::new());

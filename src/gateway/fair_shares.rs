@@ -5,7 +5,8 @@
 
 use crate::types::limits::LIGHT_KEYS_MAX;
 
-/// Long keys count by their bytes, this many for a key. So batches fill a share with 48 KiB, less than passes the throttle.
+/// A request counts at least one key for this many bytes. So light batches hold at most 48 KiB, which is below the throttle's
+/// limit for light writes.
 const BYTES_PER_KEY: usize = 96;
 /// Up to this many busy connections get the largest share.
 const FULL_SHARES: u32 = 8;

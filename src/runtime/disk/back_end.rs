@@ -14,7 +14,7 @@ use crate::types::disk_io::DiskIo;
 /// The back end of one store's disk.
 pub struct BackEnd {
     ring: Option<Box<Ring>>,
-    /// They run what the ring cannot, or everything if there is none.
+    /// With io_uring, a thread opens, truncates and closes files. Without it, threads make all system calls.
     threads: Threads,
 }
 

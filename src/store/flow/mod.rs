@@ -82,7 +82,8 @@ pub(super) struct FlowConditions<'a> {
 pub(super) struct FlowControl {
     /// The shards with bulk parts that are held or not applied yet.
     shards: BTreeMap<ShardId, ShardFlow>,
-    /// The last shard that was served with room, and with credit. With one turn for both, a paced shard could starve.
+    /// Two round-robin cursors: for admissions into the window, and for the minimum share. With a shared cursor, a paced
+    /// shard could starve.
     last_served: [ShardId; 2],
     held_bytes: usize,
     window: BulkWindow,

@@ -42,7 +42,7 @@ impl LoopDisk {
         mounted.map_err(skip).ok()
     }
 
-    /// Its root. Other processes reach it through a file descriptor of this one.
+    /// The root of the file system. Other processes reach it through the test process's file descriptor.
     pub(crate) fn path(&self) -> PathBuf {
         path_of(&self.root)
     }

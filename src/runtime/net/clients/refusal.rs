@@ -37,8 +37,8 @@ impl Clients {
         }
         self.refusals.last = Some((now, if has_slot { Limit::OpenFiles } else { Limit::Store }));
 
-        // Older refused connections give way. Otherwise a leaking client would use up the reserve too, and lock the
-        // operator out.
+        // If the reserve is full, evict the oldest refused connection. Otherwise a client that leaks connections would
+        // fill the reserve, and `dkc status` could not connect.
         let has_room =
             self.count() < self.limits.connections + REFUSED_CONNECTIONS_MAX || self.drop_oldest_refused(gateway);
         let place = place.or_else(|| self.places.take_refused()).or_else(|| {
@@ -51,12 +51,12 @@ impl Clients {
         place.map(|place| (place, true))
     }
 
-    /// Closes the oldest refused connection that is open. False if there is none.
+    /// Evicts the oldest refused connection that is still open. Returns whether a connection was evicted.
     fn drop_oldest_refused(&mut self, gateway: &mut Gateway) -> bool {
         self.refusals.open.pop_first().is_some_and(|(_, oldest)| self.free_slot(oldest, gateway).is_some())
     }
 
-    /// Closes the oldest refused connection that has got its error. False if there is none.
+    /// Evicts the oldest refused connection that lingers after its error reply. Returns whether a connection was evicted.
     fn drop_lingering_refused(&mut self) -> bool {
         self.lingering.extract_if(.., |_, (.., place)| !place.is_served()).next().is_some()
     }

@@ -97,7 +97,7 @@ impl Scan {
     }
 }
 
-/// How many shards like this one fit into a round.
+/// How many shards to scan in the next round, if each is as large as the shard in this reply.
 fn shards_in_a_round(whole: &ScanReply) -> usize {
     let bytes = whole.keys.size_bytes().max((whole.keys_total as usize).saturating_mul(KEY_BYTES_EXPECTED));
     (ROUND_REPLY_BYTES_TARGET / bytes.max(1)).clamp(1, ROUND_REQUESTS_MAX)

@@ -80,7 +80,8 @@ impl Header {
     }
 }
 
-/// The separator of a row, if `width` names have this one. CloudFront has spaces between names, and tabs between values.
+/// The separator of a data row. Usually it is the header's, `of_names`, and `width` is the header's number of fields.
+/// CloudFront has spaces between names, and tabs between values.
 pub(in crate::input) fn separator_of_row(of_names: Separator, width: usize, row: &[u8]) -> Separator {
     let has_tabs = of_names == Separator::Spaces && memchr::memchr_iter(b'\t', row).count() + 1 == width;
     if has_tabs { Separator::TAB } else { of_names }
