@@ -40,8 +40,10 @@ pub trait Host {
     /// Begins to save a higher format level.
     fn adopt_level(&mut self, level: FormatLevel);
 
-    /// Sees each part for this core's store before the store does. Returns an error code to refuse it.
-    fn inspect_part(&mut self, now: Micros, part: &PartRequest) -> Option<ErrorCode>;
+    /// Sees each part for this core's store before the store does. A test returns an error code to refuse it.
+    fn inspect_part(&mut self, _part: &PartRequest) -> Option<ErrorCode> {
+        None
+    }
 
     /// Sees each reply of this core's store before it is delivered, and may add to it.
     fn inspect_reply(&mut self, reply: &mut PartReply);
@@ -136,7 +138,7 @@ impl Core {
 
         // The saved format level belongs to the node, so the host answers parts about it. The store gets all other
         // parts.
-        let body = match (host.inspect_part(now, &part), &part.body) {
+        let body = match (host.inspect_part(&part), &part.body) {
             (Some(code), _) => PartResult::Refused { code },
             (None, PartBody::AskLevel(_)) => PartResult::Level(host.adopted_level()),
             (None, &PartBody::AdoptLevel(level)) => {

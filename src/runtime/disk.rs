@@ -324,7 +324,7 @@ impl Disk {
     }
 
     /// Sleeps until a log write ends, or for this time. Other completions may end the sleep, too.
-    pub fn wait(&mut self, timeout: Duration) {
+    fn wait(&mut self, timeout: Duration) {
         self.back_end.wait(timeout);
     }
 

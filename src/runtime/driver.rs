@@ -31,7 +31,6 @@ use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::time_zones::ZoneReader;
-use crate::runtime::reactor::fair_scheduler::{FairScheduler, TURN_MICROS_MAX};
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mail, Mailbox, MeshMessage, ScrubList, ScrubMessage};
@@ -102,6 +101,8 @@ pub struct Driver {
 /// How often the machine's clock is read, at most. After a suspension of the machine, the store has a wrong time until
 /// then.
 const WALL_CLOCK_MICROS: u64 = 1_000;
+/// While there are light clients, a turn that has lasted this long reads no further deferred connection.
+const TURN_MICROS_MAX: u64 = 200;
 
 /// State of the event loop.
 #[derive(Default)]
@@ -115,7 +116,6 @@ pub struct LoopState {
     mail: Mail,
     disk_done: Vec<DiskDone>,
     files_done: Vec<FileDone>,
-    scheduler: FairScheduler,
     clients: Option<Listener>,
     peers: Option<Listener>,
     metrics: Metrics,
@@ -152,15 +152,14 @@ impl Driver {
         self.state.mail.phase = Some(self.lifecycle.phase());
 
         while self.state.phase != Some(Phase::Stopped) {
-            self.sleep(core);
+            self.sleep();
             self.turn(core);
         }
         Ok(())
     }
 
     /// Waits until there is something to do. Always polls for events, and does not sleep if there is work left.
-    fn sleep(&mut self, core: &Core) {
-        self.await_log_write(core);
+    fn sleep(&mut self) {
         loop {
             let now = self.clock.now();
 
@@ -192,23 +191,6 @@ impl Driver {
             || !self.state.mail.is_empty()
             || !self.state.disk_done.is_empty()
             || self.disk.has_ended()
-    }
-
-    /// Interrupt coalescing: while increments gather behind a log write, the store waits for the disk and not for
-    /// sockets. One turn for all of them costs much less than a turn for each, and none could be written sooner.
-    fn await_log_write(&mut self, core: &Core) {
-        if !core.store.is_gathering() {
-            return;
-        }
-
-        // The wait is bounded, because reads and timers must not wait for a slow disk.
-        let until = self.state.scheduler.gather_until(self.clock.now()).min(self.state.wake_at);
-        while !self.has_work()
-            && let Some(left @ 1..) = until.0.checked_sub(self.clock.now().0)
-        {
-            self.disk.wait(Duration::from_micros(left));
-            self.disk.reap(&mut self.state.disk_done);
-        }
     }
 
     /// Takes the input that is ready, steps the engine with it, and carries out what the engine has decided.
@@ -283,8 +265,11 @@ impl Driver {
     }
 
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
+    ///
+    /// A connection that has sent a bulk request, or wants more than its share of a turn, is *deferred*: for a while it is
+    /// served after all others. There is no rate limit per client: a client alone may use the whole store.
     fn visit_clients(&mut self, now: Micros, core: &mut Core) -> bool {
-        // Light connections go first (`reactor/fair_scheduler.rs`).
+        // Light connections go first. The work of a bulk Get is done at once, so only this order protects them from it.
         let mut allowance = TurnBudget::of_a_turn();
         self.clients.receive_ahead();
         while allowance.is_left() {

@@ -533,12 +533,6 @@ impl Store {
         ops
     }
 
-    /// Whether parts wait for the end of the log write that is under way. Further ones would only join them.
-    #[must_use]
-    pub fn is_gathering(&self) -> bool {
-        self.wal.is_writing() && !self.proposing.is_empty()
-    }
-
     /// The location of this store.
     #[must_use]
     pub fn location(&self) -> StoreLocation {

@@ -12,7 +12,6 @@ use crate::store::Store;
 use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartReply, PartRequest, PartResult};
 use crate::turn::{Core, Host};
-use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
 use crate::types::location::StoreLocation;
 use crate::wal::DiskOp;
@@ -28,11 +27,6 @@ impl Host for Driver {
 
     fn adopt_level(&mut self, level: FormatLevel) {
         self.notify_main_thread(ServerEvent::RaiseLevel(level));
-    }
-
-    fn inspect_part(&mut self, now: Micros, part: &PartRequest) -> Option<ErrorCode> {
-        self.state.scheduler.note_part(now, &part.body);
-        None
     }
 
     fn inspect_reply(&mut self, reply: &mut PartReply) {
@@ -76,7 +70,6 @@ impl Host for Driver {
     }
 
     fn send_part(&mut self, now: Micros, to: StoreLocation, part: PartRequest) -> Option<PartReply> {
-        self.state.scheduler.note_part(now, &part.body);
         if to.node != self.here.node {
             return self.links.request(now, to, part).err();
         }

@@ -1,7 +1,6 @@
 //! What wakes a store, and in which order it is served: sockets, messages of other threads, and the phase of the server.
 
 pub(crate) mod epoll;
-pub(crate) mod fair_scheduler;
 pub mod inbox;
 pub mod lifecycle;
 pub mod mailbox;

@@ -87,7 +87,7 @@ impl Host for Outbox {
         self.adopting = self.adopting.max(level);
     }
 
-    fn inspect_part(&mut self, _now: Micros, part: &PartRequest) -> Option<ErrorCode> {
+    fn inspect_part(&mut self, part: &PartRequest) -> Option<ErrorCode> {
         self.parts_taken += 1;
         self.traffic.iter_mut().for_each(|traffic| traffic.parts.push(part.clone()));
         let (shard, code) = self.refusing?;

@@ -542,10 +542,10 @@ fn parts_that_come_during_a_log_write_become_one_entry() {
     let mut subject = Subject::open(MemoryDir::default(), config());
     subject.increment(&[("a", 1)]);
     let write = subject.store.take_output().disk;
-    assert!(!write.is_empty() && !subject.store.is_gathering(), "the first one is written at once");
+    assert!(!write.is_empty(), "the first one is written at once");
     for _ in 0..3 {
         subject.increment(&[("a", 1)]);
-        assert!(subject.store.take_output().is_empty() && subject.store.is_gathering());
+        assert!(subject.store.take_output().is_empty());
     }
     subject.perform(write);
     let index = |reply: PartReply| match reply.body {
