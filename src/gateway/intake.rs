@@ -28,14 +28,6 @@ use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
 use crate::wire::spec::Spec;
 
-/// What a request costs the current turn.
-struct TurnCost {
-    /// The size of the largest reply that this turn may have to produce.
-    reply_bytes: usize,
-    /// Whether the request is a long read. The store's budget paces those, so `reply_bytes` has only their parts.
-    is_long: bool,
-}
-
 impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
@@ -107,16 +99,14 @@ impl Gateway {
         let frames = self.connections.frames().len();
         let charged_bytes = self.in_flight.charged_bytes();
 
-        let TurnCost { reply_bytes, is_long } = match request {
-            Ok(Request::Hello(hello)) => TurnCost { reply_bytes: self.hello(&context, &hello, None), is_long: false },
-            Ok(Request::Login(hello, token)) => {
-                TurnCost { reply_bytes: self.hello(&context, &hello, Some(token)), is_long: false }
-            }
+        let reply_bytes = match request {
+            Ok(Request::Hello(hello)) => self.hello(&context, &hello, None),
+            Ok(Request::Login(hello, token)) => self.hello(&context, &hello, Some(token)),
             Ok(request) => self.dispatch(&mut context, payload, request),
             Err(PayloadError { code, text }) => {
                 let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
                 self.reply_to(&context).closing(close).error(code, &text);
-                TurnCost { reply_bytes: 0, is_long: false }
+                0
             }
         };
 
@@ -132,39 +122,38 @@ impl Gateway {
             bytes: context.payload_bytes + reply_bytes,
             in_flight_bytes,
             close,
-            is_long,
+            is_read: context.is_read,
             is_bulk: context.is_bulk,
         }
     }
 
-    /// Starts, parks or refuses a request.
-    fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> TurnCost {
+    /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce. The
+    /// store's budget paces long reads, so only their parts count.
+    fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> usize {
         // A request reserves memory for its largest reply in advance, so that it never has to be refused halfway.
         let ReplyContext { connection, payload_bytes, .. } = *context;
         let spec = request.spec();
         let shard_bytes = spec.shard_bytes * self.router.routes.map().shards().len();
         let bytes = payload_bytes + spec.reply_bytes + shard_bytes;
-        let is_long = spec.is_long;
-        let this_turn = shard_bytes + if is_long { 0 } else { spec.reply_bytes };
-        let not_started = TurnCost { reply_bytes: 0, is_long };
+        let this_turn = shard_bytes + if spec.is_long { 0 } else { spec.reply_bytes };
 
         // A TopK that waits for memory needs no room for its reply yet. A small TopK may skip the queue.
         let is_top = matches!(request, Request::TopK { .. } | Request::TopRecent { .. });
         let awaits_memory = is_top && !self.in_flight.has_room_for_top(bytes);
         if !self.check_admission(context, &request, &spec, if awaits_memory { payload_bytes } else { bytes }) {
-            return not_started;
+            return 0;
         }
 
         context.is_read = spec.is_read;
         context.info.keys = keys_of(&request);
-        self.classify(context, is_long);
+        self.classify(context, spec.is_long);
 
         // Writes over the throttle's window wait here, so that the queues of the shards stay short.
         let throttle = self.in_flight.throttle();
         let is_throttled = writes_keys(&request) && !throttle.may_start(context);
         if is_throttled && !throttle.may_queue(context) {
             self.reply_to(context).error(ErrorCode::Overloaded, OVERLOADED);
-            return not_started;
+            return 0;
         }
 
         // Even with a known clock, a request must not pass earlier requests that have waited for it.
@@ -178,13 +167,13 @@ impl Gateway {
         } else {
             let audit = is_audited(&spec).then(|| self.access.audit_event(&self.view, connection, &request));
             let has_started = self.start(context.info.since, context, request, bytes, audit);
-            return if has_started { TurnCost { reply_bytes: this_turn, is_long } } else { not_started };
+            return if has_started { this_turn } else { 0 };
         };
 
         // The runtime reuses the buffer of the frame, so a parked request needs its own copy.
         context.charged_bytes = bytes;
         self.in_flight.park(queue, Parked::new(self.connections.encoder(), *context, payload, &request));
-        not_started
+        0
     }
 
     /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns

@@ -75,9 +75,8 @@ pub struct Admission {
     pub in_flight_bytes: usize,
     /// Whether to close the connection and read nothing more from it.
     pub close: bool,
-    /// Whether it is a long read (a TopK, a scan, or a call that reads a range). Stores queue those, and run them
-    /// within the budget of a turn.
-    pub is_long: bool,
+    /// Whether it was admitted as a read.
+    pub is_read: bool,
     /// Whether it is bulk. A long read always is.
     pub is_bulk: bool,
 }

@@ -48,7 +48,7 @@ const SILENT_MICROS_MIN: u64 = 1_000_000;
 const STALE_EVICTIONS_MAX: usize = 2;
 /// From how many connections a store receives before it handles their requests.
 const RECEIVE_AHEAD_MAX: usize = 256;
-/// If unread requests wait this long for the next visit, they spend seconds in their socket, and may time out there. The
+/// If unread writes wait this long for the next visit, they spend seconds in their socket, and may time out there. The
 /// store then reads at full speed, so that the gateway can refuse what is too much.
 const UNREAD_MICROS_MAX: u64 = 100_000;
 /// For how long it does that. Meanwhile light clients still come first, but no turn ends early for them.
@@ -319,10 +319,10 @@ impl Clients {
             self.handshakes.push_back(id);
         }
 
-        // Requests that stay in their socket too long cannot even be refused. So the store then catches up.
+        // Writes that stay in their socket too long cannot even be refused. So the store then catches up. Reads leave
+        // nothing in doubt, and must not take the priority from light clients.
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
-        let unread_since =
-            mem::replace(&mut connection.unread_since, (may_ask_more && visit.has_short_request).then_some(now));
+        let unread_since = mem::replace(&mut connection.unread_since, (may_ask_more && visit.has_write).then_some(now));
         if unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
             self.catching_up_until = now.plus(CATCH_UP_MICROS);
         }
@@ -390,7 +390,7 @@ impl Clients {
         is_heavy
     }
 
-    /// Whether requests have waited in their sockets for too long, so that turns should read as much as they may.
+    /// Whether writes have waited in their sockets for too long, so that turns should read as much as they may.
     #[must_use]
     pub fn is_catching_up(&self, now: Micros) -> bool {
         now < self.catching_up_until

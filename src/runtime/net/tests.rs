@@ -343,25 +343,38 @@ fn a_reply_that_the_client_does_not_read_holds_up_nobody_else() {
 }
 
 #[test]
-fn a_connection_with_a_backlog_stays_deferred_and_the_store_catches_up() {
+fn a_connection_with_a_backlog_stays_deferred_and_only_writes_make_the_store_catch_up() {
+    let increment = |id| {
+        let mut keys = PackedKeys::default();
+        let mut bytes = Vec::new();
+        keys.push(b"key");
+        Encoder::new().increment(&mut bytes, id, &keys, &[1], false, None);
+        bytes
+    };
+    assert!(catches_up_with_a_backlog_of(increment));
+    assert!(!catches_up_with_a_backlog_of(get));
+}
+
+fn catches_up_with_a_backlog_of(request: fn(u64) -> Vec<u8>) -> bool {
     let (inbox, mut gateway) = (Rc::new(Inbox::new().expect("a descriptor")), gateway(Micros(0)));
     let mut clients = open_port(&inbox, PATIENT);
     let [(heavy, _heavy_stream), (light, _light_stream)] = [100, 0].map(|requests| {
         let ((mut client, server), mut bytes) = (redis::sockets(), Vec::new());
         let hello = Hello { protocol_min: 1, protocol_max: 1, cluster_id: None, client_name: "test" };
         Encoder::new().hello(&mut bytes, 0, &hello);
-        bytes.extend((1..=requests).flat_map(get));
+        bytes.extend((1..=requests).flat_map(request));
         client.write_all(&bytes).expect("sends");
         clients.admit(Micros(0), server, &mut gateway);
         inbox.wait(PATIENCE);
         let Some(Source::Connection(id)) = inbox.next() else { panic!("it has requests") };
         (id, client)
     });
+
     let mut visit = |clients: &mut Clients, now, id| clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
     [heavy, light].into_iter().for_each(|id| _ = visit(&mut clients, Micros(0), id));
     let later = Micros(500_000);
     assert!(clients.defer_if_heavy(later, heavy) && !clients.defer_if_heavy(later, light));
     assert!(!clients.is_catching_up(later));
     visit(&mut clients, later, heavy);
-    assert!(clients.is_catching_up(later));
+    clients.is_catching_up(later)
 }

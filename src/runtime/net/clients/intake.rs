@@ -21,8 +21,8 @@ const VISIT_RECEIVES_MAX: usize = 64;
 pub struct Visit {
     /// Whether a request was taken.
     pub asked: bool,
-    /// Whether a request was no long read. Long reads wait in the store, not in their socket.
-    pub has_short_request: bool,
+    /// Whether a request was no read.
+    pub has_write: bool,
     /// Whether a request was bulk.
     pub has_bulk_request: bool,
     /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
@@ -181,7 +181,7 @@ fn note_request(now: Micros, connection: &mut Connection, taken: Admission, inta
     connection.frame_taken(now, taken.in_flight_bytes);
     intake.left.spend(taken.bytes);
     intake.visit.asked = true;
-    intake.visit.has_short_request |= !taken.is_long;
+    intake.visit.has_write |= !taken.is_read;
     intake.visit.has_bulk_request |= taken.is_bulk;
     if taken.close {
         connection.state = ConnectionPhase::Closing;
