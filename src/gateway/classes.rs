@@ -15,8 +15,11 @@ use super::Gateway;
 use super::connections::ReplyContext;
 use crate::store::part::{PartRequest, RequestClass};
 use crate::types::ids::Micros;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, REDIS_REPLY_MICROS_MAX};
 use crate::types::location::StoreLocation;
+
+/// This much of a native write's wait in the throttle does not shorten its hold. Its refusal is then still in time.
+const QUEUED_MICROS_SPARED: u64 = REDIS_REPLY_MICROS_MAX - LEADER_WAIT_MICROS_MAX;
 
 impl Gateway {
     /// Sets the largest share of a connection. It is `LIGHT_KEYS_MAX` except in simulations.
@@ -57,12 +60,12 @@ impl Gateway {
                 continue;
             }
 
-            // A store must refuse a held part before its request times out. The timeout of a Redis command runs from its
-            // arrival.
+            // A store must refuse a held part before its client gives up. So a wait in the throttle shortens the hold.
+            let since = pending.context.info.since;
             let until = match self.connections.get(pending.context.connection).is_some_and(|state| state.is_translated)
             {
-                true => pending.context.info.since.plus(LEADER_WAIT_MICROS_MAX),
-                false => pending.started.plus(self.timing.leader_wait_micros()),
+                true => since.plus(LEADER_WAIT_MICROS_MAX),
+                false => pending.started.min(since.plus(QUEUED_MICROS_SPARED)).plus(self.timing.leader_wait_micros()),
             };
             part.class = RequestClass::Bulk { wait_micros: until.0.saturating_sub(self.now.0) as u32 };
         }

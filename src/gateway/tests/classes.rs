@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::part::RequestClass;
-use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, LIGHT_KEYS_MAX};
+use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, LIGHT_KEYS_MAX, REDIS_REPLY_MICROS_MAX};
 
 const BULK: RequestClass = RequestClass::Bulk { wait_micros: LEADER_WAIT_MICROS_MAX as u32 };
 
@@ -80,5 +80,20 @@ fn a_part_that_is_sent_again_keeps_its_class_and_has_less_time() {
         subject.answer_all(parts, |body| PartResult::Redirect { leader, members: Vec::new(), body: Box::new(body) });
         let classes: Vec<_> = subject.output().1.iter().map(|part| part.class).collect();
         assert_eq!(classes, [RequestClass::Bulk { wait_micros: LEADER_WAIT_MICROS_MAX as u32 - 500_000 }; 64]);
+    }
+}
+
+#[test]
+fn a_write_that_has_waited_in_the_throttle_is_still_refused_in_time() {
+    for (queued_micros, refused_after) in [(500_000, 2_500_000), (1_500_000, REDIS_REPLY_MICROS_MAX)] {
+        let mut subject = Subject::greeted(1);
+        let started = subject.batch(CLIENT, 20_000);
+        assert_eq!(subject.batch(CLIENT, 1_024), [], "the window is full");
+        subject.now = subject.now.plus(queued_micros);
+        subject.gateway.tick(subject.now);
+
+        subject.answer_all(started, |_| PartResult::Refused { code: ErrorCode::MemoryFull });
+        let wait_micros = (refused_after - queued_micros) as u32;
+        assert_eq!(subject.output().1[0].class, RequestClass::Bulk { wait_micros });
     }
 }
