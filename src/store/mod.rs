@@ -715,7 +715,7 @@ impl Store {
         // The time of a write tells whether the disk is healthy, and which timeouts fit it.
         if self.wal.durable() > durable {
             let micros = self.disk_health.log_waits_micros(self.now);
-            self.latencies.note_log_write(bytes, micros);
+            self.latencies.note_log_write(self.now, bytes, micros);
             self.health.speed.note_log_write(bytes, micros);
             self.disk_health.log_progressed(self.now);
         }

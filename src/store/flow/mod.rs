@@ -162,7 +162,7 @@ impl FlowControl {
         let round_trip = latencies.round_trips().find(|(node, _)| *node == from.node).map(|(_, micros)| micros);
         let burst_bytes =
             round_trip.filter(|micros| *micros >= DISTANT_MICROS_MIN).unwrap_or(0) * APPLIED_BYTES_PER_MICRO;
-        if u64::from(report.bytes - report.bytes_max) > burst_bytes {
+        if u64::from(report.bytes) > burst_bytes {
             self.congested.push((from, now.plus(REPORT_MICROS)));
         }
     }

@@ -15,6 +15,32 @@ const ROUND_TRIP_MICROS_MAX: u64 = 1_000_000;
 const SYNC_MICROS_MAX: u64 = 500_000;
 /// The time of a larger log write depends on the disk's bandwidth, and says little about the fsync.
 pub(super) const SMALL_WRITE_BYTES_MAX: usize = 512 << 10;
+/// The fastest log write is remembered for one or two intervals of this length.
+const FASTEST_WRITE_INTERVAL_MICROS: u64 = 500_000;
+
+/// The fastest of the recent log writes. On a busy core most writes seem slow, because their end is noticed late.
+#[derive(Default)]
+struct FastestWrite {
+    interval: u64,
+    /// In that interval, and in the interval before it.
+    micros: Option<[u64; 2]>,
+}
+
+impl FastestWrite {
+    fn note(&mut self, now: Micros, micros: u64) {
+        let interval = now.0 / FASTEST_WRITE_INTERVAL_MICROS;
+        let passed = interval.saturating_sub(std::mem::replace(&mut self.interval, interval));
+        self.micros = Some(match (self.micros, passed) {
+            (Some([present, before]), 0) => [present.min(micros), before],
+            (Some([before, _]), 1) => [micros, before],
+            _ => [micros; 2],
+        });
+    }
+
+    fn micros(&self) -> u64 {
+        self.micros.map_or(0, |[present, before]| present.min(before))
+    }
+}
 
 /// The latest round trips to one node.
 struct Samples {
@@ -29,6 +55,7 @@ pub struct Latencies {
     nodes: BTreeMap<NodeId, Samples>,
     last_write_micros: u64,
     base_sync_micros: u64,
+    fastest_write: FastestWrite,
     /// The round-trip time within which half of the other nodes answer.
     median_round_trip_micros: u64,
     timing: Timing,
@@ -43,6 +70,7 @@ impl Latencies {
             nodes: BTreeMap::new(),
             last_write_micros: 0,
             base_sync_micros: 0,
+            fastest_write: FastestWrite::default(),
             median_round_trip_micros: 0,
             timing,
         }
@@ -60,9 +88,10 @@ impl Latencies {
         self.base_sync_micros
     }
 
-    /// How long a commit takes without a queue, if the other nodes have disks like this store.
+    /// How long a commit takes without a queue, if the other nodes have disks like this store. Load must not
+    /// lengthen it: flow control would then allow a larger backlog, which is more load.
     pub(crate) fn commit_micros(&self) -> u64 {
-        self.base_sync_micros + self.median_round_trip_micros
+        self.fastest_write.micros().min(SYNC_MICROS_MAX) + self.median_round_trip_micros
     }
 
     /// The round-trip time to each node that the store talks to, in microseconds.
@@ -84,7 +113,8 @@ impl Latencies {
     }
 
     /// A log write has become durable after this time. A single slow write does not count.
-    pub(crate) fn note_log_write(&mut self, bytes: usize, micros: u64) {
+    pub(crate) fn note_log_write(&mut self, now: Micros, bytes: usize, micros: u64) {
+        self.fastest_write.note(now, micros);
         let previous = std::mem::replace(&mut self.last_write_micros, micros);
         self.timing.sync_micros = micros.min(previous).min(SYNC_MICROS_MAX);
         if bytes <= SMALL_WRITE_BYTES_MAX || self.timing.sync_micros < self.base_sync_micros {
@@ -113,10 +143,21 @@ mod tests {
     #[test]
     fn a_commit_takes_an_fsync_and_the_round_trip_to_a_quorum() {
         let mut latencies = Latencies::new(None);
-        (0..2).for_each(|_| latencies.note_log_write(4_096, 8_000));
+        (0..2).for_each(|_| latencies.note_log_write(Micros(0), 4_096, 8_000));
         latencies.note_round_trip(Micros(0), NodeId(1), 300_000);
         latencies.note_round_trip(Micros(0), NodeId(2), 1_000);
         assert_eq!(latencies.commit_micros(), 9_000);
+    }
+
+    #[test]
+    fn load_does_not_lengthen_a_commit_but_a_disk_that_stays_slow_does() {
+        let mut latencies = Latencies::new(None);
+        let mut after = |millis: u64, micros| {
+            latencies.note_log_write(Micros(millis * 1_000), 4_096, micros);
+            latencies.commit_micros()
+        };
+        assert_eq!([after(0, 9_000), after(10, 700), after(20, 9_000), after(600, 9_000)], [9_000, 700, 700, 700]);
+        assert_eq!([after(1_100, 9_000), after(1_200, 800), after(9_000, 7_000)], [9_000, 800, 7_000]);
     }
 
     #[test]
@@ -124,7 +165,7 @@ mod tests {
         let mut latencies = Latencies::new(Some(200_000));
         latencies.note_round_trip(Micros(0), NodeId(1), 300_000);
         let campaigns = [1_500_000, 300_000].map(|micros| {
-            latencies.note_log_write(4_096, micros);
+            latencies.note_log_write(Micros(0), 4_096, micros);
             latencies.timing().campaign_micros()
         });
         assert_eq!(campaigns, [200_000, 1_400_000]);
@@ -134,7 +175,7 @@ mod tests {
     fn large_writes_lengthen_campaigns_but_can_only_lower_the_base_sync_time() {
         let mut latencies = Latencies::new(None);
         let mut after_two = |bytes, micros| {
-            (0..2).for_each(|_| latencies.note_log_write(bytes, micros));
+            (0..2).for_each(|_| latencies.note_log_write(Micros(0), bytes, micros));
             (latencies.timing().sync_micros, latencies.base_sync_micros())
         };
         assert_eq!(after_two(4_096, 20_000), (20_000, 20_000));
