@@ -5,12 +5,13 @@ use std::mem;
 use std::ops::Range;
 
 use super::ConnectionId;
-use super::fair_shares::{FairShares, weight_of};
+use super::fair_shares::FairShares;
 use super::output::{GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, SessionId};
 use crate::types::limits::{CONNECTION_SESSIONS_MAX, SESSION_EVICTABLE_MICROS};
+use crate::types::window::weight_of;
 use crate::wire::client::Encoder;
 
 /// Shortest time between two notices to a connection that the map has changed. After each one the client fetches the whole

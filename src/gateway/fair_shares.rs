@@ -3,21 +3,10 @@
 //! The share is counted in keys. With few busy connections it is [`LIGHT_KEYS_MAX`], which is enough for hundreds of callers
 //! that share one client. With many it shrinks, but never below a few keys.
 
-use crate::types::limits::LIGHT_KEYS_MAX;
+use crate::types::limits::{LIGHT_KEYS_MAX, LIGHT_KEYS_MIN};
 
-/// A request counts at least one key for this many bytes. So light batches hold at most 48 KiB, which is below the throttle's
-/// limit for light writes.
-const BYTES_PER_KEY: usize = 96;
 /// Up to this many busy connections get the largest share.
 const FULL_SHARES: u32 = 8;
-/// The smallest share is this fraction of the largest: 32 keys.
-const SHARE_MIN_DIVISOR: u32 = 16;
-
-/// What a request counts against the share of its connection.
-#[inline]
-pub(crate) fn weight_of(keys: u32, payload_bytes: usize) -> u32 {
-    keys.max(1).max((payload_bytes / BYTES_PER_KEY) as u32)
-}
 
 /// The fair shares of the connections of one gateway.
 pub(crate) struct FairShares {
@@ -40,7 +29,7 @@ impl FairShares {
         self.busy_connections += u32::from(*in_flight == 0);
         *in_flight += weight;
         let is_above_share = || *in_flight > self.keys_max * FULL_SHARES / self.busy_connections.max(FULL_SHARES);
-        *in_flight > (self.keys_max / SHARE_MIN_DIVISOR).max(1) && is_above_share()
+        *in_flight > (self.keys_max / (LIGHT_KEYS_MAX / LIGHT_KEYS_MIN)).max(1) && is_above_share()
     }
 
     /// Requests of this weight are no longer in flight.

@@ -247,6 +247,8 @@ pub const LEADER_SILENCE_MICROS_MAX: u64 = 1_000_000;
 pub const LIGHT_CLIENT_MICROS: u64 = 20_000;
 /// The most keys that a connection can have in flight and be light (`gateway/classes.rs`).
 pub const LIGHT_KEYS_MAX: u32 = 512;
+/// The same among many busy connections. A smaller request is bulk only as part of a pipeline.
+pub const LIGHT_KEYS_MIN: u32 = 32;
 /// The work budget of a turn, in keys touched: about a millisecond (`store/budget.rs`).
 pub const TURN_WORK_MAX: usize = 4_096;
 /// The work budget of a turn while a store has light clients.

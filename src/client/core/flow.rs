@@ -328,14 +328,14 @@ impl Client {
         // If answers usually take this long, more attempts would only add load.
         let timeout =
             pending.answer_timeout(pending.unanswered.len() as u32 - 1).max(self.hedging.hedge_delay_micros());
-        // A bulk transfer may wait behind others, so only the time without progress on its link counts.
-        let (since, bulk_bytes) = match self.links.get(last.link).filter(|_| pending.is_bulk()) {
+        // A long transfer may wait behind others, so only the time without progress on its link counts.
+        let (since, transfer_bytes) = match self.links.get(last.link).filter(|_| pending.is_long_transfer()) {
             Some(link) => (last.sent.max(link.last_progress), pending.transfer_bytes()),
             None => (last.sent, 0),
         };
         let in_full = since.plus(timeout);
-        if pending.is_bulk() {
-            let may_hedge = pending.may_be_hedged() && self.hedging.can_afford(bulk_bytes);
+        if pending.is_long_transfer() {
+            let may_hedge = pending.may_be_hedged() && self.hedging.can_afford(transfer_bytes);
             let late_at = if may_hedge { since.plus(self.hedging.hedge_delay_micros()) } else { in_full };
             if now < late_at {
                 return self.set_timer(id, late_at);
@@ -346,7 +346,7 @@ impl Client {
             // Not to the same server: it would only do the same work twice.
             let has_untried =
                 pending.unanswered.len() < CLIENT_ATTEMPTS_MAX && self.links.has_untried(now, &pending.unanswered);
-            if !(has_untried && self.hedging.take_hedge(bulk_bytes)) {
+            if !(has_untried && self.hedging.take_hedge(transfer_bytes)) {
                 return self.set_timer(id, in_full);
             }
             return self.queue_to_send(id);
@@ -404,7 +404,8 @@ impl Client {
     pub(super) fn back_off(&mut self, now: Micros, id: OpId) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
         let wait = CLIENT_BACK_OFF_MICROS_MIN << pending.attempts.min(16);
-        let wait = if pending.is_bulk() { wait.max(pending.bytes as u64 * BACK_OFF_MICROS_PER_BYTE) } else { wait };
+        let wait =
+            if pending.is_long_transfer() { wait.max(pending.bytes as u64 * BACK_OFF_MICROS_PER_BYTE) } else { wait };
         let is_overloaded = pending.history.hindrance() == Some(ErrorCode::Overloaded);
         if !is_overloaded {
             // One shard that is down or full must not hold up the batches of the others.

@@ -5,11 +5,11 @@
 //! 6298), and if an answer takes much longer, it also sends the request to another server. It still counts once.
 //!
 //! If the whole cluster is slow, this must not double its load. So hedged requests have a budget: a client earns one by
-//! a certain number of answers. Bulk transfers have such a budget in bytes, too.
+//! a certain number of answers. Long transfers have such a budget in bytes, too.
 
 use crate::types::limits::{CLIENT_ANSWERS_PER_HEDGE, CLIENT_HEDGE_MICROS_MIN, CLIENT_HEDGES_MAX};
 
-/// The first budget for hedged bulk transfers, bytes.
+/// The first budget for hedged long transfers, bytes.
 const BUDGET_BYTES_FIRST: usize = 128 << 10;
 /// The largest such budget, bytes.
 const BUDGET_BYTES_MAX: usize = 4 << 20;
@@ -45,8 +45,8 @@ impl HedgePolicy {
     }
 
     /// Whether the budget in bytes allows a hedged request of this size.
-    pub(super) fn can_afford(&self, bulk_bytes: usize) -> bool {
-        bulk_bytes <= self.budget_bytes
+    pub(super) fn can_afford(&self, transfer_bytes: usize) -> bool {
+        transfer_bytes <= self.budget_bytes
     }
 
     /// How long to wait for an answer before sending a hedged request.
@@ -55,11 +55,11 @@ impl HedgePolicy {
     }
 
     /// Takes a hedged request from the budget. Returns whether there was one left.
-    pub(super) fn take_hedge(&mut self, bulk_bytes: usize) -> bool {
-        let is_left = self.budget >= CLIENT_ANSWERS_PER_HEDGE && self.can_afford(bulk_bytes);
+    pub(super) fn take_hedge(&mut self, transfer_bytes: usize) -> bool {
+        let is_left = self.budget >= CLIENT_ANSWERS_PER_HEDGE && self.can_afford(transfer_bytes);
         if is_left {
             self.budget -= CLIENT_ANSWERS_PER_HEDGE;
-            self.budget_bytes -= bulk_bytes;
+            self.budget_bytes -= transfer_bytes;
         }
         is_left
     }

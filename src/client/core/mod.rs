@@ -441,7 +441,7 @@ impl Client {
         let id = self.next_operation();
         let automatic = pending.delivery() == Some(Delivery::ExactlyOnce);
         // A small batch does not overtake a large one.
-        let is_held = pending.delivery().is_some() && (pending.is_bulk() || !self.pacer.held.is_empty());
+        let is_held = pending.delivery().is_some() && (pending.is_paced() || !self.pacer.held.is_empty());
         pending.stage = if is_held {
             Stage::Held
         } else if automatic {

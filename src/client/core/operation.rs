@@ -31,12 +31,12 @@ const OUTCOME_EVENT_BYTES: usize = 24;
 const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
 pub(super) const OPERATION_BYTES: usize = 512;
-/// From this size on, an attempt is a *bulk* transfer: repeating it adds noticeable load.
-pub(super) const BULK_BYTES_MIN: usize = 4 << 10;
-/// A bulk transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow commit.
-const BULK_TIMEOUTS_MIN: u64 = 3;
-/// A bulk transfer waits the usual time once more for each this many bytes.
-const BULK_BYTES_PER_TIMEOUT: u64 = 512 << 10;
+/// From this size on, an attempt is a *long transfer*: it takes time on a slow link, and repeating it adds noticeable load.
+const LONG_TRANSFER_BYTES_MIN: usize = 4 << 10;
+/// A long transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow commit.
+const LONG_TRANSFER_TIMEOUTS_MIN: u64 = 3;
+/// A long transfer waits the usual time once more for each this many bytes.
+const TRANSFER_BYTES_PER_TIMEOUT: u64 = 512 << 10;
 /// Estimated size of a key and its count in the reply to a TopK, bytes.
 const TOP_ENTRY_BYTES: usize = 32;
 
@@ -189,8 +189,8 @@ impl Pending {
         }
     }
 
-    pub(super) fn is_bulk(&self) -> bool {
-        self.transfer_bytes() >= BULK_BYTES_MIN
+    pub(super) fn is_long_transfer(&self) -> bool {
+        self.transfer_bytes() >= LONG_TRANSFER_BYTES_MIN
     }
 
     /// Whether an attempt at an overloaded cluster would probably be in doubt at the deadline.
@@ -209,15 +209,16 @@ impl Pending {
         let awaits_nodes =
             matches!(&self.request, Request::Call(call) if call.spec().route == Route::MetaThenAllStores);
         let usual = (time / 8).clamp(CLIENT_RETRY_MICROS_MIN, CLIENT_RETRY_MICROS_MAX);
-        let bulk = usual * (BULK_TIMEOUTS_MIN + self.transfer_bytes() as u64 / BULK_BYTES_PER_TIMEOUT);
+        let long = usual * (LONG_TRANSFER_TIMEOUTS_MIN + self.transfer_bytes() as u64 / TRANSFER_BYTES_PER_TIMEOUT);
         // A caller with a long timeout can afford to wait for the gateway's own.
-        let timeout = if self.is_bulk() { bulk.max((time / 8).min(REQUEST_WAIT_MICROS_MAX)) } else { usual };
+        let timeout = if self.is_long_transfer() { long.max((time / 8).min(REQUEST_WAIT_MICROS_MAX)) } else { usual };
         timeout + if awaits_nodes { USERS_CONFIRM_MICROS_MAX } else { 0 }
     }
 
     /// Whether another attempt adds little load, and the loss of one leaves nothing in doubt.
     pub(super) fn is_cheap_to_repeat(&self) -> bool {
-        !self.is_bulk() && (self.may_be_hedged() || self.is_local() || matches!(self.request, Request::OpenSession))
+        !self.is_long_transfer()
+            && (self.may_be_hedged() || self.is_local() || matches!(self.request, Request::OpenSession))
     }
 
     pub(super) fn is_top(&self) -> bool {

@@ -5,10 +5,11 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use super::operation::{self, BULK_BYTES_MIN, Stage};
+use super::operation::{self, OPERATION_BYTES, Pending, Request, Stage};
 use super::{AnyOp, Client, Delivery, Op, OpId};
 use crate::types::ids::Micros;
-use crate::types::window::CongestionWindow;
+use crate::types::limits::LIGHT_KEYS_MIN;
+use crate::types::window::{CongestionWindow, weight_of};
 
 /// The first and smallest window, bytes.
 pub(super) const WINDOW_BYTES_MIN: usize = 512 << 10;
@@ -50,12 +51,24 @@ impl Pacer {
     }
 }
 
+/// Whether a gateway may take a batch for bulk although it is alone on its connection.
+fn may_be_bulk(keys: usize, operation_bytes: usize) -> bool {
+    weight_of(keys as u32, operation_bytes.saturating_sub(OPERATION_BYTES)) > LIGHT_KEYS_MIN
+}
+
+impl Pending {
+    /// Whether it needs room in the window.
+    pub(super) fn is_paced(&self) -> bool {
+        matches!(&self.request, Request::Increment { batch, .. } if may_be_bulk(batch.len(), self.bytes))
+    }
+}
+
 impl Client {
     /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should if the
     /// window is full. But a cluster that applies no batch for a third of the timeout may be down rather than slow.
     pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &AnyOp, timeout_micros: u64) -> bool {
         !self.pacer.window.has_room()
-            && matches!(op, AnyOp::Op(op @ Op::Increment { .. }) if operation::bytes(op) >= BULK_BYTES_MIN)
+            && matches!(op, AnyOp::Op(op @ Op::Increment { batch, .. }) if may_be_bulk(batch.len(), operation::bytes(op)))
             && now < self.pacer.waiting_since.get_or_insert(now).plus(timeout_micros / 3)
     }
 
@@ -64,7 +77,7 @@ impl Client {
         while let Some(&id) = self.pacer.held.front() {
             // One that is nearly out of time stays unsent until its deadline.
             if let Some(pending) = self.operations.get_mut(&id).filter(|pending| !pending.is_nearly_over(now)) {
-                if pending.is_bulk() {
+                if pending.is_paced() {
                     if !self.pacer.window.has_room() {
                         return;
                     }

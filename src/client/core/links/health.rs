@@ -34,8 +34,8 @@ struct Awaited {
 pub(in crate::client::core) struct Health {
     /// The requests without a reply, by id.
     awaited: BTreeMap<u64, Awaited>,
-    /// The id of the last bulk transfer while it is awaited, and how long it may make no progress.
-    bulk: Option<(u64, u64)>,
+    /// The id of the last long transfer while it is awaited, and how long it may make no progress.
+    long_transfer: Option<(u64, u64)>,
     /// The smoothed latency of results.
     pub(super) latency_micros: u64,
     pub(super) unserved_since: Option<Micros>,
@@ -51,15 +51,15 @@ impl Health {
     pub(in crate::client::core) fn note_request(&mut self, now: Micros, request_id: u64, pending: &Pending) {
         self.awaited.insert(request_id, Awaited { sent: now, is_local: pending.is_local() });
         self.unserved_since.get_or_insert(now);
-        if pending.is_bulk() {
+        if pending.is_long_transfer() {
             // A replacement must be up by the time of the retry.
-            self.bulk = Some((request_id, pending.answer_timeout(0) / 2));
+            self.long_transfer = Some((request_id, pending.answer_timeout(0) / 2));
         }
     }
 
-    /// A part of a request or of a reply was transferred. A bulk transfer on a slow link shows nothing else for long.
+    /// A part of a request or of a reply was transferred. A long transfer on a slow link shows nothing else for long.
     pub(in crate::client::core) fn note_transfer(&mut self, now: Micros) {
-        if self.bulk.is_some() && !self.is_cut_off {
+        if self.long_transfer.is_some() && !self.is_cut_off {
             self.unserved_since = Some(now);
         }
     }
@@ -67,7 +67,7 @@ impl Health {
     /// Returns whether the link has served.
     pub(super) fn note_reply(&mut self, now: Micros, request_id: u64, kind: ReplyKind) -> bool {
         let Some(request) = self.awaited.remove(&request_id) else { return false };
-        self.bulk.take_if(|(id, _)| *id == request_id);
+        self.long_transfer.take_if(|(id, _)| *id == request_id);
         if kind == ReplyKind::CutOff && !mutant!("errors-taken-for-service") {
             self.is_cut_off |= self.last_served <= Some(request.sent);
             return false;
@@ -99,8 +99,8 @@ impl Health {
     /// When the link becomes stalled, unless it serves before.
     pub(super) fn stalls_at(&self) -> Option<Micros> {
         let since = self.unserved_since.filter(|_| !self.is_stalled && !mutant!("silent-connections-kept"))?;
-        let bulk_micros = self.bulk.map_or(0, |(_, micros)| micros);
-        Some(since.plus(self.stall_micros().max(bulk_micros)))
+        let transfer_micros = self.long_transfer.map_or(0, |(_, micros)| micros);
+        Some(since.plus(self.stall_micros().max(transfer_micros)))
     }
 
     pub(super) fn is_slow(&self, now: Micros, fastest_micros: Option<u64>) -> bool {

@@ -1,7 +1,7 @@
 //! Replaces stalled links. A firewall may have dropped the connection, or a load balancer may know a better node by now.
 //!
 //! The server may also just be slow. So the client dials the same endpoint again, and keeps the old link. The one that
-//! serves first becomes the endpoint's link. The others are *spare*, and are closed when that repeats no bulk transfer.
+//! serves first becomes the endpoint's link. The others are *spare*, and are closed when that repeats no long transfer.
 //!
 //! In an outage no replacement helps, and thousands of clients would flood the surviving nodes with handshakes. So the
 //! redials back off, and a node that answers at its own address gets none.
