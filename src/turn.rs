@@ -85,6 +85,9 @@ pub struct Core {
     /// When the last turn began.
     last_turn: Micros,
     timeouts_extended_until: Micros,
+    /// Empty between two rounds of [`Core::run`].
+    log_ops: Vec<DiskOp>,
+    remote_parts: Vec<(StoreLocation, PartRequest)>,
 }
 
 impl Core {
@@ -100,6 +103,8 @@ impl Core {
             has_background_work: false,
             last_turn: now,
             timeouts_extended_until: Micros(0),
+            log_ops: Vec::new(),
+            remote_parts: Vec::new(),
         }
     }
 
@@ -201,12 +206,11 @@ impl Core {
 
             // Parts for this store go straight to it, so they can join this turn's log write. Parts for other stores
             // wait until that write has started.
-            let mut remote_parts = Vec::new();
             for (to, part) in front.parts.drain(..) {
                 if to == here {
                     self.take_part(now, part, host);
                 } else {
-                    remote_parts.push((to, part));
+                    self.remote_parts.push((to, part));
                 }
             }
 
@@ -218,19 +222,23 @@ impl Core {
             }
 
             // The disk writes the new entries while the store applies the committed ones.
-            self.store.take_log_ops().into_iter().for_each(|op| host.submit(op));
+            self.store.take_log_ops(&mut self.log_ops);
+            self.log_ops.drain(..).for_each(|op| host.submit(op));
             let mut output = self.store.take_output();
 
             // A round without output gives neither side new input, so the turn's work is done.
-            if is_idle && output.is_empty() {
+            let is_done = is_idle && output.is_empty();
+            if is_done {
                 self.note_deadline(&output);
-                self.gateway.recycle(front);
+            } else {
+                self.perform(now, &mut output, host);
+                host.reply_to_clients(now, self, &front);
+            }
+            self.store.recycle(output);
+            self.gateway.recycle(front);
+            if is_done {
                 return;
             }
-
-            self.perform(now, &mut output, remote_parts, host);
-            host.reply_to_clients(now, self, &front);
-            self.gateway.recycle(front);
         }
     }
 
@@ -258,15 +266,15 @@ impl Core {
         self.store.step(now, Input::Idle);
         let mut output = self.store.take_output();
         self.note_deadline(&output);
-        if output.is_empty() {
-            return;
-        }
 
         // These are input for gateway or store, whose output only the next turn takes.
         if !(output.replies.is_empty() && output.broadcasts.is_empty() && output.events.is_empty()) {
             self.gateway_deadline = Some(now);
         }
-        self.perform(now, &mut output, Vec::new(), host);
+        if !output.is_empty() {
+            self.perform(now, &mut output, host);
+        }
+        self.store.recycle(output);
     }
 
     /// Whether [`Core::run_background_work`] has more to do, and the budget of this turn allows that.
@@ -298,13 +306,7 @@ impl Core {
         self.has_background_work = output.has_background_work;
     }
 
-    fn perform(
-        &mut self,
-        now: Micros,
-        output: &mut Output,
-        remote_parts: Vec<(StoreLocation, PartRequest)>,
-        host: &mut impl Host,
-    ) {
+    fn perform(&mut self, now: Micros, output: &mut Output, host: &mut impl Host) {
         // Disks and other replicas come first: commits wait for them.
         host.perform(now, &self.store, output);
 
@@ -315,7 +317,7 @@ impl Core {
         }
 
         // A part that cannot be sent is answered at once, so its request does not wait for a timeout.
-        for (to, part) in remote_parts {
+        for (to, part) in self.remote_parts.drain(..) {
             if let Some(refusal) = host.send_part(now, to, part) {
                 self.gateway.on_reply(refusal);
             }

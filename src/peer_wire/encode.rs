@@ -222,22 +222,25 @@ impl Encoder {
 
     fn entries(&mut self, entries: &[Entry]) -> fb::RaftMessageArgs<'static> {
         let kind = fb::RaftKind::Append;
-        let payloads = match entries {
+        let (payloads, entry_ends) = match entries {
             [] => return fb::RaftMessageArgs { kind, ..Default::default() },
-            [one] => create_bytes(&mut self.builder, &one.payload),
+            [one] => {
+                (create_bytes(&mut self.builder, &one.payload), self.builder.create_vector(&[one.payload.len() as u32]))
+            }
             _ => {
                 let joined: Vec<&[u8]> = entries.iter().map(|entry| entry.payload.as_slice()).collect();
-                create_bytes(&mut self.builder, &joined.concat())
+                let ends = joined.iter().scan(0, |end, payload| {
+                    *end += payload.len() as u32;
+                    Some(*end)
+                });
+                let ends: Vec<u32> = ends.collect();
+                (create_bytes(&mut self.builder, &joined.concat()), self.builder.create_vector(&ends))
             }
         };
-        let ends = entries.iter().scan(0, |end, entry| {
-            *end += entry.payload.len() as u32;
-            Some(*end)
-        });
         fb::RaftMessageArgs {
             kind,
             payloads: Some(payloads),
-            entry_ends: Some(self.builder.create_vector_from_iter(ends.collect::<Vec<_>>().into_iter())),
+            entry_ends: Some(entry_ends),
             entry_terms: Some(self.builder.create_vector_from_iter(entries.iter().map(|entry| entry.term.0))),
             ..Default::default()
         }
@@ -423,13 +426,13 @@ impl Encoder {
                 ..kind(fb::AnswerKind::Incremented)
             },
             PartResult::Counts { index, age_micros, counts, deadlines, time } => {
-                let found: Vec<u8> = counts.iter().map(|count| count.is_some().into()).collect();
+                let found = counts.iter().map(|count| u8::from(count.is_some()));
                 let counts = counts.iter().map(|count| count.unwrap_or_default());
                 fb::PartReplyArgs {
                     index: index.0,
                     age_micros: *age_micros,
                     counts: Some(self.builder.create_vector_from_iter(counts)),
-                    found: self.bytes(&found),
+                    found: Some(self.builder.create_vector_from_iter(found)),
                     deadlines: create_deadlines(&mut self.builder, deadlines),
                     time: time.0,
                     ..kind(fb::AnswerKind::Counts)

@@ -405,14 +405,9 @@ impl Group {
         }
 
         // Replies to a follower's requests may arrive out of order, so the queue is not sorted by index.
-        let mut waiting = VecDeque::new();
-        for (token, index, until) in self.pending.confirmed.drain(..) {
-            if index <= applied {
-                effects.reads.push(ReadAnswer { token, result: Ok(index) });
-            } else {
-                waiting.push_back((token, index, until));
-            }
-        }
-        self.pending.confirmed = waiting;
+        self.pending.confirmed.retain(|&(token, index, _)| {
+            effects.reads.extend((index <= applied).then_some(ReadAnswer { token, result: Ok(index) }));
+            index > applied
+        });
     }
 }

@@ -448,7 +448,8 @@ impl Driver {
 
     /// Handles what came over links.
     fn take_link_events(&mut self, now: Micros, core: &mut Core) {
-        for arrived in self.links.take_events() {
+        let mut events = self.links.take_events();
+        for arrived in events.drain(..) {
             match arrived {
                 LinkEvent::Message(from, message) => core.store.step(now, Input::Peer(from, message)),
                 LinkEvent::Part(part) => core.take_part(now, part, self),
@@ -461,6 +462,7 @@ impl Driver {
                 }
             }
         }
+        self.links.recycle(events);
     }
 
     /// Lets the background jobs use their share of the turn.

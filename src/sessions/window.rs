@@ -12,19 +12,19 @@
 
 mod checkpoint;
 mod cow_map;
+mod results;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use super::ended::{EndedSessions, SessionRange};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::SESSION_WINDOW_BYTES_MAX;
-use crate::types::namespace::Limit;
 use crate::types::prng::mix;
 use crate::types::session::RequestSeq;
 use cow_map::CowMap;
+pub use results::{IncrementResults, PackedResults};
 
 /// Memory for a window in the map besides the window itself: its key and its share of a block.
 const WINDOW_ENTRY_BYTES: usize = 48;
@@ -52,21 +52,7 @@ pub struct Applied {
     /// Number of its increments in this shard.
     pub increments: u32,
     /// Results of single increments. `None` if all were applied and the client did not ask for the new counts.
-    pub detail: Option<Arc<IncrementResults>>,
-}
-
-/// Results of single increments.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct IncrementResults {
-    /// Positions of the increments in the original request, ascending. `None` if they are the whole request.
-    pub positions: Option<Box<[u32]>>,
-    /// Which of the increments here were refused: their positions among them, ascending.
-    pub refused: Box<[u32]>,
-    /// The new count after each increment, if the client asked for counts; 0 if the increment was refused. A
-    /// conditional operation has several numbers.
-    pub values: Box<[i64]>,
-    /// From format level 4 on: what has refused increments. It may have changed by the time of a retry.
-    pub limit: Option<Limit>,
+    pub detail: Option<PackedResults>,
 }
 
 /// What earlier owners of a session have done in one shard.
@@ -153,9 +139,9 @@ impl Applied {
     /// before a split.
     #[must_use]
     pub fn answer_to(&self, positions: Option<&[u32]>) -> (Vec<u32>, Vec<i64>) {
-        let Some(detail) = &self.detail else { return (Vec::new(), Vec::new()) };
+        let Some(detail) = self.detail.as_ref().map(PackedResults::unpack) else { return (Vec::new(), Vec::new()) };
         if detail.positions.as_deref() == positions {
-            return (detail.refused.to_vec(), detail.values.to_vec());
+            return (detail.refused.into(), detail.values.into());
         }
         let stored = |position: u32| match &detail.positions {
             Some(positions) => positions.binary_search(&position).ok(),
@@ -172,25 +158,6 @@ impl Applied {
             values.extend(detail.values.iter().skip(at * width).take(width));
         }
         (refused, values)
-    }
-}
-
-impl IncrementResults {
-    /// Columns of other lengths have another digest, even if their values in a row are the same.
-    fn digest(&self) -> u64 {
-        let column = |hash: u64, values: &mut dyn ExactSizeIterator<Item = u64>| {
-            let length = values.len() as u64;
-            values.fold(mix(hash ^ length), |hash, value| mix(hash ^ value))
-        };
-        let hash = column(u64::from(self.positions.is_some()), &mut self.values.iter().map(|&value| value as u64));
-        let hash = column(hash, &mut self.refused.iter().map(|&at| u64::from(at)));
-        let hash = self.limit.iter().flat_map(|limit| limit.numbers()).fold(hash, |hash, one| mix(hash ^ one as u64));
-        column(hash, &mut self.positions.as_deref().unwrap_or_default().iter().map(|&at| u64::from(at)))
-    }
-
-    fn bytes(&self) -> usize {
-        let positions = self.positions.as_ref().map_or(0, |positions| size_of_val(&**positions));
-        size_of::<IncrementResults>() + positions + size_of_val(&*self.refused) + size_of_val(&*self.values)
     }
 }
 
@@ -242,7 +209,7 @@ impl Window {
                 StoredOutcome::Fenced(index) => mix(index.0),
                 StoredOutcome::Applied(Applied { index, first_position, increments, detail }) => {
                     let increments_at = u64::from(*first_position) << 32 | u64::from(*increments);
-                    detail.as_ref().map_or(0, |detail| detail.digest()) ^ mix(mix(!index.0) ^ increments_at)
+                    detail.as_ref().map_or(0, |detail| detail.unpack().digest()) ^ mix(mix(!index.0) ^ increments_at)
                 }
             };
             hash = mix(hash ^ mix(record.sequence.0 ^ mix(record.digest ^ mix(outcome))));
@@ -298,15 +265,14 @@ impl DedupTable {
 
     /// Stores the results of single increments of a request that [`DedupTable::decide`] has admitted. Does nothing if the
     /// client has acknowledged the request since.
-    pub fn record(&mut self, session: SessionId, sequence: Sequence, detail: IncrementResults) {
+    pub fn record(&mut self, session: SessionId, sequence: Sequence, detail: impl Into<PackedResults>) {
         let Some(window) = self.windows.get_mut(session) else { return };
         let Ok(i) = window.find(sequence) else { return };
         if mutant!("values-not-kept") {
             return;
         }
         if let StoredOutcome::Applied(applied) = &mut window.records[i].outcome {
-            let bytes = detail.bytes();
-            applied.detail = Some(Arc::new(detail));
+            let bytes = applied.detail.insert(detail.into()).bytes();
             window.detail_bytes += bytes;
             self.bytes += bytes;
         }
@@ -373,7 +339,7 @@ impl DedupTable {
                     index: *index,
                     first_position: *first_position,
                     increments: *increments,
-                    refused: detail.as_ref().map_or(0, |detail| detail.refused.len() as u32),
+                    refused: detail.as_ref().map_or(0, |detail| detail.unpack().refused.len() as u32),
                 }
             }
         }
@@ -686,7 +652,7 @@ mod tests {
             index: Index(1),
             first_position: 0,
             increments: 3,
-            detail: Some(Arc::new(detail(positions))),
+            detail: Some(detail(positions).into()),
         };
         let whole = applied(None);
         assert_eq!(whole.answer_to(None), (vec![1], vec![10, 0, 30]));

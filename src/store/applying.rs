@@ -133,7 +133,14 @@ impl Store {
         #[cfg(not(any(test, feature = "sim")))]
         let mut watch = |_, _: &crate::raft::Entry| {};
         let seed = self.cluster.map().routing_seed;
-        let applied = replica.apply_committed(seed, steps_max, &mut self.budget, &mut self.output.replies, &mut watch);
+        let applied = replica.apply_committed(
+            seed,
+            steps_max,
+            &mut self.budget,
+            &mut self.entry_results,
+            &mut self.output.replies,
+            &mut watch,
+        );
 
         // Entries change the memory in use, and may leave work for the background jobs.
         let tables = replica.machine.counting().map(|shard| &shard.tables);

@@ -18,6 +18,7 @@ use crate::store::calls::CallResult;
 use crate::store::checkpoint::loader::LoadedState;
 use crate::store::command::{self, CheckEntry, CommandError};
 use crate::store::counting::CountingShard;
+use crate::store::counting::batch::BatchBuffers;
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, NodeNumber, ShardId};
@@ -49,7 +50,7 @@ pub(crate) enum StateMachine {
     Meta(Box<MetaShard>),
 }
 
-/// The results of one entry. Reused for the next one, to save allocations.
+/// The results of one entry. A store reuses them for the next entry of any shard, so their memory is in the cache.
 #[derive(Debug, Default)]
 pub(crate) struct EntryResults {
     /// One for each increment that was applied or refused.
@@ -58,6 +59,7 @@ pub(crate) struct EntryResults {
     pub(crate) part_outcomes: Vec<PartOutcome>,
     /// Set by an entry of replica checks, and taken by the replica.
     pub(crate) check: Option<CheckEntry>,
+    pub(crate) buffers: BatchBuffers,
 }
 
 /// The result of one part.
@@ -164,7 +166,7 @@ impl StateMachine {
         if let StateMachine::Counters(shard) = self { Some(shard) } else { None }
     }
 
-    /// The same, to change it.
+    /// The state of a counting shard, mutable.
     pub(super) fn counting_mut(&mut self) -> Option<&mut CountingShard> {
         if let StateMachine::Counters(shard) = self { Some(shard) } else { None }
     }

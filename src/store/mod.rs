@@ -124,6 +124,7 @@ use health::disks::DiskHealth;
 use health::elections::Elections;
 pub use health::latencies::Latencies;
 use health::sick_nodes::NodeHealth;
+use machine::EntryResults;
 use membership::Membership;
 use meta::cluster_clock::ClusterClock;
 use meta::cluster_view::{ClusterView, MetaLeader};
@@ -142,6 +143,9 @@ use split::Splits;
 #[cfg(any(test, feature = "sim"))]
 pub use recovery::digest_of_log;
 pub use recovery::{RecoveredShard, RecoveryReport};
+
+/// The lists of an output keep room for this many items.
+const OUTPUT_ITEMS_KEPT: usize = 1_024;
 
 /// The configuration of a store.
 #[derive(Clone, Debug)]
@@ -299,6 +303,9 @@ pub struct Store {
     shutdown: Option<Shutdown>,
     now: Micros,
     output: Output,
+    /// Empty buffers for the next output.
+    spare_output: Output,
+    entry_results: EntryResults,
     effects: Effects,
     poison_reported: bool,
     /// Applied entries, for the simulator. Each output drops them, unless they are to be kept.
@@ -384,6 +391,8 @@ impl Store {
             shutdown: None,
             now,
             output: Output::default(),
+            spare_output: Output::default(),
+            entry_results: EntryResults::default(),
             effects: Effects::default(),
             poison_reported: false,
             #[cfg(any(test, feature = "sim"))]
@@ -492,7 +501,7 @@ impl Store {
         }
 
         // Disk operations come last, so that a write that begins now includes the records of the steps above.
-        let mut output = std::mem::take(&mut self.output);
+        let mut output = std::mem::replace(&mut self.output, std::mem::take(&mut self.spare_output));
         self.wal.take_ops(self.now, &mut output.disk);
         self.checkpoints.take_output(self.now, self.wal.has_durable_segment(), &mut output);
         output.has_background_work = self.has_background_work() || self.has_deferred_upkeep();
@@ -522,15 +531,25 @@ impl Store {
         output
     }
 
+    /// Takes back the buffers of an output that was carried out, to reuse them.
+    pub fn recycle(&mut self, Output { peers, disk, replies, .. }: Output) {
+        fn emptied<T>(mut list: Vec<T>) -> Vec<T> {
+            list.clear();
+            list.shrink_to(OUTPUT_ITEMS_KEPT);
+            list
+        }
+        self.spare_output.peers = emptied(peers);
+        self.spare_output.disk = emptied(disk);
+        self.spare_output.replies = emptied(replies);
+    }
+
     /// Takes the log's operations ahead of the rest of the output. [`Store::take_output`] applies the entries that have
     /// become durable, and the disk can write the next ones meanwhile.
-    pub fn take_log_ops(&mut self) -> Vec<DiskOp> {
+    pub fn take_log_ops(&mut self, ops: &mut Vec<DiskOp>) {
         if self.wal.poisoned().is_none() {
             self.propose_waiting();
         }
-        let mut ops = Vec::new();
-        self.wal.take_ops(self.now, &mut ops);
-        ops
+        self.wal.take_ops(self.now, ops);
     }
 
     /// The location of this store.

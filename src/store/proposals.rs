@@ -1,22 +1,20 @@
 //! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory or
 //! the disk are full (backpressure).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use crate::raft::PeerView;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
 use crate::store::flow::FlowConditions;
 use crate::store::part::{PartBody, PartResult, RequestClass, Ticket};
-use crate::store::replica::WaitingPart;
+use crate::store::replica::{ENTRY_OVERHEAD_BYTES, WaitingPart};
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
 use crate::types::limits::ENTRY_BYTES_TARGET;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
-/// Bytes of an entry besides its parts, at most.
-const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// An entry adds at most about this many bytes of memory for each of its bytes. Short new keys come closest.
 const MEMORY_PER_ENTRY_BYTE: u64 = 8;
 /// A replica can take over the leadership if it has answered within this time.
@@ -142,7 +140,7 @@ impl Store {
         }
 
         let target = ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max() / 2);
-        let mut blocked = VecDeque::new();
+        let mut blocked = Vec::new();
 
         // Nothing is applied within this loop, so memory use cannot change.
         let own_memory_full = self.memory.is_full(self.config.memory_bytes_max);
@@ -166,7 +164,7 @@ impl Store {
             // gateways.
             let lacks_time = time.is_none() && shard != ShardId::META && self.shutdown.is_none();
             if lacks_time && self.replicas[position].has_waiting() && self.clock.delays_entry(self.now, &self.cluster) {
-                blocked.push_back(shard);
+                blocked.push(shard);
                 continue;
             }
             if millis.is_none() {
@@ -175,7 +173,7 @@ impl Store {
                     replica.postpone_timed_parts(routing_seed, self.cluster.level(), &mut self.output.replies);
                 }
                 if replica.has_waiting() && replica.may_get_deadlines(self.clock.at(self.now, &self.cluster)) {
-                    blocked.push_back(shard);
+                    blocked.push(shard);
                     continue;
                 }
             }
@@ -187,7 +185,7 @@ impl Store {
             // Whether there is memory for a part must not depend on where applying has paused.
             let awaits_backlog = backlog_may_fill_memory && replica.group.unapplied_bytes() > 0;
             if gathers || awaits_backlog || replica.group.is_splitting() {
-                blocked.push_back(shard);
+                blocked.push(shard);
                 continue;
             }
 
@@ -200,7 +198,7 @@ impl Store {
                 |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, has_session_reserve);
             let refusal = if !self.wal.accepts(bytes) {
                 if self.wal.can_grow() {
-                    blocked.push_back(shard);
+                    blocked.push(shard);
                     continue;
                 }
                 Some(ErrorCode::DiskFull)
@@ -248,7 +246,7 @@ impl Store {
             self.handle_effects(position);
         }
 
-        self.proposing = blocked;
+        self.proposing.extend(blocked);
     }
 
     /// The first leader of the meta shard logs the format level and the cluster map that the cluster was created with.

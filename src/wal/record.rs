@@ -214,11 +214,11 @@ impl Chain {
     /// The checksum of the next record, from its header without the checksum, and its payload.
     pub(super) fn crc_of(self, header_tail: &[u8], payload: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
-        let mut context = [0; 10];
-        context[..2].copy_from_slice(&self.store.0.to_le_bytes());
-        context[2..].copy_from_slice(&self.epoch.0.to_le_bytes());
-        hasher.update(&context);
-        hasher.update(header_tail);
+        let mut head = [0; 10 + RECORD_HEADER_BYTES - 4];
+        head[..2].copy_from_slice(&self.store.0.to_le_bytes());
+        head[2..10].copy_from_slice(&self.epoch.0.to_le_bytes());
+        head[10..].copy_from_slice(header_tail);
+        hasher.update(&head);
         hasher.update(payload);
         hasher.finalize()
     }

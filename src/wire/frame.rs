@@ -317,10 +317,11 @@ pub fn push_frame(out: &mut Vec<u8>, kind: FrameKind, request_id: u64, payload: 
 }
 
 fn header_checksum(header: &[u8; FRAME_HEADER_BYTES]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&header[0..12]);
-    hasher.update(&header[16..24]);
-    hasher.finalize()
+    // In one piece, because shorter pieces are looked up in a table that is seldom in the cache.
+    let mut covered = [0; FRAME_HEADER_BYTES - 4];
+    covered[..12].copy_from_slice(&header[0..12]);
+    covered[12..].copy_from_slice(&header[16..24]);
+    crc32fast::hash(&covered)
 }
 
 /// A header whose checksum is correct.
@@ -384,15 +385,17 @@ impl Decoder {
         Decoder { buffer: Vec::new(), start: 0, end: 0, payload_bytes_max, failed: None }
     }
 
-    /// Memory for at least `at_least` more bytes. If no bytes are pending, the buffer shrinks to that size, so an idle
-    /// connection does not keep the memory of its largest frame.
+    /// Memory for at least `at_least` more bytes. If no bytes are pending, a buffer of more than twice that size shrinks, so
+    /// an idle connection does not keep the memory of its largest frame.
     pub fn space(&mut self, at_least: usize) -> &mut [u8] {
         let pending = self.end - self.start;
         if pending == 0 {
             self.start = 0;
             self.end = 0;
-            self.buffer.truncate(at_least);
-            self.buffer.shrink_to_fit();
+            if self.buffer.len() > 2 * at_least {
+                self.buffer.truncate(at_least);
+                self.buffer.shrink_to_fit();
+            }
         }
         if self.buffer.len() - self.end < at_least && self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);

@@ -53,7 +53,8 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn new(now: Micros, socket: BufferedSocket) -> Incoming {
+    pub(super) fn new(now: Micros, mut socket: BufferedSocket) -> Incoming {
+        socket.keep_queue_memory();
         Incoming {
             socket,
             frames: FrameReceiver::default(),

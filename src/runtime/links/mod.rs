@@ -109,6 +109,25 @@ enum Timer {
     Relayed(LinkId),
 }
 
+/// A set that is emptied in each turn, and keeps its memory. It is sorted in descending order.
+struct DirtyLinks<Id>(Vec<Id>);
+
+impl<Id: Ord> DirtyLinks<Id> {
+    fn insert(&mut self, id: Id) {
+        if let Err(position) = self.0.binary_search_by(|other| id.cmp(other)) {
+            self.0.insert(position, id);
+        }
+    }
+
+    fn pop_first(&mut self) -> Option<Id> {
+        self.0.pop()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// The links of one store: its connections to and from the stores of other nodes.
 pub struct Links {
     /// Whether this store may talk to others yet.
@@ -152,8 +171,8 @@ pub struct Links {
     wait_deadline: Option<Micros>,
     arrived: Vec<LinkEvent>,
     /// Links with bytes to send at the end of the turn.
-    dirty_outgoing: BTreeSet<Route>,
-    dirty_incoming: BTreeSet<LinkId>,
+    dirty_outgoing: DirtyLinks<Route>,
+    dirty_incoming: DirtyLinks<LinkId>,
 }
 
 impl Links {
@@ -194,8 +213,8 @@ impl Links {
             timers: BTreeSet::new(),
             wait_deadline: None,
             arrived: Vec::new(),
-            dirty_outgoing: BTreeSet::new(),
-            dirty_incoming: BTreeSet::new(),
+            dirty_outgoing: DirtyLinks(Vec::new()),
+            dirty_incoming: DirtyLinks(Vec::new()),
         }
     }
 
@@ -623,6 +642,13 @@ impl Links {
         std::mem::take(&mut self.arrived)
     }
 
+    /// Takes back the emptied list of [`Links::take_events`], to reuse it.
+    pub fn recycle(&mut self, events: Vec<LinkEvent>) {
+        if self.arrived.is_empty() {
+            self.arrived = events;
+        }
+    }
+
     /// Whether something was queued since the last [`Links::flush`].
     #[must_use]
     pub fn has_queued(&self) -> bool {
@@ -637,13 +663,13 @@ impl Links {
         if !self.draining.is_empty() {
             self.end_drained_relay_paths(now);
         }
-        for route in std::mem::take(&mut self.dirty_outgoing) {
+        while let Some(route) = self.dirty_outgoing.pop_first() {
             let Some(link) = self.outgoing.get_mut(&route) else { continue };
             if link.flush().is_err() {
                 self.reconnect(now, route);
             }
         }
-        for id in std::mem::take(&mut self.dirty_incoming) {
+        while let Some(id) = self.dirty_incoming.pop_first() {
             let Some(link) = self.incoming.get_mut(&id) else { continue };
             if link.flush().is_err() {
                 self.end(id);

@@ -394,6 +394,7 @@ impl Outgoing {
             self.reached = socket.stream().peer_addr().ok();
         }
         set_options(&socket)?;
+        socket.keep_queue_memory();
         if let Some(connector) = greeter.connector(self.tls) {
             socket.connect_tls(connector)?;
         }

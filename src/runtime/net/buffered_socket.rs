@@ -11,11 +11,13 @@ use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::source::Source;
 use crate::tls::{TlsError, Tunnel};
-use crate::types::limits::CONNECTION_RECEIVE_BYTES;
+use crate::types::limits::{CONNECTION_RECEIVE_BYTES, CONNECTION_SEND_BYTES_MAX};
 use crate::wire::frame::Decoder;
 
 /// Capacity that a connection's send queue keeps while it is empty, bytes.
 const SEND_QUEUE_BYTES_KEPT: usize = 4 << 10;
+/// With each send, the size of the recent queues of a link falls by this fraction.
+const RECENT_BYTES_DIVISOR: usize = 16;
 /// How many bytes are received ahead.
 const AHEAD_BYTES: usize = 256;
 /// How often a closed connection is read before others get their turn.
@@ -28,6 +30,8 @@ pub(in crate::runtime) struct BufferedSocket {
     /// Bytes to be sent. The kernel has taken those before `sent`.
     queue: Vec<u8>,
     sent: usize,
+    /// See [`BufferedSocket::keep_queue_memory`].
+    recent_bytes: Option<usize>,
     /// The result of [`BufferedSocket::receive_ahead`], and the number of bytes in `ahead_bytes`.
     ahead: Option<(Received, usize)>,
     ahead_bytes: [u8; AHEAD_BYTES],
@@ -72,6 +76,7 @@ impl BufferedSocket {
             stream,
             queue: Vec::new(),
             sent: 0,
+            recent_bytes: None,
             ahead,
             ahead_bytes,
             gets_little: false,
@@ -95,6 +100,12 @@ impl BufferedSocket {
         self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT);
     }
 
+    /// From now on, the empty queue keeps the memory that recent sends have needed. That suits a link: it would need the
+    /// memory again at once, and when it is idle its heartbeats let the memory shrink.
+    pub(in crate::runtime) fn keep_queue_memory(&mut self) {
+        self.recent_bytes = Some(0);
+    }
+
     /// The queue of bytes to send, to append to.
     pub(in crate::runtime) fn queue(&mut self) -> &mut Vec<u8> {
         &mut self.queue
@@ -112,7 +123,7 @@ impl BufferedSocket {
         }
         let (received, count) = match self.ahead.take() {
             Some((received, count)) => {
-                decoder.space(count)[..count].copy_from_slice(&self.ahead_bytes[..count]);
+                decoder.space(bytes.max(count))[..count].copy_from_slice(&self.ahead_bytes[..count]);
                 (received, count)
             }
             None if self.registration.has_bytes() => {
@@ -190,8 +201,15 @@ impl BufferedSocket {
     /// Drops bytes that were sent, and frees memory once the queue is empty. Moves each byte about once.
     fn forget_sent(&mut self) {
         if self.sent == self.queue.len() {
+            let recent =
+                |bytes: usize| (bytes - bytes / RECENT_BYTES_DIVISOR).max(self.sent).min(CONNECTION_SEND_BYTES_MAX);
+            self.recent_bytes = self.recent_bytes.map(recent);
             self.queue.clear();
-            self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT);
+            // A queue grows by doubling. So it shrinks only when it has four times the room that it needs.
+            let needed_bytes = self.recent_bytes.unwrap_or(0);
+            if self.queue.capacity() > 4 * needed_bytes {
+                self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT.max(needed_bytes));
+            }
             self.sent = 0;
         } else if self.sent > self.queue.len() / 2 {
             self.queue.drain(..self.sent);

@@ -5,7 +5,7 @@ use std::collections::btree_map::IntoValues;
 use std::sync::Arc;
 
 use super::cow_map::Block;
-use super::{Applied, DedupTable, IncrementResults, RequestRecord, StoredOutcome, Window};
+use super::{Applied, DedupTable, IncrementResults, PackedResults, RequestRecord, StoredOutcome, Window};
 use crate::archive::{DedupPiece, EndedPiece};
 use crate::types::ids::{Index, Sequence, SessionEpoch, SessionId};
 use crate::types::limits::ARCHIVE_PIECE_BYTES;
@@ -113,22 +113,23 @@ impl DedupPiece {
         *self.record_counts.last_mut().expect("a session has begun") += 1;
         self.sequences.push(record.sequence.0);
         self.digests.push(record.digest);
-        let (outcome, index, first_position, increments) = match &record.outcome {
-            StoredOutcome::Fenced(index) => (FENCED, index, 0, 0),
+        let (outcome, index, first_position, increments, detail) = match &record.outcome {
+            StoredOutcome::Fenced(index) => (FENCED, index, 0, 0, None),
             StoredOutcome::Applied(Applied { index, first_position, increments, detail }) => {
-                let outcome = match detail.as_deref() {
+                let detail = detail.as_ref().map(PackedResults::unpack);
+                let outcome = match detail {
                     None => APPLIED,
                     Some(IncrementResults { limit: None, .. }) => APPLIED_IN_DETAIL,
                     Some(_) => APPLIED_WITH_LIMIT,
                 };
-                (outcome, index, *first_position, *increments)
+                (outcome, index, *first_position, *increments, detail)
             }
         };
         self.outcomes.push(outcome);
         self.indexes.push(index.0);
         self.first_positions.push(first_position);
         self.increments.push(increments);
-        let StoredOutcome::Applied(Applied { detail: Some(detail), .. }) = &record.outcome else { return 0 };
+        let Some(detail) = detail else { return 0 };
         let positions = detail.positions.as_deref();
         self.position_counts.push(positions.map_or(0, |positions| 1 + positions.len() as u32));
         self.overflowed_counts.push(detail.refused.len() as u32);
@@ -204,9 +205,7 @@ impl DedupPiece {
         let index = Index(self.indexes[position]);
         let detail = match self.outcomes[position] {
             APPLIED | FENCED => None,
-            kind @ (APPLIED_IN_DETAIL | APPLIED_WITH_LIMIT) => {
-                Some(Arc::new(details.next(kind == APPLIED_WITH_LIMIT)?))
-            }
+            kind @ (APPLIED_IN_DETAIL | APPLIED_WITH_LIMIT) => Some(details.next(kind == APPLIED_WITH_LIMIT)?.into()),
             _ => return Err("a request has an unknown kind of outcome"),
         };
         let outcome = match self.outcomes[position] {

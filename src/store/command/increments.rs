@@ -77,6 +77,7 @@ pub(super) fn push_positions(part: &mut Vec<u8>, positions: &[u32]) {
 mod tests {
     use proptest::prelude::*;
 
+    use crate::sessions::window::PackedResults;
     use crate::store::command::increments::*;
     use crate::store::command::{CommandReader, Stamped, push_increment};
     use crate::types::ids::{Sequence, SessionEpoch, SessionId};
@@ -115,6 +116,8 @@ mod tests {
             let bytes = reader.sized().expect("their size is right");
             let stamp = RequestSeq { session: SessionId(1), epoch: SessionEpoch(1), sequence: Sequence(1), acked_up_to: Sequence(0) };
             let stamped = Stamped { stamp, digest: 0, want_values: false, positions: bytes };
+            let packed = PackedResults::new(stamped.encoded_positions(), &[], [].into_iter(), None);
+            prop_assert_eq!(packed.unpack().positions, Some(positions[..].into()));
             prop_assert_eq!((stamped.positions(), reader.0), (Ok(Some(positions.into())), &[][..]));
         }
     }

@@ -441,9 +441,9 @@ pub fn is_increment_part(encoded: &[u8], count: u32, stamp: Option<&RequestSeq>)
     let Ok(Some(CommandPart::Increments { count: found, stamped, cases, .. })) = batch.next_part() else {
         return false;
     };
-    let positions_fit = stamped.as_ref().is_none_or(|stamped| match stamped.positions() {
-        Ok(positions) => positions.is_none_or(|positions| positions.len() == count as usize),
-        Err(_) => false,
+    let positions_fit = stamped.as_ref().is_none_or(|stamped| {
+        let mut positions = 0;
+        stamped.for_each_position(|_| positions += 1).is_ok() && (positions == 0 || positions == count)
     });
     found == count
         && positions_fit
@@ -572,21 +572,30 @@ impl Stamped<'_> {
     /// # Errors
     /// The bytes are not positions.
     pub fn positions(&self) -> Result<Option<Box<[u32]>>, CommandError> {
-        if self.positions.is_empty() {
-            return Ok(None);
-        }
-        let mut rest = CommandReader(self.positions);
         let mut positions = Vec::with_capacity(self.positions.len());
+        self.for_each_position(|position| positions.push(position))?;
+        Ok(self.encoded_positions().map(|_| positions.into()))
+    }
+
+    /// The same positions as the log has them: for each a varint, the number of positions that are skipped before it.
+    #[must_use]
+    pub fn encoded_positions(&self) -> Option<&[u8]> {
+        Some(self.positions).filter(|positions| !positions.is_empty())
+    }
+
+    #[inline]
+    fn for_each_position(&self, mut each: impl FnMut(u32)) -> Result<(), CommandError> {
+        let mut rest = CommandReader(self.positions);
         let mut next = 0u64;
         while !rest.0.is_empty() {
             let position = next.saturating_add(rest.varint()?);
             if position >= BATCH_KEYS_MAX as u64 {
                 return Err(CommandError("a position in the request is out of range"));
             }
-            positions.push(position as u32);
+            each(position as u32);
             next = position + 1;
         }
-        Ok(Some(positions.into()))
+        Ok(())
     }
 }
 
@@ -715,12 +724,6 @@ impl<'a> Batch<'a> {
         }
         *self = batch;
         Ok(())
-    }
-
-    /// How many increments are left, at most. Each takes three bytes or more.
-    #[must_use]
-    pub fn increments_max(&self) -> usize {
-        self.rest.0.len() / 3
     }
 
     /// Skips increments of the current part.

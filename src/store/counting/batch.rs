@@ -9,7 +9,7 @@
 use crate::cluster::codec::Encode;
 use crate::counters::{Increment, IncrementOutcome};
 use crate::mutant::mutant;
-use crate::sessions::window::{Decision, IncrementResults, RequestOutcome};
+use crate::sessions::window::{Decision, PackedResults, RequestOutcome};
 use crate::store::command::{Batch, BoundsFrom, CommandError, CommandPart, Stamped};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
@@ -26,6 +26,7 @@ use crate::types::update::{Bounds, Update};
 const PART_WORK: usize = 2;
 
 /// What the second pass has to do for a part, which is given by its number in the entry.
+#[derive(Debug)]
 enum DeferredAnswer<'a> {
     /// Record its outcomes.
     Remember(usize, Stamped<'a>),
@@ -60,12 +61,20 @@ struct Chunk<'a> {
     taken: usize,
 }
 
-impl<'a> Chunk<'a> {
-    fn new(index: Index, batch: &Batch<'a>) -> Chunk<'a> {
-        let increments = Vec::with_capacity(batch.increments_max().min(APPLY_CHUNK_KEYS));
-        Chunk { index, target: Target::DEFAULT, increments, taken: 0 }
-    }
+/// The memory of the lists that borrow from an entry. They are empty between two entries.
+#[derive(Debug, Default)]
+pub(crate) struct BatchBuffers {
+    increments: Vec<Increment<'static>>,
+    deferred: Vec<DeferredAnswer<'static>>,
+}
 
+/// Empties a list for items with another lifetime. `collect` keeps the memory, because the items have the same layout.
+fn reuse<T, U>(mut list: Vec<T>) -> Vec<U> {
+    list.clear();
+    list.into_iter().filter_map(|_| None).collect()
+}
+
+impl<'a> Chunk<'a> {
     /// Takes as many as fit of the increments that are `left` in the batch's current part. Returns whether it is full.
     fn fill(&mut self, batch: &mut Batch<'a>, routing_seed: u64, left: &mut usize) -> Result<bool, CommandError> {
         let count = (APPLY_CHUNK_KEYS - self.increments.len()).min(*left);
@@ -91,9 +100,10 @@ impl CountingShard {
         self.tables.set_entry_millis(batch.millis);
 
         // The first pass. Increments gather in a chunk, because a table applies many keys faster than single keys.
-        let mut chunk = Chunk::new(index, &batch);
+        let BatchBuffers { increments, deferred } = std::mem::take(&mut results.buffers);
+        let mut chunk = Chunk { index, target: Target::DEFAULT, increments, taken: 0 };
+        let mut deferred: Vec<DeferredAnswer<'_>> = deferred;
         let mut position = 0;
-        let mut deferred = Vec::new();
         while let Some(part) = batch.next_part()? {
             let nth = results.part_outcomes.len();
             let part_outcome = match part {
@@ -190,7 +200,9 @@ impl CountingShard {
 
         // The second pass needs the outcome of every increment.
         self.flush(&mut chunk, &mut results.outcomes);
-        deferred.iter().try_for_each(|deferred| self.second_pass(deferred, index, results))
+        deferred.iter().try_for_each(|deferred| self.second_pass(deferred, index, results))?;
+        results.buffers = BatchBuffers { increments: reuse(chunk.increments), deferred: reuse(deferred) };
+        Ok(())
     }
 
     /// Makes the chunk take the increments of a part. If they have another target, it is flushed first.
@@ -311,9 +323,8 @@ impl CountingShard {
                 // already.
                 if stamped.want_values || !refused.is_empty() {
                     let limit = limit.filter(|_| !refused.is_empty() && !mutant!("limits-not-recorded"));
-                    let values = if stamped.want_values { values(outcomes, limit).into() } else { Box::default() };
-                    let detail =
-                        IncrementResults { positions: stamped.positions()?, refused: refused.into(), values, limit };
+                    let values = values(if stamped.want_values { outcomes } else { &[] }, limit);
+                    let detail = PackedResults::new(stamped.encoded_positions(), &refused, values, limit);
                     self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);
                 }
             }
@@ -323,7 +334,7 @@ impl CountingShard {
                     let (refused, values) = applied.answer_to(stamped.positions()?.as_deref());
                     let index = if mutant!("retry-answered-from-now") { index } else { applied.index };
                     let first_position = applied.first_position;
-                    let limit = applied.detail.as_ref().and_then(|detail| detail.limit);
+                    let limit = applied.detail.as_ref().and_then(|detail| detail.unpack().limit);
                     results.part_outcomes[nth] =
                         PartOutcome::Repeated { index, first_position, refused, values, limit };
                 }
@@ -348,10 +359,10 @@ pub(crate) fn refused_positions(outcomes: &[IncrementOutcome]) -> Vec<u32> {
 
 /// The reply's value for each outcome. With a limit, a saturating increment that would overflow has its own delta: no
 /// other capped increment can have that value.
-pub(crate) fn values(outcomes: &[IncrementOutcome], limit: Option<Limit>) -> Vec<i64> {
-    let value = |outcome: &IncrementOutcome| match *outcome {
+pub(crate) fn values(outcomes: &[IncrementOutcome], limit: Option<Limit>) -> impl ExactSizeIterator<Item = i64> {
+    let value = move |outcome: &IncrementOutcome| match *outcome {
         IncrementOutcome::TooFar(delta) if limit.is_some() => delta,
         outcome => outcome.value(),
     };
-    outcomes.iter().map(value).collect()
+    outcomes.iter().map(value)
 }

@@ -33,7 +33,7 @@ use crate::store::counting::namespaces::NamespaceProposals;
 use crate::store::counting::scans::Scans;
 use crate::store::counting::tables::key_of;
 use crate::store::health::commits::CommitWatch;
-use crate::store::machine::{ApplyError, EntryResults as Applied, PartOutcome, StateMachine};
+use crate::store::machine::{ApplyError, EntryResults, PartOutcome, StateMachine};
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::store::split::{PendingSplit, SplitAttempts};
@@ -53,6 +53,8 @@ use crate::wire::calls::Payload;
 use outcomes::Proposal;
 use sessions::SessionProposals;
 
+/// Bytes of an entry besides its parts, at most.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// How long a leader leads, at least, before it transfers leadership to the preferred replica.
 const LEADER_TRANSFER_MICROS_MIN: u64 = 5_000_000;
 /// Longest pause between two attempts of a leadership transfer. The pause doubles with each attempt.
@@ -173,8 +175,6 @@ pub(super) struct Replica {
     /// What it has proposed and announced about sessions as a leader.
     session_proposals: SessionProposals,
     applied_history: AppliedHistory,
-    /// Reused by `apply_committed`.
-    applied: Applied,
     pub(super) scans: Scans,
     /// Where other replicas have sent messages from, the latest first. A replica that has just begun knows no other
     /// members.
@@ -234,7 +234,6 @@ impl Replica {
             accounted: ReplicaMemory::default(),
             session_proposals: SessionProposals::default(),
             applied_history: AppliedHistory::default(),
-            applied: Applied::default(),
             scans: Scans::default(),
             known_senders: Vec::new(),
             is_touched: false,
@@ -478,7 +477,8 @@ impl Replica {
         replies: &mut Vec<PartReply>,
     ) {
         // The leader writes the time into the header, so that no replica needs its own clock to apply the entry.
-        let mut payload = Vec::new();
+        let (count, bytes) = self.next_entry_size(bytes_target.saturating_sub(ENTRY_OVERHEAD_BYTES));
+        let mut payload = Vec::with_capacity(ENTRY_OVERHEAD_BYTES + bytes);
         match (&self.machine, millis) {
             (StateMachine::Counters(shard), Some(millis)) => {
                 command::begin_batch_at(
@@ -492,13 +492,11 @@ impl Replica {
             {
                 command::begin_untimed_batch(&mut payload, shard.epoch);
             }
-            _ => payload = self.begin_entry(now, time),
+            _ => self.begin_entry(&mut payload, now, time),
         }
 
         // The parts have the log's encoding already.
-        let (count, bytes) = self.next_entry_size(bytes_target.saturating_sub(payload.len()));
         let parts: Vec<WaitingPart> = self.waiting.drain(..count).collect();
-        payload.reserve_exact(bytes);
         parts.iter().for_each(|part| payload.extend_from_slice(&part.encoded));
 
         // The parts are kept until the entry is applied. Then they get their answers.
@@ -568,13 +566,11 @@ impl Replica {
     }
 
     /// Begins an entry. `time` is that of the cluster, if entries have a time already.
-    fn begin_entry(&self, now: Micros, time: Option<UnixSeconds>) -> Vec<u8> {
-        let mut payload = Vec::new();
+    fn begin_entry(&self, payload: &mut Vec<u8>, now: Micros, time: Option<UnixSeconds>) {
         match &self.machine {
-            StateMachine::Counters(shard) => command::begin_batch(&mut payload, shard.epoch, time),
-            StateMachine::Meta(_) => command::begin_meta(&mut payload, self.elapsed(now)),
+            StateMachine::Counters(shard) => command::begin_batch(payload, shard.epoch, time),
+            StateMachine::Meta(_) => command::begin_meta(payload, self.elapsed(now)),
         }
-        payload
     }
 
     /// Proposes an entry that was begun at this time. If it is refused, the time since the last entry goes into the
@@ -592,7 +588,8 @@ impl Replica {
         commands: &[ClusterCommand],
         effects: &mut Effects,
     ) -> Option<Index> {
-        let mut payload = self.begin_entry(now, None);
+        let mut payload = Vec::new();
+        self.begin_entry(&mut payload, now, None);
         payload.extend(commands.iter().flat_map(|command| command::cluster_part(&command.encode())));
         self.propose_entry(now, payload, effects).ok()
     }
@@ -610,6 +607,7 @@ impl Replica {
         routing_seed: u64,
         steps_max: usize,
         budget: &mut WorkBudget,
+        results: &mut EntryResults,
         replies: &mut Vec<PartReply>,
         watch: &mut dyn FnMut(ShardId, &Entry),
     ) -> Result<(), ApplyError> {
@@ -630,7 +628,7 @@ impl Replica {
             }
 
             let Some(entry) = self.group.next_committed() else { break };
-            self.machine.apply(routing_seed, &entry, &mut self.applied)?;
+            self.machine.apply(routing_seed, &entry, results)?;
             watch(self.shard, &entry);
             if let Some(shard) = self.machine.counting_mut() {
                 budget.charge(Job::Applying, shard.take_work() + work_of_bytes(entry.payload.len()));
@@ -643,7 +641,7 @@ impl Replica {
                     break;
                 }
             }
-            if let Some(check) = self.applied.check.take() {
+            if let Some(check) = results.check.take() {
                 self.note_check(&entry, check, replies);
             }
 
@@ -651,12 +649,12 @@ impl Replica {
             let Some(proposal) = self.take_proposal(entry.id(), replies) else { continue };
             debug_assert_eq!(
                 proposal.parts.len(),
-                self.applied.part_outcomes.len(),
+                results.part_outcomes.len(),
                 "every part of an entry has an outcome"
             );
             replies.reserve(proposal.parts.len());
-            for (part, part_outcome) in proposal.parts.into_iter().zip(self.applied.part_outcomes.drain(..)) {
-                let mut body = answer(entry.index, part.wants_values(), part_outcome, &self.applied.outcomes);
+            for (part, part_outcome) in proposal.parts.into_iter().zip(results.part_outcomes.drain(..)) {
+                let mut body = answer(entry.index, part.wants_values(), part_outcome, &results.outcomes);
                 if let (PartResult::ClusterChanged { state, .. }, Some(cluster)) = (&mut body, self.machine.cluster())
                     && let PartBody::ChangeCluster(change) = &part.body
                 {
@@ -735,7 +733,7 @@ fn answer(
             let outcomes = &all[outcomes];
             let refused = if has_no_refusals { Vec::new() } else { refused_positions(outcomes) };
             let limit = limit.filter(|_| !refused.is_empty());
-            let values = if want_values { values(outcomes, limit) } else { Vec::new() };
+            let values = if want_values { values(outcomes, limit).collect() } else { Vec::new() };
             PartResult::Incremented { index, first_position, refused, values, limit }
         }
         PartOutcome::Repeated { index, first_position, refused, values, limit } => {

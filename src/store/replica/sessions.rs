@@ -194,7 +194,8 @@ impl Replica {
         if self.is_under_way(self.session_proposals.evicted) {
             return;
         }
-        let mut payload = self.begin_entry(now, None);
+        let mut payload = Vec::new();
+        self.begin_entry(&mut payload, now, None);
         let sessions = std::iter::from_fn(|| self.session_proposals.idle.pop_first()).take(EVICTED_AT_ONCE);
         payload.extend(sessions.flat_map(command::evict_part));
         match self.propose_entry(now, payload, effects) {
@@ -250,7 +251,8 @@ impl Replica {
         let due = self.registry()?.due(elapsed, age_micros);
         let due = due.filter(|&expired_up_to| at <= now && self.session_proposals.may_propose(term, expired_up_to));
         if due.is_some() || !evicted.is_empty() || elapsed >= LOG_TIME_STEP_MICROS_MAX {
-            let mut payload = self.begin_entry(now, None);
+            let mut payload = Vec::new();
+            self.begin_entry(&mut payload, now, None);
             payload.extend(due.into_iter().flat_map(command::expire_part));
             payload.extend(evicted.iter().flat_map(|session| command::evict_part(*session)));
             let Ok(index) = self.propose_entry(now, payload, effects) else {

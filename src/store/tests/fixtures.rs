@@ -77,7 +77,14 @@ impl TestGroup {
                 let replica = &mut self.replicas[envelope.to.0 as usize - 1];
                 replica.group.receive(NOW, envelope, &mut self.effects);
                 replica
-                    .apply_committed(9, usize::MAX, &mut Default::default(), &mut Vec::new(), &mut |_, _| {})
+                    .apply_committed(
+                        9,
+                        usize::MAX,
+                        &mut Default::default(),
+                        &mut Default::default(),
+                        &mut Vec::new(),
+                        &mut |_, _| {},
+                    )
                     .unwrap();
                 replica.schedule_sweep(NOW);
             }
