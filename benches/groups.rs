@@ -7,14 +7,24 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
 
 mod mode;
-mod store_cluster;
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dkc::types::ids::FormatLevel;
+use dkc::cluster::FoundingMap;
+use dkc::sim::host::{ClusterHost, location};
+use dkc::store::StoreConfig;
+use dkc::store::command::{begin_part, push_increment};
+use dkc::store::part::{PartBody, PartResult};
+use dkc::types::clock::WallClock;
+use dkc::types::ids::{FormatLevel, KeyHash, Micros, ShardId};
+use dkc::types::limits::WAL_SEGMENT_BYTES_DEFAULT;
+use dkc::types::update::Update;
+use dkc::wal::WalConfig;
 use mode::is_measuring;
-use store_cluster::{Cost, StoreCluster};
 
+const NODES: usize = 3;
+const SECOND_MICROS: u64 = 1_000_000;
+const STEP_MICROS: u64 = 1_000;
 /// Each load: its name, its format level, and its dead store. Below [`FormatLevel::SPLITS`] groups never slow down.
 const IDLE_LOADS: [(&str, FormatLevel, Option<usize>); 4] = [
     ("full-rate", FormatLevel::CALLS, None),
@@ -25,17 +35,75 @@ const IDLE_LOADS: [(&str, FormatLevel, Option<usize>); 4] = [
 /// Idle groups that slow down must send fewer bytes by this factor.
 const BYTES_FACTOR_MIN: u64 = 8;
 
+/// Three stores with leaders. `groups` is the number of shards without the meta shard.
+fn start(groups: u32, level: FormatLevel) -> ClusterHost {
+    let nodes: Vec<_> = (0..NODES).map(|site| (location(site).node, 1)).collect();
+    let mut cluster = ClusterHost::empty(FoundingMap::formatted(0, &nodes, groups, 3), 1);
+    cluster.now = Micros(1);
+    cluster.step_micros = STEP_MICROS;
+    cluster.scheduler = ClusterHost::run_due;
+    for _ in 0..NODES {
+        let wal = WalConfig::with_segments_of(WAL_SEGMENT_BYTES_DEFAULT);
+        let core = cluster.add_store(level, |config| StoreConfig { wal, ..config });
+        core.discards_log = true;
+        core.store.set_wall_clock(WallClock::showing(Micros(1), 1_800_000_000_000_000));
+    }
+
+    // Time for elections, and for leaders to move to their preferred stores.
+    cluster.advance(12 * SECOND_MICROS);
+    cluster
+}
+
+/// The messages and the bytes that the nodes send to each other during `work`.
+fn traffic(cluster: &mut ClusterHost, work: impl FnOnce(&mut ClusterHost)) -> (u64, u64) {
+    cluster.peer_frames = 0;
+    cluster.peer_bytes = 0;
+    work(cluster);
+    (cluster.peer_frames, cluster.peer_bytes)
+}
+
+/// For each shard, the part that increments one of its keys.
+fn increments_of(map: &FoundingMap) -> Vec<PartBody> {
+    let mut parts = vec![None; map.shards.len()];
+    let mut left = parts.len();
+    for key in (0u64..).map(|number| format!("key {number:012}")) {
+        let part = &mut parts[map.position_of(KeyHash::of(map.routing_seed, key.as_bytes()))];
+        if part.is_none() {
+            let mut encoded = Vec::new();
+            begin_part(&mut encoded, Update::Add, 1, None);
+            push_increment(&mut encoded, key.as_bytes(), 1);
+            *part = Some(PartBody::Increment { count: 1, encoded, want_values: false, stamp: None });
+            left -= 1;
+        }
+        if left == 0 {
+            break;
+        }
+    }
+    parts.into_iter().flatten().collect()
+}
+
+/// Sends each shard's leader its part, and waits for the replies.
+fn increment_each(cluster: &mut ClusterHost, parts: &[PartBody]) {
+    for (shard, part) in (1..).map(ShardId).zip(parts) {
+        cluster.ask_shard(cluster.leader(shard).expect("somebody leads"), shard, part.clone());
+    }
+    cluster.run_queued();
+    cluster.run_until(|cluster| cluster.replies.len() == parts.len());
+    for reply in cluster.replies.drain(..) {
+        assert!(matches!(reply.body, PartResult::Incremented { .. }), "an increment has failed: {reply:?}");
+    }
+}
+
 /// The bytes that groups without work send in some seconds.
 fn idle_bytes(groups: u32, (_, level, dead): (&str, FormatLevel, Option<usize>), seconds: u64) -> u64 {
-    let mut cluster = StoreCluster::new(groups, level);
-    if dead.is_some() {
-        cluster.dead = dead;
+    let mut cluster = start(groups, level);
+    if let Some(site) = dead {
+        cluster.down.insert(site);
         // Time for elections, and to become idle again.
-        cluster.pass(Duration::from_secs(8));
+        cluster.advance(8 * SECOND_MICROS);
     }
-    cluster.cost = Cost::default();
-    cluster.pass(Duration::from_secs(seconds));
-    cluster.cost.bytes
+    let (_, bytes) = traffic(&mut cluster, |cluster| cluster.advance(seconds * SECOND_MICROS));
+    bytes
 }
 
 fn compare_idle_bytes(groups: u32) {
@@ -57,30 +125,27 @@ fn main() {
     let (seconds, increments) = if is_measuring() { (20, 300_000) } else { (1, 1_000) };
     println!("3 stores with a replica of every group each; the figures are totals");
     for groups in [1, 100, 1_000] {
-        let mut cluster = StoreCluster::new(groups, FormatLevel::NEWEST);
-        cluster.cost = Cost::default();
+        let mut cluster = start(groups, FormatLevel::NEWEST);
         let began = Instant::now();
-        cluster.pass(Duration::from_secs(seconds));
-        let (core, cost) = (began.elapsed().as_secs_f64() / seconds as f64 * 100.0, cluster.cost);
+        let (messages, bytes) = traffic(&mut cluster, |cluster| cluster.advance(seconds * SECOND_MICROS));
+        let core = began.elapsed().as_secs_f64() / seconds as f64 * 100.0;
         println!(
-            "{groups:>5} groups idle, in a second: {:>6} steps, {:>5} messages, {:>7} bytes, {core:.3} % of a core",
-            cost.steps / seconds,
-            cost.messages / seconds,
-            cost.bytes / seconds
+            "{groups:>5} groups idle, in a second:  {:>5} messages, {:>7} bytes, {core:.3} % of a core",
+            messages / seconds,
+            bytes / seconds
         );
-        cluster.cost = Cost::default();
-        let began = Instant::now();
+
+        let parts = increments_of(cluster.map.founding());
         let rounds = (increments / groups).max(1);
-        (0..rounds).for_each(|_| cluster.increment_each(groups));
-        let (time, cost) = (began.elapsed(), cluster.cost);
-        let each = |count: u64| count as f64 / f64::from(rounds * groups);
-        assert_eq!(cost.answers, u64::from(rounds * groups), "each increment is answered");
+        let began = Instant::now();
+        let (messages, bytes) =
+            traffic(&mut cluster, |cluster| (0..rounds).for_each(|_| increment_each(cluster, &parts)));
+        let each = |total: f64| total / f64::from(rounds * groups);
         println!(
-            "{groups:>5} groups busy, an increment:   {:>6.2} steps, {:>5.2} messages, {:>7.0} bytes, {:.2} us",
-            each(cost.steps),
-            each(cost.messages),
-            each(cost.bytes),
-            time.as_secs_f64() * 1e6 / f64::from(rounds * groups)
+            "{groups:>5} groups busy, an increment: {:>5.2} messages, {:>7.0} bytes, {:.2} us",
+            each(messages as f64),
+            each(bytes as f64),
+            each(began.elapsed().as_secs_f64() * 1e6)
         );
     }
 }

@@ -5,17 +5,15 @@ use std::collections::BTreeMap;
 
 use dkc::gateway::{ConnectionId, Sharing};
 use dkc::types::consistency::ReadConsistency;
-use dkc::types::error::ErrorCode;
 use dkc::types::ids::{KeyHash, Sequence, ShardId};
 use dkc::types::keys::PackedKeys;
-use dkc::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_WAIT_MICROS_MAX};
 use dkc::types::prng::Prng;
 use dkc::types::session::Credentials;
-use dkc::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, SessionStamp, decode_reply};
-use dkc::wire::frame::Frame;
+use dkc::wire::client::{Encoder, Reply, SessionStamp};
 
 use crate::callgrind;
 use crate::cluster::Cluster;
+use crate::connections::{COMMIT_UPDATE_MICROS, Connection, Wave, open_sessions, send_wave, take_replies};
 
 /// Keys in a batch.
 pub(crate) const BATCH_KEYS: usize = 1_024;
@@ -24,8 +22,6 @@ const TOP_KEYS: u32 = 100;
 /// The same for dashboards, and their number at each node.
 const DASHBOARD_KEYS: u32 = 10;
 const DASHBOARDS: usize = 48;
-/// Followers learn within this time that the last entries are committed, and apply them.
-const COMMIT_UPDATE_MICROS: u64 = 6_000;
 
 /// A kind of requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,8 +73,10 @@ struct Shard {
     keys: Vec<[u8; 16]>,
 }
 
-/// Requests that are in flight together: for each the site of its gateway, and its frame.
-type Wave = Vec<(usize, Vec<u8>)>;
+/// All requests for a gateway share one connection.
+fn connection_to(site: usize) -> Connection {
+    Connection { site, id: ConnectionId(1) }
+}
 
 /// The clients of a cluster whose shards and leaders do not change meanwhile.
 pub(crate) struct Clients {
@@ -92,20 +90,9 @@ pub(crate) struct Clients {
 impl Clients {
     /// Connects a client to each of these gateways, and chooses `keys` keys of each shard.
     pub(crate) fn connect(cluster: &mut Cluster, sites: &[usize], keys: usize) -> Clients {
-        let mut encoder = Encoder::new();
-        let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
-        let (mut hello, mut open) = (Vec::new(), Vec::new());
-        encoder.hello(&mut hello, 1, &Hello { protocol_min, protocol_max, cluster_id: None, client_name: "capacity" });
-        encoder.open_session(&mut open, 2, None);
-        let to_all = |frame: &Vec<u8>| sites.iter().map(|site| (*site, frame.clone())).collect();
-        send(cluster, to_all(&hello));
-        let Some(Reply::Welcome(welcome)) = take_replies(cluster).pop() else { panic!("a hello is welcomed") };
-        send(cluster, to_all(&open));
-        let session = |(site, reply): (&usize, Reply)| match reply {
-            Reply::OpenSession(opened) => (*site, opened.credentials, Sequence(0)),
-            other => panic!("no session was opened: {other:?}"),
-        };
-        let sessions = sites.iter().zip(take_replies(cluster)).map(session).collect();
+        let connections: Vec<Connection> = sites.iter().copied().map(connection_to).collect();
+        let (welcome, credentials) = open_sessions(cluster, &connections);
+        let sessions = sites.iter().zip(credentials).map(|(site, opened)| (*site, opened, Sequence(0))).collect();
         let leaders = cluster.leaders();
         let shard = |shard| Shard { leader: cluster.host.site(leaders[&shard].0), keys: Vec::new() };
         let mut shards: Vec<Shard> = welcome.shards.iter().map(|range| shard(range.shard)).collect();
@@ -119,7 +106,7 @@ impl Clients {
                 missing -= 1;
             }
         }
-        Clients { sessions, shards, encoder, prng: Prng::new(1) }
+        Clients { sessions, shards, encoder: Encoder::new(), prng: Prng::new(1) }
     }
 
     /// Connects a client to each gateway, and creates `keys` keys in each shard.
@@ -134,7 +121,7 @@ impl Clients {
 
     /// Sends a load, and checks the replies.
     pub(crate) fn run(&mut self, cluster: &mut Cluster, load: Load) {
-        self.waves(cluster, load).into_iter().for_each(|wave| send(cluster, wave));
+        self.waves(cluster, load).into_iter().for_each(|wave| send_wave(cluster, wave));
         cluster.pass(COMMIT_UPDATE_MICROS);
         take_replies(cluster);
     }
@@ -148,7 +135,7 @@ impl Clients {
         let (waves, nodes, shards) = (self.waves(cluster, load), cluster.nodes(), self.shards.len());
         let name = format!("{}/{nodes}/{shards}", load.name());
         callgrind::profile(&name, || {
-            waves.into_iter().for_each(|wave| send(cluster, wave));
+            waves.into_iter().for_each(|wave| send_wave(cluster, wave));
             cluster.pass(COMMIT_UPDATE_MICROS);
         });
         let replies = take_replies(cluster);
@@ -186,7 +173,7 @@ impl Clients {
         waves
     }
 
-    fn request(&mut self, load: Load, number: usize, acked_up_to: Sequence) -> (usize, Vec<u8>) {
+    fn request(&mut self, load: Load, number: usize, acked_up_to: Sequence) -> (Connection, Vec<u8>) {
         let Clients { sessions, shards, encoder, prng } = self;
         let (client, shard) = (number % sessions.len(), &shards[number % shards.len()]);
         let (gateway, credentials, sequence) = &mut sessions[client];
@@ -203,7 +190,7 @@ impl Clients {
                 let k = if load == Load::TopK { TOP_KEYS } else { DASHBOARD_KEYS };
                 encoder.set_top_parts(load != Load::Dashboards);
                 encoder.top_k(&mut frame, number as u64 + 1, k, ReadConsistency::Linearizable);
-                return (*gateway, frame);
+                return (connection_to(*gateway), frame);
             }
         }
         sequence.0 += 1;
@@ -211,38 +198,9 @@ impl Clients {
         // Equal counts would make all keys of a shard candidates for a TopK.
         let deltas: Vec<i64> = keys.ends.iter().map(|_| 1 + any(1_000) as i64).collect();
         encoder.increment(&mut frame, number as u64 + 1, &keys, &deltas, false, Some(&stamp));
-        (if matches!(load, Load::BatchesByShard | Load::SingleIncrements) { shard.leader } else { *gateway }, frame)
+        let is_routed = matches!(load, Load::BatchesByShard | Load::SingleIncrements);
+        (connection_to(if is_routed { shard.leader } else { *gateway }), frame)
     }
-}
-
-/// Sends requests, and waits for their replies.
-fn send(cluster: &mut Cluster, wave: Wave) {
-    let (first, expected) = (cluster.host.frames.len(), wave.len());
-    let deadline = cluster.host.now.plus(2 * REQUEST_WAIT_MICROS_MAX);
-    for (site, bytes) in wave {
-        let frame = Frame::parse(&bytes, REQUEST_BYTES_MAX).expect("our own encoding").expect("a whole frame");
-        cluster.host.request(site, ConnectionId(1), frame);
-    }
-    cluster.host.run_queued();
-    while cluster.host.frames[first..].iter().filter(|(frame, _)| frame.answers).count() < expected {
-        assert!(cluster.host.now < deadline, "a gateway replies to each request");
-        cluster.host.step();
-    }
-}
-
-/// Decodes the replies so far. None of them may have an error.
-fn take_replies(cluster: &mut Cluster) -> Vec<Reply> {
-    let decode = |bytes: Vec<u8>| {
-        let frame = Frame::parse(&bytes, REPLY_BYTES_MAX).expect("a valid frame").expect("a whole frame");
-        match decode_reply(frame.kind, frame.payload).expect("a valid reply") {
-            Reply::Error { code, text } => panic!("a request has failed: {code:?}: {text}"),
-            Reply::Increment(reply) if reply.outcomes.iter().any(|outcome| *outcome != ErrorCode::Ok as u8) => {
-                panic!("an increment has failed: {:?}", reply.outcomes)
-            }
-            reply => reply,
-        }
-    };
-    cluster.host.frames.drain(..).filter(|(frame, _)| frame.answers).map(|(_, bytes)| decode(bytes)).collect()
 }
 
 /// The keys that the busiest store has applied, divided by the mean of all stores. `keys` has those of each shard.

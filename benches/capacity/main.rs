@@ -1,4 +1,4 @@
-//! Whole clusters under load, for `cargo xtask capacity`, which counts their instructions.
+//! Whole clusters under load, for `cargo xtask capacity` and `cargo xtask instructions`, which count their instructions.
 //!
 //! `cargo bench --bench capacity -- RUN`:
 //!
@@ -8,12 +8,16 @@
 //! | `founded NODES...` | the same loads on new clusters of these sizes, with 4 shards a store |
 //! | `cores STORES NODES...` | top tens with and without shared rounds, on new clusters whose nodes have this many stores, with 2 shards a store |
 //! | `parts SHARDS...` | batches with one key of each shard, and TopK, on 3 nodes of 8 stores |
+//! | `costs KEYS SHARDS...` | batches, single increments and Gets on 3 nodes of one store, with this many keys. It also counts allocations, entries and messages |
 //! | `resize NODES STORES` | 3 nodes grow to this size, a twentieth of them dies, and a tenth leaves. It counts nothing |
 //!
 //! Without a run it does a little of each.
 
+mod allocator;
 mod callgrind;
 mod cluster;
+mod connections;
+mod costs;
 mod loads;
 mod operator;
 
@@ -24,7 +28,7 @@ use dkc::types::limits::DEAD_AFTER_MICROS_MIN;
 use cluster::Cluster;
 use loads::{BATCH_KEYS, Clients, Load};
 
-const RUNS: [&str; 5] = ["grown", "founded", "cores", "parts", "resize"];
+const RUNS: [&str; 6] = ["grown", "founded", "cores", "parts", "costs", "resize"];
 /// Keys of each shard where their number does not matter. A TopK asks a shard for fewer.
 const FEW_KEYS: usize = 32;
 
@@ -113,12 +117,16 @@ fn main() {
         (Some("founded"), sizes) => sizes.iter().for_each(|nodes| measure_loads(&mut found(*nodes, 1, 4 * nodes))),
         (Some("cores"), [stores, sizes @ ..]) => sizes.iter().for_each(|nodes| cores(*stores, *nodes)),
         (Some("parts"), sizes) => sizes.iter().copied().for_each(parts),
+        (Some("costs"), [keys, sizes @ ..]) => {
+            sizes.iter().for_each(|shards| costs::measure(found(3, 1, *shards), *keys))
+        }
         (Some("resize"), [nodes, stores]) => resize(*nodes, *stores as u16),
         (Some(_), _) => panic!("the arguments of each run are listed in benches/capacity/main.rs"),
         (None, _) => {
             grown(&[4]);
             parts(24);
             cores(2, 3);
+            costs::measure(found(3, 1, 12), 4 * BATCH_KEYS);
             resize(6, 1);
         }
     }

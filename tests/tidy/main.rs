@@ -42,9 +42,11 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/commands/doctor/machine.rs", "rustix has no adjtimex, which tells whether the clock is synchronized"),
     ("src/runtime/disk", "hands buffers to io_uring or to threads, and takes them back when they are done"),
     ("src/runtime/os/affinity.rs", "rustix and io-uring have only masks of 1,024 CPUs, which larger machines refuse"),
+    ("src/runtime/os/c_library.rs", "the clocks and system parameters of rustix crash under valgrind"),
     ("src/runtime/os/memory.rs", "returns free memory to the kernel"),
     ("src/runtime/os/task_io.rs", "glommio takes a socket or file that is open already only as a raw descriptor"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
+    ("benches/capacity/allocator.rs", "counts allocations, so that a check can fail when they grow"),
     ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
     ("tools/clients/c/src/ffi/", "exports functions to C, and reads their pointer arguments"),
     ("tools/fuzz/src/allocator.rs", "counts what decoders allocate, so that fuzzing can demand a bound"),
@@ -52,6 +54,12 @@ const UNSAFE: &[(&str, &str)] = &[
 
 /// Names that only some folders may use.
 const NAMES: &[NameRule] = &[
+    NameRule {
+        names: &["clock_gettime", "clock_ticks_per_second", "page_size", "sched_getcpu"],
+        inside: &["src/"],
+        except: &["src/runtime/os/c_library.rs"],
+        reason: "these functions of rustix crash under valgrind; use runtime/os/c_library.rs",
+    },
     NameRule {
         names: &["glommio", "io_uring"],
         inside: &[""],

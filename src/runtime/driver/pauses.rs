@@ -1,7 +1,5 @@
 //! Measures the pauses of a store's thread: the time in which it had work, and did not run. A long turn is no pause.
 
-use rustix::time::{ClockId, clock_gettime};
-
 use crate::types::cluster::since;
 use crate::types::ids::Micros;
 
@@ -31,12 +29,6 @@ impl PauseMeter {
         // A long turn on a shared core is interrupted many times, but never for long. Load causes that, so it does not count.
         since(ended, due_at).checked_sub(ran_micros).filter(|micros| *micros >= PAUSE_MICROS_MIN.max(3 * ran_micros))
     }
-}
-
-/// The CPU time of this thread.
-pub(super) fn thread_cpu_micros() -> u64 {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ impl FrameSource for MappedFrames {
     }
 
     fn give_back(&mut self, frame: Frame) {
-        if FRAME_BYTES.is_multiple_of(rustix::param::page_size()) {
+        if FRAME_BYTES.is_multiple_of(super::c_library::page_bytes()) {
             // SAFETY: the frame is private, anonymous memory, and this is the only reference to it. The call fails unless the
             // frame begins with a page. Then it consists of whole pages, and the call acts like filling it with zeros.
             let result = unsafe { mm::madvise(frame.as_mut_ptr().cast(), FRAME_BYTES, mm::Advice::LinuxDontNeed) };

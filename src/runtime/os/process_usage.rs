@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use rustix::param::{clock_ticks_per_second, page_size};
 use rustix::process::{Resource, getrlimit};
+
+use super::c_library::{page_bytes, ticks_per_second};
 
 /// The directory with one entry for each open file.
 const OPEN_FILES: &str = "/proc/self/fd";
@@ -29,10 +30,10 @@ impl ProcessUsage {
     pub fn read() -> Option<ProcessUsage> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let field = |number| stat_field(&stat, number);
-        let seconds = |ticks: u64| ticks as f64 / clock_ticks_per_second() as f64;
+        let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
         Some(ProcessUsage {
             cpu_seconds: seconds(field(14)? + field(15)?),
-            resident_bytes: field(24)? * page_size() as u64,
+            resident_bytes: field(24)? * page_bytes() as u64,
             start_unix_seconds: boot_unix_seconds()? as f64 + seconds(field(22)?),
             open_files: open_files()?,
             open_files_max: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),

@@ -15,7 +15,7 @@ use crate::gateway::{ConnectionId, ReplyFrame, Unencoded};
 use crate::peer_wire::Encoder;
 use crate::raft::Group;
 use crate::store::input::Input;
-use crate::store::output::{Output, ReplicaEvent};
+use crate::store::output::ReplicaEvent;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Ticket};
 use crate::store::peer::{PeerMessage, unsent};
 use crate::store::{OpenError, Store, StoreConfig};
@@ -87,12 +87,19 @@ pub struct ClusterHost {
     pub events: Vec<(usize, ReplicaEvent)>,
     /// The number of parts that all stores have got.
     pub parts_taken: u64,
+    /// The number of frames that nodes have sent to each other.
+    pub peer_frames: u64,
+    /// The bytes of these frames.
+    pub peer_bytes: u64,
     is_recording: bool,
     loses: Box<dyn FnMut(&SentMessage) -> bool>,
     stores_per_node: usize,
     /// Sites with input, for [`ClusterHost::run_queued`].
     run_queue: VecDeque<usize>,
     encoder: Encoder,
+    /// Buffers that all turns reuse, so that benchmarks count only the allocations of the engine.
+    spare_outbox: Option<Box<Outbox>>,
+    spare_frame: Vec<u8>,
 }
 
 /// Starts and faults.
@@ -117,11 +124,15 @@ impl ClusterHost {
             sent: Vec::new(),
             events: Vec::new(),
             parts_taken: 0,
+            peer_frames: 0,
+            peer_bytes: 0,
             is_recording: false,
             loses: Box::new(|_| false),
             stores_per_node: stores_per_node.into(),
             run_queue: VecDeque::new(),
             encoder: Encoder::default(),
+            spare_outbox: None,
+            spare_frame: Vec::new(),
         }
     }
 
@@ -342,17 +353,33 @@ impl ClusterHost {
 
     /// Wakes only the cores whose deadlines have come, as servers do, and calls [`ClusterHost::run_queued`].
     pub fn run_due(&mut self) {
+        self.wake_due();
+        self.run_queued();
+    }
+
+    /// Runs one turn of each core that has input or work. So further requests can arrive while others are under way.
+    pub fn run_due_once(&mut self) {
+        self.wake_due();
+        (0..self.run_queue.len()).for_each(|_| self.run_next());
+    }
+
+    /// Runs only the cores that have input or work, until none has. It misses direct changes of [`ClusterHost::hosts`].
+    pub fn run_queued(&mut self) {
+        while !self.run_queue.is_empty() {
+            self.run_next();
+        }
+    }
+
+    fn wake_due(&mut self) {
         for site in 0..self.hosts.len() {
             if self.hosts[site].has_work(self.now) {
                 self.wake(site);
             }
         }
-        self.run_queued();
     }
 
-    /// Runs only the cores that have input or work, until none has. It misses direct changes of [`ClusterHost::hosts`].
-    pub fn run_queued(&mut self) {
-        while let Some(site) = self.run_queue.pop_front() {
+    fn run_next(&mut self) {
+        if let Some(site) = self.run_queue.pop_front() {
             self.hosts[site].is_queued = false;
             self.turn(site);
         }
@@ -364,11 +391,12 @@ impl ClusterHost {
             return false;
         }
         let (now, host) = (self.now, &mut self.hosts[site]);
-        let mut outbox = Outbox::new(host.config.adopted_level);
+        let mut outbox = self.spare_outbox.take().unwrap_or_else(|| Box::new(Outbox::new(FormatLevel::FIRST)));
+        outbox.reset(host.config.adopted_level);
         outbox.refusing = self.refusing;
         host.run_foreground(now, self.wall_clock, &mut outbox);
         if self.has_background_work {
-            host.run_background_work(now, &mut outbox);
+            host.run_background_work(now, &mut *outbox);
         }
         let has_work_left = host.store.has_reads_waiting() || host.store.has_backlog();
         let is_busy = !outbox.is_empty() || has_work_left;
@@ -378,11 +406,12 @@ impl ClusterHost {
         self.parts_taken += outbox.parts_taken;
         self.frames.append(&mut outbox.frames);
         self.unencoded.append(&mut outbox.unencoded);
-        self.route(site, outbox.parts, outbox.output);
+        self.route(site, &mut outbox);
         let first_site = site - site % self.stores_per_node;
-        for (to, message) in outbox.messages {
+        for (to, message) in outbox.messages.drain(..) {
             self.deliver(first_site + usize::from(to.0), |host, now| host.gateway.receive(now, message));
         }
+        self.spare_outbox = Some(outbox);
         if has_work {
             self.wake(site);
         }
@@ -392,27 +421,27 @@ impl ClusterHost {
 
 /// The network.
 impl ClusterHost {
-    fn route(&mut self, site: usize, parts: Vec<(StoreLocation, PartRequest)>, output: Output) {
+    fn route(&mut self, site: usize, Outbox { parts, output, .. }: &mut Outbox) {
         let here = self.hosts[site].store.location();
-        for (to, part) in parts {
+        for (to, part) in parts.drain(..) {
             match self.site(to) {
                 other if !self.is_running(other) => self.deliver(site, |host, _| host.gateway.on_reply(unsent(part))),
                 other if to.node == here.node => self.deliver(other, |host, _| host.parts.push(part)),
                 other => self.send_frame(site, other, |encoder, frame| encoder.part(frame, &part)),
             }
         }
-        for (to, message) in output.peers {
+        for (to, message) in output.peers.drain(..) {
             self.send_message(site, self.site(to), message);
         }
-        for (store, message) in output.neighbours {
+        for (store, message) in output.neighbours.drain(..) {
             self.input(self.site(StoreLocation { store, ..here }), Input::Peer(here, PeerMessage::Control(message)));
         }
-        for broadcast in output.broadcasts {
+        for broadcast in output.broadcasts.drain(..) {
             for other in self.sites_of(here.node).filter(|other| *other != site) {
                 self.deliver(other, |host, now| host.take_broadcast(now, broadcast.clone()));
             }
         }
-        for reply in output.replies {
+        for reply in output.replies.drain(..) {
             match reply.ticket.origin {
                 OUTSIDE => self.replies.push(reply),
                 to if to.node == here.node => self.deliver(self.site(to), |host, _| host.gateway.on_reply(reply)),
@@ -420,7 +449,7 @@ impl ClusterHost {
             }
         }
         if self.is_recording {
-            self.events.extend(output.events.into_iter().map(|event| (site, event)));
+            self.events.extend(output.events.drain(..).map(|event| (site, event)));
         }
     }
 
@@ -438,9 +467,16 @@ impl ClusterHost {
     }
 
     fn send_frame(&mut self, from: usize, to: usize, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) {
-        let (sender, mut frame) = (self.hosts[from].store.location(), Vec::new());
+        let sender = self.hosts[from].store.location();
+        let mut frame = std::mem::take(&mut self.spare_frame);
+        frame.clear();
         encode(&mut self.encoder, &mut frame);
+        if !self.sites_of(sender.node).contains(&to) {
+            self.peer_frames += 1;
+            self.peer_bytes += frame.len() as u64;
+        }
         self.deliver(to, |host, now| host.receive(now, sender, &frame));
+        self.spare_frame = frame;
     }
 
     /// Gives a site some input, if it runs.

@@ -60,6 +60,17 @@ impl Outbox {
         }
     }
 
+    /// Prepares it for another turn, and keeps its memory. Its owner has taken all effects but those that only report.
+    pub(super) fn reset(&mut self, adopted: FormatLevel) {
+        self.output.notices.clear();
+        self.output.scrub.clear();
+        self.output.events.clear();
+        self.adopting = adopted;
+        self.adopted = adopted;
+        self.parts_taken = 0;
+        debug_assert!(self.is_empty(), "the effects of the last turn were carried out");
+    }
+
     /// Runs the rest of a turn, after the core has got its input.
     pub fn finish_turn(&mut self, now: Micros, core: &mut Core) {
         core.tick(now);

@@ -32,7 +32,7 @@ pub(crate) fn benchmark(name: &str) -> Result<PathBuf> {
 /// The folder with optimized builds of `dkc-server`, `dkc` and `dkc-bench`.
 pub(crate) fn programs() -> Result<PathBuf> {
     // With a benchmark among the targets, the library has the same features as for benchmarks.
-    let targets = ["--bin=dkc-server", "--bin=dkc", "--bin=dkc-bench", "--bench=turn"];
+    let targets = ["--bin=dkc-server", "--bin=dkc", "--bin=dkc-bench", "--bench=capacity"];
     Ok(optimized(&targets, "dkc-server")?.with_file_name(""))
 }
 

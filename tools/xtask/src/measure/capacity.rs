@@ -34,24 +34,25 @@ pub(crate) struct Flags {
 }
 
 /// One load on one cluster.
-struct Measurement {
+pub(super) struct Measurement {
     /// What the benchmark has printed about it, by name.
     fields: BTreeMap<String, String>,
     instructions: u64,
-    profile: String,
+    /// The path of its profile, for `callgrind_annotate`.
+    pub(super) profile: String,
 }
 
 impl Measurement {
-    fn text(&self, field: &str) -> &str {
+    pub(super) fn text(&self, field: &str) -> &str {
         self.fields.get(field).map_or("", String::as_str)
     }
 
-    fn number(&self, field: &str) -> f64 {
+    pub(super) fn number(&self, field: &str) -> f64 {
         self.text(field).parse().unwrap_or(f64::NAN)
     }
 
     /// Instructions for each of the keys, requests or parts.
-    fn work(&self, unit: &str) -> f64 {
+    pub(super) fn work(&self, unit: &str) -> f64 {
         self.instructions as f64 / self.number(unit)
     }
 }
@@ -102,7 +103,7 @@ fn by_load(measurements: &[Measurement]) -> BTreeMap<&str, Vec<&Measurement>> {
 }
 
 /// Does one run of the benchmark under callgrind.
-fn measure(run: &str, sizes: &[String]) -> Result<Vec<Measurement>> {
+pub(super) fn measure(run: &str, sizes: &[String]) -> Result<Vec<Measurement>> {
     fs::create_dir_all(PROFILES).with_context(|| format!("cannot create {PROFILES}"))?;
     let program = benchmark("capacity")?;
     let program = program.to_string_lossy();
@@ -120,7 +121,7 @@ fn measure(run: &str, sizes: &[String]) -> Result<Vec<Measurement>> {
 }
 
 /// Joins a line of the benchmark with the text of its profile.
-fn parse(line: &str, profile: String, text: &str) -> Result<Measurement> {
+pub(super) fn parse(line: &str, profile: String, text: &str) -> Result<Measurement> {
     let pairs = line.split(' ').filter_map(|field| field.split_once('='));
     let fields: BTreeMap<String, String> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let value = |prefix: &str| text.lines().find_map(|line| line.strip_prefix(prefix));

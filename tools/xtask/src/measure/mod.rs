@@ -3,7 +3,7 @@
 //! - [`capacity`]: counts the instructions of clusters of 3 to 100 nodes.
 //! - [`chart`]: compares this server with Redis and Valkey, and draws the chart of the README.
 //! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
-//! - [`instructions`]: counts the instructions of an increment.
+//! - [`instructions`]: counts the instructions, allocations, entries and messages of a request.
 //! - [`longest_turn`]: counts the instructions of the longest turn under each load.
 
 pub(crate) mod capacity;
