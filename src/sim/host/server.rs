@@ -109,6 +109,17 @@ impl Server {
         self.run(move |server| server.faults.split_after = Some((kind, requests)));
     }
 
+    /// How many increments all requests so far have had.
+    ///
+    /// # Panics
+    /// If the server has stopped.
+    #[must_use]
+    pub fn increments_received(&self) -> usize {
+        let (sender, receiver) = channel();
+        self.run(move |server| sender.send(server.faults.keys).expect("the test waits"));
+        receiver.recv().expect("the server runs")
+    }
+
     /// The number of shards after the splits of [`Server::split_after`].
     ///
     /// # Panics
@@ -175,6 +186,8 @@ impl Server {
 struct Faults {
     /// Requests with increments so far.
     increments: u64,
+    /// The keys of these requests.
+    keys: usize,
     /// 0: never.
     break_every: u64,
     full_after: Option<u64>,
@@ -196,8 +209,9 @@ enum Treatment {
 impl Faults {
     fn treat(&mut self, frame: Frame<'_>) -> Treatment {
         match decode_request(frame.kind, frame.payload) {
-            Ok(Request::Increment(_)) => {
+            Ok(Request::Increment(request)) => {
                 self.increments += 1;
+                self.keys += request.deltas().len();
                 if self.increments.is_multiple_of(self.break_every) {
                     Treatment::Break { is_applied: self.increments / self.break_every % 2 == 1 }
                 } else if self.full_after.is_some_and(|requests| self.increments > requests) {

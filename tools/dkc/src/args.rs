@@ -5,6 +5,7 @@ mod columns;
 mod event;
 mod expiry;
 mod nodes;
+mod resolve_id;
 mod scope;
 mod users;
 mod watch;
@@ -14,13 +15,14 @@ pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use event::EventArgs;
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
+pub use resolve_id::ResolveId;
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
 pub use users::UserCommand;
 pub use watch::WatchArgs;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use dkc::client::parse_endpoint;
-use dkc::client::request_id::{RequestId, RequestIdError};
+use dkc::client::request_id::RequestIdError;
 use dkc::types::limits::{NAMESPACE_PERIODS_MAX, SESSION_NAME_BYTES_MAX, TOP_KEYS_MAX};
 use dkc::types::units::parse_seconds;
 use std::ffi::OsString;
@@ -675,7 +677,7 @@ pub enum FileFormat {
 #[derive(Clone, Debug)]
 pub struct RequestIds(
     /// Empty if they are to be read from standard input.
-    pub Vec<RequestId>,
+    pub Vec<ResolveId>,
 );
 
 impl FileFormat {

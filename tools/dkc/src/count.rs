@@ -13,7 +13,7 @@ pub(crate) mod report;
 pub(crate) mod unnamed;
 
 use crate::args::CountArgs;
-use crate::commands::namespace::{is_at_relative, session_name};
+use crate::commands::namespace::{has_maximum, is_at_relative, session_name};
 use crate::input::decode::{CONVERT, Decoded, refuse_brotli};
 use crate::input::key_reader::{KeyCounts, KeyReader, ReadState};
 use crate::input::sink::{ClusterSink, Difference, EndReason, InputPosition, Outcome, REQUEST_KEYS, Stopped};
@@ -90,7 +90,7 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
                 input.count(args, files, sources, Untracked::new(client, name, &named))
             }
         },
-        (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client)),
+        (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client, has_maximum())),
     };
     input.finish();
     let code = report.write(&input.stats, &outcome, started.elapsed());

@@ -33,6 +33,13 @@ pub(crate) fn is_at_relative() -> bool {
     IS_AT_RELATIVE.get() == Some(&true)
 }
 
+static HAS_MAXIMUM: OnceLock<bool> = OnceLock::new();
+
+/// Whether the namespace of this run had a highest count when it was selected.
+pub(crate) fn has_maximum() -> bool {
+    HAS_MAXIMUM.get() == Some(&true)
+}
+
 static CALENDAR: Mutex<Option<Calendar>> = Mutex::new(None);
 
 /// The calendar of the namespace that was selected last.
@@ -62,6 +69,7 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs) -> anyhow::Result<()
     let at = scope.at.map_or_else(String::new, |time| format!(" {}", at_option(time)));
     let _ = OPTIONS.set(format!(" -n{}{}{at}", if name.starts_with('-') { '=' } else { ' ' }, shell::quote(name)));
     let _ = IS_AT_RELATIVE.set(matches!(args.at, Some(At::Ago(_))));
+    let _ = HAS_MAXIMUM.set(namespace.bounds.maximum != Bounds::NONE.maximum);
     *CALENDAR.lock().unwrap_or_else(PoisonError::into_inner) = calendar;
     client.select(scope);
     Ok(())

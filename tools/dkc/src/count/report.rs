@@ -7,7 +7,7 @@ use crate::EXIT_OTHER;
 use crate::EXIT_REFUSED;
 use crate::EXIT_UNKNOWN;
 use crate::EXIT_UNREACHABLE;
-use crate::args::{CountArgs, FieldArgs};
+use crate::args::{CountArgs, FieldArgs, ResolveId};
 use crate::client_exit_code;
 use crate::commands::namespace;
 use crate::input::key_reader::{KeyCounts, ReadState};
@@ -19,7 +19,6 @@ use crate::output::shell;
 use crate::warn;
 use clap::ValueEnum;
 use dkc::client::ClientError;
-use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use indicatif::{HumanBytes, HumanCount};
@@ -112,7 +111,7 @@ fn forget_command(name: &str) -> String {
 }
 
 /// The command that resolves requests, with one id per line. Ids are secret, so they are not its arguments.
-fn resolve_command(ids: &[RequestId]) -> String {
+fn resolve_command(ids: &[ResolveId]) -> String {
     let lines: Vec<String> = ids.iter().map(|id| format!("  {id}\n")).collect();
     format!("dkc resolve - <<END\n{}END", lines.concat())
 }

@@ -4,22 +4,29 @@
 //! When one batch is full, or all together are large, all are sent, and always between two lines. So every request belongs to a *group* of lines,
 //! and a later run can continue before any group: see [`groups`].
 //!
+//! Equal keys of a batch are sent as one sum ([`merging`]). If a sum is refused because of the key's count, a part of it
+//! may fit. So it is sent again as single increments.
+//!
 //! Input that may pause, from a pipe or a terminal, is sent at most [`LINGER`] after it was read.
 
 mod groups;
+mod merging;
 
+use crate::args::ResolveId;
 use crate::input::key_reader::ReadState;
 use crate::input::sink::{
-    ClusterSink, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, is_about_one_key,
+    ClusterSink, EndReason, InputPosition, Outcome, REQUEST_KEYS, Sink, Stopped, WINDOW, depends_on_count,
+    is_about_one_key,
 };
 use dkc::client::ClientError;
-use dkc::client::batch::{Batch, BatchError};
+use dkc::client::batch::BatchError;
 use dkc::client::blocking::{Client, Tally};
 use dkc::client::core::{Answer, Delivery, Op, OpId};
-use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::ENTRY_KEYS_TARGET;
+use dkc::wire::client::IncrementReply;
 use groups::{GroupNumber, Groups};
+use merging::{INCREMENT_BYTES, KeyCache, Sums};
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
@@ -32,29 +39,31 @@ const LINGER: Duration = Duration::from_millis(100);
 const REQUESTS_IN_FLIGHT: usize = WINDOW * REQUEST_KEYS / ENTRY_KEYS_TARGET;
 /// A group is sent when it has about this many bytes. So memory does not grow with the number of shards.
 const GROUP_BYTES_MAX: usize = 32 << 20;
-/// Bytes that an increment takes in a batch besides its key.
-const INCREMENT_BYTES: usize = 12;
 
 pub(crate) struct Unnamed<'a> {
     client: &'a mut Client,
     next: NextGroup,
     groups: Groups,
-    /// Requests without an answer, with their group and number of increments.
-    in_flight: BTreeMap<OpId, (GroupNumber, u64)>,
+    /// Requests without an answer, with their groups.
+    in_flight: BTreeMap<OpId, (GroupNumber, Sums)>,
     /// The first error.
     error: Option<ClientError>,
     /// Requests with an unknown outcome.
-    unknown: Vec<RequestId>,
+    unknown: Vec<ResolveId>,
 }
 
 /// The keys that were not sent yet.
 #[derive(Default)]
 struct NextGroup {
     /// The batch that is being filled, for each shard.
-    batches: Vec<Batch>,
+    batches: Vec<Sums>,
+    /// Whether equal keys are merged.
+    merges: bool,
+    /// The cache of each batch, if they are.
+    caches: Vec<KeyCache>,
     /// Batches that have reached the size limit of a request. Only a line with thousands of keys fills one.
-    full: Vec<Batch>,
-    /// The size of all batches.
+    full: Vec<Sums>,
+    /// The size of all batches, without merging.
     bytes: usize,
     /// It has enough keys, so it is sent before the next line.
     is_due: bool,
@@ -72,35 +81,39 @@ impl NextGroup {
 
     fn push(&mut self, shard: usize, key: &[u8], delta: i64) -> Result<(), BatchError> {
         if self.batches.len() <= shard {
-            self.batches.resize_with(shard + 1, Batch::new);
+            self.batches.resize_with(shard + 1, Sums::default);
+            if self.merges {
+                self.caches.resize_with(shard + 1, KeyCache::new);
+            }
         }
         let batch = &mut self.batches[shard];
-        match batch.push(key, delta) {
+        match batch.push(key, delta, self.caches.get_mut(shard)) {
             Err(BatchError::Full) => {
                 self.full.push(std::mem::take(batch));
-                batch.push(key, delta)?;
+                batch.push(key, delta, self.caches.get_mut(shard))?;
             }
             result => result?,
         }
         self.bytes += key.len() + INCREMENT_BYTES;
-        self.is_due |= batch.len() >= ENTRY_KEYS_TARGET || self.bytes >= GROUP_BYTES_MAX;
+        self.is_due |= batch.occurrences() as usize >= ENTRY_KEYS_TARGET || self.bytes >= GROUP_BYTES_MAX;
         Ok(())
     }
 
     /// Takes all batches.
-    fn take(&mut self) -> Vec<Batch> {
+    fn take(&mut self) -> Vec<Sums> {
         (self.begun, self.bytes) = (None, 0);
         let mut batches = std::mem::take(&mut self.full);
-        batches.extend(self.batches.iter_mut().filter(|batch| !batch.is_empty()).map(std::mem::take));
+        batches.extend(self.batches.iter_mut().filter(|batch| batch.occurrences() > 0).map(std::mem::take));
         batches
     }
 }
 
 impl<'a> Unnamed<'a> {
-    pub(crate) fn new(client: &'a mut Client) -> Unnamed<'a> {
+    /// Under a maximum, keys are not merged: many sums would be refused, and sent again.
+    pub(crate) fn new(client: &'a mut Client, has_maximum: bool) -> Unnamed<'a> {
         Unnamed {
             client,
-            next: NextGroup::default(),
+            next: NextGroup { merges: !has_maximum, ..NextGroup::default() },
             groups: Groups::default(),
             in_flight: BTreeMap::new(),
             error: None,
@@ -122,16 +135,18 @@ impl<'a> Unnamed<'a> {
         let Some((start, _)) = self.next.begun else { return Ok(()) };
         let batches = self.next.take();
         let group = self.groups.begin(start, batches.len());
-        for batch in batches {
-            let increments = batch.len() as u64;
-            match self.client.submit(Op::Increment { batch, want_values: false, delivery: Delivery::ExactlyOnce }) {
-                Ok(id) => {
-                    self.in_flight.insert(id, (group, increments));
-                }
-                Err(error) => self.note(group, increments, Err(error)),
-            }
-        }
+        batches.into_iter().for_each(|sums| self.submit(group, sums));
         Ok(())
+    }
+
+    fn submit(&mut self, group: GroupNumber, mut sums: Sums) {
+        let batch = sums.take_request();
+        match self.client.submit(Op::Increment { batch, want_values: false, delivery: Delivery::ExactlyOnce }) {
+            Ok(id) => {
+                self.in_flight.insert(id, (group, sums));
+            }
+            Err(error) => self.note(group, &sums, Err(error)),
+        }
     }
 
     /// Waits for an answer.
@@ -144,36 +159,54 @@ impl<'a> Unnamed<'a> {
     }
 
     fn take(&mut self, id: OpId, result: Result<Answer, ClientError>) {
-        if let Some((group, increments)) = self.in_flight.remove(&id) {
-            self.note(group, increments, result);
+        if let Some((group, sums)) = self.in_flight.remove(&id) {
+            self.note(group, &sums, result);
         }
     }
 
-    fn note(&mut self, group: GroupNumber, increments: u64, result: Result<Answer, ClientError>) {
+    fn note(&mut self, group: GroupNumber, sums: &Sums, result: Result<Answer, ClientError>) {
         let mut tally = Tally::default();
         match result {
-            Ok(Answer::Incremented(reply)) => {
-                for code in (0..reply.len()).map(|position| reply.outcome(position)) {
-                    if code == ErrorCode::Ok {
-                        tally.acknowledged += 1;
-                    } else {
-                        tally.refused += 1;
-                        self.note_error(ClientError::Refused { code, text: code.advice().to_owned() });
-                    }
-                }
-            }
+            Ok(Answer::Incremented(reply)) => tally = self.note_reply(group, sums, &reply),
             Ok(_) => {}
             Err(error) => {
                 if let ClientError::Unknown { id, .. } = &error {
-                    tally.unknown = increments;
-                    self.unknown.extend(id);
+                    tally.unknown = sums.occurrences().into();
+                    self.unknown.extend(id.map(|id| ResolveId::new(id, sums.occurrences())));
                 } else {
-                    tally.refused = increments;
+                    tally.refused = sums.occurrences().into();
                 }
                 self.note_error(error);
             }
         }
         self.groups.note(group, tally);
+    }
+
+    /// Returns the outcomes of a request's occurrences, except for those that it sends again.
+    fn note_reply(&mut self, group: GroupNumber, sums: &Sums, reply: &IncrementReply) -> Tally {
+        let mut tally = Tally::default();
+        let mut singles = Sums::default();
+        for position in 0..reply.len() {
+            let repeats = u64::from(sums.repeats(position));
+            match reply.outcome(position) {
+                ErrorCode::Ok => tally.acknowledged += repeats,
+                // After a failure nothing more is sent: each request could take the whole timeout.
+                code if repeats > 1 && depends_on_count(code) && !self.has_failed() => {
+                    sums.unmerge(position, &mut singles);
+                }
+                code => {
+                    tally.refused += repeats;
+                    self.note_error(ClientError::Refused { code, text: code.advice().to_owned() });
+                }
+            }
+        }
+
+        // The single increments are of the same lines, so their group is not final before their reply.
+        if singles.occurrences() > 0 {
+            self.groups.add_request(group);
+            self.submit(group, singles);
+        }
+        tally
     }
 
     /// Keeps the first error, and the first that ends the run.

@@ -1,10 +1,10 @@
 //! The interface between the readers of `dkc count` and `dkc import`, which find keys, and the sinks that send them.
 
+use crate::args::ResolveId;
 use crate::input::key_reader::ReadState;
 use dkc::client::ClientError;
 use dkc::client::batch::{Batch, BatchError};
 use dkc::client::blocking::Tally;
-use dkc::client::request_id::RequestId;
 use dkc::types::error::ErrorCode;
 use dkc::types::operation::KeyState;
 use std::os::fd::BorrowedFd;
@@ -99,7 +99,7 @@ pub(crate) struct Outcome {
     /// How the input differs from that of earlier runs, if that is the error.
     pub(crate) difference: Option<Difference>,
     /// Requests with an unknown outcome.
-    pub(crate) unknown: Vec<RequestId>,
+    pub(crate) unknown: Vec<ResolveId>,
 }
 
 impl Outcome {

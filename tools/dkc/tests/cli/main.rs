@@ -6,6 +6,7 @@ mod backups;
 mod commands;
 mod files;
 mod interrupt;
+mod merging;
 mod named;
 mod namespaces;
 mod nodes;

@@ -50,11 +50,21 @@ impl Groups {
         GroupNumber(self.first + self.groups.len() as u64 - 1)
     }
 
+    /// Adds a request to a group that still waits for an answer.
+    pub(super) fn add_request(&mut self, number: GroupNumber) {
+        self.group_mut(number).unanswered += 1;
+    }
+
+    fn group_mut(&mut self, number: GroupNumber) -> &mut Group {
+        let index = usize::try_from(number.0 - self.first).expect("it is the index of a group that has no answer");
+        &mut self.groups[index]
+    }
+
     /// Records the results of a request.
     pub(super) fn note(&mut self, number: GroupNumber, results: Tally) {
-        let index = usize::try_from(number.0 - self.first).expect("it is the index of a group that has no answer");
-        add(&mut self.groups[index].tally, results);
-        self.groups[index].unanswered -= 1;
+        let group = self.group_mut(number);
+        add(&mut group.tally, results);
+        group.unanswered -= 1;
         // If none of a group was counted, the run may have to continue before it.
         while let Some(group) = self.groups.pop_front_if(|group| group.unanswered == 0 && group.may_be_counted()) {
             add(&mut self.tally, group.tally);
