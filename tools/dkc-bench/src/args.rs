@@ -353,6 +353,11 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=GROUP_VOTERS_MAX as i64))]
     pub(crate) replicas: u32,
 
+    /// End each pipeline of --redis and --valkey with WAITAOF 1 1, so that a replica has synced it too. Each server needs
+    /// two replicas with its settings; their CPU time counts as its own. They take no part in the load `one`
+    #[arg(long)]
+    pub(crate) wait_replicas: bool,
+
     /// Duration of the whole comparison, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "60")]
     pub(crate) seconds: Duration,

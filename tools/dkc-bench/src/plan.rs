@@ -72,6 +72,8 @@ pub(crate) struct Plan {
     pub(crate) want_values: bool,
     /// Whether increments have a session, so that servers deduplicate them.
     pub(crate) sessions: bool,
+    /// In the Redis protocol: for how long each pipeline of increments waits until a replica has synced it.
+    pub(crate) replica_wait: Option<Duration>,
     /// Read consistency of gets and tops.
     pub(crate) read_consistency: ReadConsistency,
     /// Number of keys that a top request asks for.
@@ -116,6 +118,7 @@ impl Plan {
             by_shard: false,
             allows_by_shard: !args.mixed_batches && !args.no_spread && !args.route,
             owners: None,
+            replica_wait: None,
             depth: depth.unwrap_or(if loop_kind == LoopKind::Closed { 8 } else { CONNECTION_REQUESTS_MAX }),
             batch: args.batch as usize,
             keys: args.keys,

@@ -3,6 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "tests start processes")]
 
 use dkc::sim::host::{ClosedPort, Server};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::process::{Command, Output};
 
 fn bench(args: &[&str]) -> Output {
@@ -22,6 +24,29 @@ fn arguments_that_do_not_fit_together_are_exit_code_2() {
     for args in [&["run", "--arrivals", "poisson"][..], &["run", "--keys", "0"], &["walk"]] {
         assert_eq!(bench(args).status.code(), Some(2), "{args:?}");
     }
+}
+
+/// Starts a server that gives every command of two connections the same reply. Returns its address.
+fn start_peer(reply: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("bound").to_string();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().take(2).flatten() {
+            let commands = BufReader::new(&stream).lines().map_while(Result::ok).filter(|line| line.starts_with('*'));
+            commands.for_each(|_| _ = (&stream).write_all(format!("${}\r\n{reply}\r\n", reply.len()).as_bytes()));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_comparison_that_waits_for_replicas_refuses_a_peer_with_too_few() {
+    let server = Server::start();
+    let peer = start_peer("role:master\r\nslave0:ip=127.0.0.1,port=0,state=online");
+    let output = bench(&["compare", "--endpoints", &server.endpoint(), "--wait-replicas", "--redis", &peer]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains(&format!("needs 2 replicas, but {peer} has 1 online")), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
 }
 
 #[test]

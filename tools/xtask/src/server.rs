@@ -18,18 +18,35 @@ pub(crate) struct Server {
 impl Server {
     /// Runs a command, and waits until it listens at the address. What it prints goes to the file `log`.
     pub(crate) fn start(command: &mut Command, address: SocketAddr, log: &Path) -> Result<Server> {
+        Server::spawn(command, log, || TcpStream::connect(address).ok().map(|_| address))
+    }
+
+    /// Runs `dkc-server local`, and waits until it prints the address of its first node. The nodes end with it.
+    pub(crate) fn start_local(command: &mut Command, log: &Path) -> Result<Server> {
+        let address = |line: &str| line.strip_prefix("ready ")?.strip_suffix('\n')?.parse().ok();
+        Server::spawn(command, log, || fs::read_to_string(log).ok()?.split_inclusive('\n').find_map(address))
+    }
+
+    /// Runs a command, and waits until `ready` returns its address.
+    fn spawn(command: &mut Command, log: &Path, ready: impl Fn() -> Option<SocketAddr>) -> Result<Server> {
         println!("$ {command:?}");
         let program = command.get_program().to_string_lossy().into_owned();
         let file = File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
         let child = command.spawn().with_context(|| format!("cannot run {program}; is it installed?"))?;
-        let (mut server, since) = (Server { child, address }, Instant::now());
-        while TcpStream::connect(address).is_err() {
+
+        // It is a `Server` already, so that an error kills it.
+        let mut server = Server { child, address: SocketAddr::from(([0; 4], 0)) };
+        let since = Instant::now();
+        loop {
+            if let Some(address) = ready() {
+                server.address = address;
+                return Ok(server);
+            }
             let is_starting = server.child.try_wait()?.is_none() && since.elapsed() < START_TIMEOUT;
             ensure!(is_starting, "{program} does not start; see {}", log.display());
             std::thread::sleep(Duration::from_millis(20));
         }
-        Ok(server)
     }
 
     /// The id of its process.

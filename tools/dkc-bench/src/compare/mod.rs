@@ -13,6 +13,7 @@ mod baseline;
 mod library;
 pub(crate) mod pipeline;
 pub(crate) mod redis;
+mod replicas;
 mod summary;
 
 use crate::args::{CompareArgs, Load, options_for};
@@ -138,6 +139,16 @@ impl Server {
         Server { addresses: addresses(plan, control), processes: processes_of(plan, control) }
     }
 
+    /// Only the primary gets requests, but its replicas use processor time too.
+    fn of_peer(args: &CompareArgs, who: Contestant, endpoint: &str) -> anyhow::Result<Server> {
+        let addresses = vec![endpoint.to_owned()];
+        let mut all = addresses.clone();
+        if args.wait_replicas {
+            all.extend(replicas::find(&options_of(args, who), endpoint, args.server.dial_timeout).context(who.name())?);
+        }
+        Ok(Server { addresses, processes: listening_at(&all) })
+    }
+
     /// Its processor time so far, if that is known.
     fn used(&self) -> Option<Duration> {
         time_of(&self.processes).ok().filter(|_| !self.processes.is_empty())
@@ -176,8 +187,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         let Some(endpoint) = endpoint else { continue };
         let deadline = Instant::now() + args.server.dial_timeout;
         peers.push((who, RedisSettings::ask(&options_of(args, who), endpoint, deadline)?));
-        let addresses = vec![endpoint.clone()];
-        servers.insert(who, Server { processes: listening_at(&addresses), addresses });
+        servers.insert(who, Server::of_peer(args, who, endpoint)?);
     }
     if args.other.is_some() {
         let control = control::connect(&all, &options_of(args, Contestant::Other))?;
@@ -202,6 +212,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         summary: &summary,
         environment: &environment,
         peers: &peers,
+        waits_for_replicas: args.wait_replicas,
         is_direct: contest.file.is_direct,
         rounds: args.rounds,
         slice,
@@ -247,6 +258,7 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         mix: Mix::only(if load == Load::Top { Operation::Top } else { Operation::Increment }),
         want_values: false,
         sessions: true,
+        replica_wait: None,
         read_consistency: ReadConsistency::Linearizable,
         top_keys: TOP_KEYS,
         loop_kind: LoopKind::Closed,
@@ -286,14 +298,17 @@ impl Contest<'_> {
 
     /// An empty summary of the `loads` that were chosen.
     fn summary(&self, loads: &[Load]) -> Summary {
-        let takes_part = |who: &Contestant| match who {
+        let takes_part = |load: Load, who: &Contestant| match who {
+            // Without further writes, replicas acknowledge only once a second.
+            Contestant::Redis | Contestant::Valkey if load == Load::One && self.args.wait_replicas => false,
             Contestant::Redis | Contestant::Valkey | Contestant::Other => self.servers.contains_key(who),
             Contestant::CopiedWrite => self.copied.is_some(),
             _ => true,
         };
         let mut summary = Summary::new();
         for &load in loads.iter().filter(|load| self.args.loads.contains(load)) {
-            summary.add(load, load.contestants().iter().copied().filter(takes_part).collect(), load.shape(self.args));
+            let contestants = load.contestants().iter().copied().filter(|who| takes_part(load, who));
+            summary.add(load, contestants.collect(), load.shape(self.args));
         }
         summary
     }
@@ -323,6 +338,9 @@ impl Contest<'_> {
         let mut plan = plan(self.args, load, &self.prefix);
         plan.options = options_of(self.args, who);
         plan.want_values = who == Contestant::DkcValues;
+        // The peer gives up before the generator does, so the error can name the cause.
+        let waits = self.args.wait_replicas && matches!(who, Contestant::Redis | Contestant::Valkey);
+        plan.replica_wait = waits.then(|| plan.timeout / 2);
         plan.owners = (who == Contestant::DkcRouted).then(|| self.owners.clone());
         (plan.warmup, plan.until, plan.seed) = (warmup, Until::Elapsed(measured), round);
         let server = self.servers.get(&who).unwrap_or(&self.servers[&Contestant::Dkc]);

@@ -1,8 +1,9 @@
 //! The Redis protocol (RESP, version 2), as far as counting needs it.
 //!
 //! A request with several increments is a pipeline of `INCRBY` commands that are sent together. It is answered when the
-//! last of them is. Redis answers in the order of the commands. A top request is a `ZREVRANGE` of the run's sorted set.
+//! last of them is, or the `WAITAOF` after them ([`super::replicas`]). Redis answers in the order of the commands. A top request is a `ZREVRANGE` of the run's sorted set.
 
+use super::replicas::{check_wait, wait_command};
 use crate::load::mix::Operation;
 use crate::load::socket::Socket;
 use crate::plan::Plan;
@@ -29,6 +30,8 @@ pub(crate) struct Redis {
     waiting: VecDeque<Waiting>,
     /// The command of a top request.
     top: Vec<u8>,
+    /// The command that ends each pipeline of increments. Empty if there is none.
+    wait: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -46,12 +49,19 @@ pub(crate) struct Header {
     bytes: Vec<u8>,
 }
 
+impl Redis {
+    /// Whether each increment of the oldest pipeline has its reply.
+    fn has_all_counts(&self) -> bool {
+        self.waiting.front().is_some_and(|waiting| waiting.answered == waiting.keys)
+    }
+}
+
 impl Protocol for Redis {
     type Writer = Header;
 
     fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, Redis), ClientError> {
         let (set, last) = (sorted_set(&plan.prefix), (plan.top_keys - 1).to_string());
-        let mut redis = Redis::default();
+        let mut redis = Redis { wait: plan.replica_wait.map(wait_command).unwrap_or_default(), ..Redis::default() };
         write_command(&mut redis.top, &["ZREVRANGE", &set, "0", &last, "WITHSCORES"]);
         Ok((connect(&plan.options, endpoint, deadline)?, redis))
     }
@@ -75,6 +85,9 @@ impl Protocol for Redis {
                 write!(out, "\r\n${}\r\n{delta}\r\n", delta.len()).expect("a Vec takes everything");
             }
         }
+        if request.operation == Operation::Increment {
+            out.extend_from_slice(&self.wait);
+        }
         self.waiting.push_back(Waiting { id, operation: request.operation, keys: request.keys.len(), answered: 0 });
     }
 
@@ -89,7 +102,9 @@ impl Protocol for Redis {
                 Some(other) => Err(format!("unexpected reply to ZREVRANGE: {other:?}")),
             };
         }
-        while let Some(length) = received.pending().iter().position(|&byte| byte == b'\n') {
+        while !self.has_all_counts()
+            && let Some(length) = received.pending().iter().position(|&byte| byte == b'\n')
+        {
             let line = &received.pending()[..length];
             if line.first() != Some(&b':') {
                 let line = String::from_utf8_lossy(line.trim_ascii_end());
@@ -98,11 +113,14 @@ impl Protocol for Redis {
             received.consume(length + 1);
             let waiting = self.waiting.front_mut().ok_or("Redis sent an answer without a request")?;
             waiting.answered += 1;
-            if waiting.answered == waiting.keys {
-                let answer = (waiting.id, Answer::Acknowledged { keys: waiting.keys });
-                self.waiting.pop_front();
-                return Ok(Some(answer));
+        }
+
+        if self.has_all_counts() {
+            if !self.wait.is_empty() {
+                let Some(reply) = take_value(received).map_err(|error| format!("{error:#}"))? else { return Ok(None) };
+                check_wait(&reply)?;
             }
+            return Ok(self.waiting.pop_front().map(|done| (done.id, Answer::Acknowledged { keys: done.keys })));
         }
         if received.pending().len() >= LINE_BYTES_MAX {
             Err("Redis sent a line that is too long".to_owned())
@@ -317,6 +335,25 @@ mod tests {
         assert_eq!(feed(b":1\r\n:"), []);
         let (first, second) = (Answer::Acknowledged { keys: 2 }, Answer::Acknowledged { keys: 1 });
         assert_eq!(feed(b"-24\r\n:1\r\n"), [(7, first), (8, second)]);
+    }
+
+    #[test]
+    fn a_pipeline_that_waits_for_a_replica_is_answered_only_when_one_has_synced_it() {
+        let wait = wait_command(std::time::Duration::from_secs(1));
+        let answers = |replies: &[u8]| {
+            let mut redis = Redis { wait: wait.clone(), ..Redis::default() };
+            assert!(ask(&mut redis, 7, &[b"a", b"b"], &[1, 1]).ends_with(&wait));
+            let mut received = Decoder::new(0);
+            fill(&mut received, replies);
+            redis.next_answer(&mut received)
+        };
+        let replies = b":5\r\n:6\r\n*2\r\n:1\r\n:2\r\n";
+        assert!((1..replies.len()).all(|cut| answers(&replies[..cut]) == Ok(None)));
+        assert_eq!(answers(replies), Ok(Some((7, Answer::Acknowledged { keys: 2 }))));
+        for (end, error) in [("*2\r\n:1\r\n:0", "timed out"), ("*2\r\n:0\r\n:1", "timed out"), ("-ERR no", "ERR no")] {
+            let answer = answers(format!(":5\r\n:6\r\n{end}\r\n").as_bytes());
+            assert!(answer.as_ref().is_err_and(|text| text.contains(error)), "{answer:?}");
+        }
     }
 
     #[test]

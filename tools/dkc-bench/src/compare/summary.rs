@@ -1,6 +1,7 @@
 //! Summarizes the slices: medians, and ratios within rounds.
 
 use super::redis::RedisSettings;
+use super::replicas::REPLICAS;
 use super::{Contestant, Load};
 use crate::results::environment::Environment;
 use crate::results::report::{grouped, micros};
@@ -179,6 +180,8 @@ pub(crate) struct Report<'a> {
     pub(crate) environment: &'a Environment,
     /// Versions and settings of Redis and Valkey, if they take part.
     pub(crate) peers: &'a [(Contestant, RedisSettings)],
+    /// Whether they have replicas, and their pipelines end with `WAITAOF 1 1`.
+    pub(crate) waits_for_replicas: bool,
     /// Whether the durable writes bypassed the page cache.
     pub(crate) is_direct: bool,
     pub(crate) rounds: u32,
@@ -198,7 +201,11 @@ impl Report<'_> {
         self.environment.text(out)?;
         for (_, RedisSettings { product, version, appendonly, appendfsync }) in self.peers {
             let product = product.to_lowercase();
-            writeln!(out, "{product} {version}: appendonly {appendonly}, appendfsync {appendfsync}")?;
+            write!(out, "{product} {version}: appendonly {appendonly}, appendfsync {appendfsync}")?;
+            if self.waits_for_replicas {
+                write!(out, ", {REPLICAS} replicas, WAITAOF 1 1")?;
+            }
+            writeln!(out)?;
         }
         let writes = if self.is_direct {
             "O_DIRECT"
@@ -259,6 +266,7 @@ impl Report<'_> {
             "version": settings.version,
             "appendonly": settings.appendonly,
             "appendfsync": settings.appendfsync,
+            "waits_for_replicas": self.waits_for_replicas,
             "fair": settings.unfair().is_none(),
             "unfair_because": settings.unfair(),
         }))
@@ -361,6 +369,7 @@ mod tests {
             summary: &summary,
             environment: &Environment::new(None),
             peers: &[(Redis, settings("Redis", "8.8", "no")), (Valkey, settings("Valkey", "9.1", "yes"))],
+            waits_for_replicas: false,
             is_direct: true,
             rounds: 1,
             slice: Duration::from_secs(1),
@@ -378,6 +387,7 @@ mod tests {
             summary: &summary,
             environment: &Environment::new(None),
             peers: &[(Redis, settings("Redis", "7", "no"))],
+            waits_for_replicas: false,
             is_direct: true,
             rounds: 3,
             slice: Duration::from_secs(1),

@@ -60,6 +60,10 @@ pub(crate) struct Flags {
     /// Uses the `dkc-server` in this folder instead of building it.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// Instead, runs `dkc-bench compare` on three nodes, beside Redis and Valkey with two replicas each. With --programs,
+    /// that folder needs `dkc-bench` too.
+    #[arg(long, conflicts_with_all = ["requests", "only"])]
+    replicated: bool,
 }
 
 /// A running server of a comparison.
@@ -77,6 +81,9 @@ struct Turn {
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
+    if flags.replicated {
+        return super::replicated::run(flags.programs.as_deref(), flags.rounds);
+    }
     if flags.programs.is_none() {
         cargo(&["build", "--release", "--bin", "dkc-server", "--target-dir", "target"])?;
     }

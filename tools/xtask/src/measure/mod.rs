@@ -5,9 +5,11 @@
 //! - [`compare_redis`]: drives this server, Redis and Valkey with redis-benchmark, in turns.
 //! - [`instructions`]: counts the instructions, allocations, entries and messages of a request.
 //! - [`longest_turn`]: counts the instructions of the longest turn under each load.
+//! - [`replicated`]: compares three nodes with Redis and Valkey servers that have replicas.
 
 pub(crate) mod capacity;
 pub(crate) mod chart;
 pub(crate) mod compare_redis;
 pub(crate) mod instructions;
 mod longest_turn;
+mod replicated;
