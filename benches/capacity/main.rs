@@ -118,7 +118,7 @@ fn main() {
         (Some("cores"), [stores, sizes @ ..]) => sizes.iter().for_each(|nodes| cores(*stores, *nodes)),
         (Some("parts"), sizes) => sizes.iter().copied().for_each(parts),
         (Some("costs"), [keys, sizes @ ..]) => {
-            sizes.iter().for_each(|shards| costs::measure(found(3, 1, *shards), *keys))
+            sizes.iter().for_each(|shards| costs::measure(found(3, 1, *shards), *keys));
         }
         (Some("resize"), [nodes, stores]) => resize(*nodes, *stores as u16),
         (Some(_), _) => panic!("the arguments of each run are listed in benches/capacity/main.rs"),
