@@ -5,8 +5,10 @@ use dkc::sim::host::Server;
 use serde_json::Value;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+/// Timeout for every step.
+const PATIENCE: Duration = Duration::from_secs(60);
 /// Six lines with three keys.
 const LINES: &str = "a\nb\na\nc\na\nb\n";
 
@@ -24,7 +26,7 @@ fn run(server: &Server, input: &str, code: i32, line: &str) -> String {
 }
 
 fn connect(server: &Server) -> Client {
-    Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("served")
+    Client::connect(&[server.endpoint()], PATIENCE).expect("served")
 }
 
 #[test]
@@ -64,9 +66,9 @@ fn a_sum_beyond_a_maximum_that_was_set_during_the_run_is_counted_up_to_it() {
 
     // Once a line has arrived, the run has read the settings of the namespace.
     input.write_all(b"first\n").expect("dkc reads");
+    let until = Instant::now() + PATIENCE;
     while server.increments_received() == 0 {
-        assert!(count.try_wait().expect("it can be asked").is_none(), "dkc has ended");
-        std::thread::yield_now();
+        assert!(Instant::now() < until, "nothing was sent");
     }
     run(&server, "", 0, "namespace set late --max 2");
     input.write_all(LINES.as_bytes()).expect("dkc reads");
