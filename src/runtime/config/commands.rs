@@ -70,7 +70,7 @@ pub struct NewCluster {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: u16,
 
-    /// Number of shards at first. They split when nodes join [default: two per store, and at least 12]
+    /// Number of shards at first. They split when nodes join [default: one per store, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -126,7 +126,7 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards at first. They split when nodes join [default: two per store, and at least 12]
+    /// Number of shards at first. They split when nodes join [default: one per store, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -277,9 +277,24 @@ pub struct Rebuild {
     pub timeout: u64,
 }
 
-/// Default number of shards of a new cluster whose nodes have this many stores each. Twelve shards can be spread evenly
-/// over two, three, four and six stores.
+/// Default number of shards of a new cluster whose nodes have this many stores each. A batch has a part for each shard, so
+/// a store gets only one. A small cluster gets more, to keep its snapshots small. Twelve shards can be spread evenly over
+/// two, three, four and six stores.
 #[must_use]
 pub fn shards_for(nodes: usize, stores: u16) -> u32 {
-    (2 * nodes * usize::from(stores)).clamp(if nodes > 1 { 12 } else { 4 }, SHARDS_MAX) as u32
+    let all_stores = nodes * usize::from(stores);
+    let shards_min = if nodes > 1 { 12 } else { 4 };
+    let shards = if all_stores < shards_min { (2 * all_stores).max(shards_min) } else { all_stores };
+    shards.min(SHARDS_MAX) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shards_for;
+
+    #[test]
+    fn a_store_gets_one_shard_unless_the_cluster_is_small() {
+        assert_eq!([1, 2, 3, 4, 16].map(|stores| shards_for(1, stores)), [4, 4, 6, 4, 16]);
+        assert_eq!([1, 2, 3, 4, 8].map(|stores| shards_for(3, stores)), [12, 12, 18, 12, 24]);
+    }
 }

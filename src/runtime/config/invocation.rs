@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(config.clients.idle_micros, Some(600_000_000));
         assert_eq!(config.clients.connections, STORE_CONNECTIONS_MAX);
         let shape = config.new_shape();
-        assert_eq!((2 * u32::from(shape.stores)).max(4), shape.shards);
+        assert_eq!(shape.shards, crate::runtime::config::commands::shards_for(1, shape.stores));
         assert_eq!(shape.segment_bytes, WAL_SEGMENT_BYTES_DEFAULT);
     }
 

@@ -215,7 +215,7 @@ impl SettingSource {
 }
 
 impl RequestedShape {
-    /// The shape of a new node: by default with this many stores, and two shards for each store.
+    /// The shape of a new node: by default with this many stores, and the shards that suit them.
     #[must_use]
     pub fn or_stores(self, stores: u16) -> Shape {
         let stores = self.stores.unwrap_or(stores);
