@@ -30,7 +30,7 @@ pub(crate) struct Redis {
     waiting: VecDeque<Waiting>,
     /// The command of a top request.
     top: Vec<u8>,
-    /// The command that ends each pipeline of increments. Empty if there is none.
+    /// The `WAITAOF` command that ends each pipeline of increments. Empty without `--wait-replicas`.
     wait: Vec<u8>,
 }
 
