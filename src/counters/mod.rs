@@ -464,7 +464,7 @@ impl Counters {
             self.trending.created(&self.table, hash, key, count);
         }
         if self.candidates.may_admit(count, key) && !(mutant!("birth-below-zero-not-tested") && count < 0) {
-            self.candidates.consider(&mut self.table, entry_ref);
+            self.candidates.consider(&mut self.table, entry_ref, hash, key);
         }
     }
 
@@ -494,7 +494,7 @@ impl Counters {
         if has_risen {
             if !member {
                 if self.candidates.may_admit(new, key) {
-                    self.candidates.consider(&mut self.table, entry_ref);
+                    self.candidates.consider(&mut self.table, entry_ref, hash, key);
                 }
             } else if self.candidates.may_change_reads(old, new) {
                 self.candidates.risen(&self.table, entry_ref, old);

@@ -490,11 +490,6 @@ impl Table {
         found
     }
 
-    /// Whether a key has the routing hash of a member.
-    pub(super) fn has_hash(&self, key: KeyRef<'_>, member: MemberHashes) -> bool {
-        key.with(|key| self.shared.hashing.hash(key) == member.hash)
-    }
-
     /// Whether a key has both hashes of a member.
     pub(super) fn has_hashes(&self, key: KeyRef<'_>, member: MemberHashes) -> bool {
         let hashing = &self.shared.hashing;

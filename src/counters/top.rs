@@ -101,6 +101,7 @@ use super::compression::{KEY_BUFFER, KeyRef};
 use super::table::{Cursor, EntryRef, MemberHashes, Table};
 use super::work::{MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
+use crate::types::ids::KeyHash;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     ENTRY_KEYS_TARGET, TOP_CANDIDATES, TOP_CANDIDATES_MAX, TOP_CANDIDATES_MIN, TOP_FIRST_MARGIN, TOP_KEYS_MAX,
@@ -375,22 +376,23 @@ impl CandidateSet {
     }
 
     /// Admits a non-member that was created or has risen, unless it is below the boundary.
-    pub(super) fn consider(&mut self, table: &mut Table, entry_ref: EntryRef) {
-        if self.admit(table, entry_ref) {
+    pub(super) fn consider(&mut self, table: &mut Table, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) {
+        if self.admit(table, entry_ref, hash, key) {
             self.limit_size(table);
         }
     }
 
     /// Admits a non-member unless it is below the boundary, and returns whether it did. The set may then be too large.
-    fn admit(&mut self, table: &mut Table, entry_ref: EntryRef) -> bool {
-        let TableEntry { count, key, member, .. } = table.entry(entry_ref);
+    /// Most callers have the plain key and its hash, which saves decoding it.
+    fn admit(&mut self, table: &mut Table, entry_ref: EntryRef, hash: KeyHash, key: &[u8]) -> bool {
+        let TableEntry { count, member, .. } = table.entry(entry_ref);
         debug_assert!(!member, "only a non-member can be admitted");
-        if self.admission.is_above(count, key) {
+        if self.admission.is_above_plain(count, key) {
             return false;
         }
         self.last_answer = None;
-        let member = table.member(entry_ref);
-        self.heads.enter(None, count, key, || member);
+        let member = table.member_hashes(hash, key);
+        self.heads.enter(None, count, key.into(), || member);
         table.set_member(entry_ref, true);
         table.charge(1);
         self.members.push(member);
@@ -631,7 +633,12 @@ impl CandidateSet {
         table.charge(1 + (table.page_at(cursor).len() + decoded) / VISITED_KEYS_PER_WORK + found.len());
         for entry_ref in found {
             if table.entry(entry_ref).count >= self.admission.count {
-                let admitted = self.admit(table, entry_ref);
+                let length = table.key(entry_ref).with(|key| {
+                    buffer[..key.len()].copy_from_slice(key);
+                    key.len()
+                });
+                let key = &buffer[..length];
+                let admitted = self.admit(table, entry_ref, table.hashing().hash(key), key);
                 if admitted && self.target <= self.unsliced_members_max / 2 {
                     self.limit_size(table);
                 }
@@ -743,18 +750,14 @@ fn look_up_members(table: &Table, members: &[MemberHashes]) -> Vec<Candidate> {
     let mut gathered = Vec::with_capacity(members.len());
     let mut shared = Vec::new();
     table.probe_members(members, |member, probe| {
-        let (mut found, mut matches) = (None, 0);
-        for (entry_ref, entry) in table.flagged(probe) {
-            if table.has_hash(entry.key, member) {
-                (found, matches) = (Some(Candidate { count: entry.count, entry_ref, member }), matches + 1);
-            }
-        }
-        match found {
-            Some(candidate) if matches == 1 => gathered.push(candidate),
+        // Every member is flagged. So a lone flagged key is the member, and need not be decoded.
+        let mut flagged = table.flagged(probe);
+        match (flagged.next(), flagged.next()) {
+            (Some((entry_ref, entry)), None) => gathered.push(Candidate { count: entry.count, entry_ref, member }),
             _ => shared.push(member),
         }
     });
-    // Members with the same routing hash are told apart by the secret hash. Members with both hashes equal appear in
+    // Members that meet in the index are told apart by both hashes. Members with both hashes equal appear in
     // the list once each, but one lookup finds them all.
     shared.sort_unstable();
     shared.dedup();

@@ -3,11 +3,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use super::symbols::{KEY_BUFFER, KeyBuffer, Symbols, WORD_BYTES};
+use super::symbols::{KEY_BUFFER, KeyBuffer, ShortKeyBuffer, Symbols};
 use crate::mutant::mutant;
-
-/// Most keys fit into a buffer of this size, which is much faster to clear than a [`KeyBuffer`].
-const SHORT_KEY_BYTES: usize = 64 + WORD_BYTES;
 
 /// A borrowed key that may be encoded. Comparisons are those of the plain keys.
 #[derive(Clone, Copy)]
@@ -49,7 +46,11 @@ impl<'a> KeyRef<'a> {
         'a: 'b,
     {
         let Some(symbols) = self.symbols else { return self.stored };
-        symbols.decode(self.stored, buffer).expect("the codes were made from a key")
+        let short = buffer.first_chunk_mut().expect("it has room for any key");
+        match symbols.decode_short(self.stored, short).map(<[u8]>::len) {
+            Some(length) => &buffer[..length],
+            None => decode_any(symbols, self.stored, buffer),
+        }
     }
 
     /// Calls a function with the plain key.
@@ -59,12 +60,12 @@ impl<'a> KeyRef<'a> {
         function(match self.symbols {
             None => self.stored,
             Some(symbols) => {
-                short = [0; SHORT_KEY_BYTES];
-                if let Some(key) = symbols.decode(self.stored, &mut short) {
+                short = [0; size_of::<ShortKeyBuffer>()];
+                if let Some(key) = symbols.decode_short(self.stored, &mut short) {
                     key
                 } else {
                     long = KEY_BUFFER;
-                    self.decode(&mut long)
+                    decode_any(symbols, self.stored, &mut long)
                 }
             }
         })
@@ -75,6 +76,11 @@ impl<'a> KeyRef<'a> {
     pub fn to_vec(self) -> Vec<u8> {
         self.with(<[u8]>::to_vec)
     }
+}
+
+#[inline(never)]
+fn decode_any<'a>(symbols: &Symbols, codes: &[u8], buffer: &'a mut KeyBuffer) -> &'a [u8] {
+    symbols.decode(codes, buffer).expect("the codes were made from a key")
 }
 
 impl<'a> From<&'a [u8]> for KeyRef<'a> {

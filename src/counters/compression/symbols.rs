@@ -51,6 +51,12 @@ pub type KeyBuffer = [u8; KEY_BYTES_MAX + WORD_BYTES];
 /// A new [`KeyBuffer`].
 pub const KEY_BUFFER: KeyBuffer = [0; KEY_BYTES_MAX + WORD_BYTES];
 
+/// Most keys have at most this many bytes.
+const SHORT_KEY_BYTES: usize = 64;
+
+/// Room for such a key. It is much faster to clear than a [`KeyBuffer`].
+pub(super) type ShortKeyBuffer = [u8; SHORT_KEY_BYTES + WORD_BYTES];
+
 /// A string of 1 to 8 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Symbol {
@@ -297,6 +303,27 @@ impl Symbols {
             }
         }
         buffer.get(..length)
+    }
+
+    /// Like [`Symbols::decode`], for a key of up to [`SHORT_KEY_BYTES`]. Every lookup does this, so the loop checks no bounds:
+    /// a longer key wraps around in the buffer, and gives `None`. So do codes with [`LITERALS`].
+    #[inline(always)]
+    pub(super) fn decode_short<'a>(&self, codes: &[u8], buffer: &'a mut ShortKeyBuffer) -> Option<&'a [u8]> {
+        let mut codes = codes.iter();
+        let mut length = 0;
+        while let Some(&code) = codes.next() {
+            let room = &mut buffer[length % SHORT_KEY_BYTES..][..WORD_BYTES];
+            room.copy_from_slice(&self.words[usize::from(code)].to_le_bytes());
+            length += match self.length(code) {
+                0 if code == ESCAPE => {
+                    room[0] = *codes.next()?;
+                    1
+                }
+                0 => return None,
+                bytes => bytes,
+            };
+        }
+        buffer[..SHORT_KEY_BYTES].get(..length)
     }
 
     /// The order of two keys, if their first different symbols decide it. Nothing is decoded.

@@ -61,8 +61,9 @@ impl Selection {
         (set.admission, set.certification) = (self.boundary.clone(), self.boundary);
         let skipped = if mutant!("candidates-of-some-pages") { self.pairs.len() / 2 } else { 0 };
         for (_, key) in self.pairs.iter().take(self.pairs.len() - skipped) {
-            let entry_ref = table.find(table.hashing().hash(key), key);
-            set.admit(table, entry_ref.expect("a restore checks that each key is in its page, or ends"));
+            let hash = table.hashing().hash(key);
+            let entry_ref = table.find(hash, key).expect("a restore checks that each key is in its page, or ends");
+            set.admit(table, entry_ref, hash, key);
         }
         set
     }

@@ -23,7 +23,7 @@ fn add(set: &mut CandidateSet, table: &mut Table, number: u64, delta: i64) {
         None => (table.insert(hash, &key, delta.into()), 0),
     };
     if !table.entry(entry_ref).member {
-        set.consider(table, entry_ref);
+        set.consider(table, entry_ref, hash, &key);
     } else if delta < 0 {
         set.lowered(table.entry(entry_ref).count);
     } else {
