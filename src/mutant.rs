@@ -5,6 +5,7 @@
 //! simulator has to find a violation within its budget of runs. A mutant that survives shows that the tests or the
 //! simulated world are too weak.
 
+mod buckets;
 mod compression;
 mod events;
 mod id_backups;
@@ -13,6 +14,7 @@ mod seeds;
 mod splits;
 mod turn;
 
+pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
 pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
@@ -767,6 +769,8 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         NETWORK,
         SICK_NODES,
         EVENTS,
+        BUCKETS,
+        BUCKETS_CAUGHT_BY_TESTS,
         CORE,
         CORE_CAUGHT_BY_TESTS,
         SPLITS,
@@ -781,7 +785,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS, BUCKETS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

@@ -7,7 +7,8 @@ use crate::types::limits::{
     BATCH_KEYS_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, OPERATION_CASES_MAX, OPERATIONS_BYTES_MAX,
     REQUEST_BYTES_MAX,
 };
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
+use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use thiserror::Error;
 
@@ -97,7 +98,7 @@ impl Batch {
     #[inline]
     pub fn push(&mut self, key: &[u8], delta: i64) -> Result<(), BatchError> {
         if self.operations.is_some() {
-            return self.push_cases(key, delta, &[addition(delta)]);
+            return self.push_any(key, delta, Operation::Cases(&[addition(delta)]));
         }
         check_key(&self.keys, key)?;
         self.keys.push(key);
@@ -125,11 +126,8 @@ impl Batch {
     /// As for [`Batch::push_operation`].
     pub fn push_expiring(&mut self, key: &[u8], delta: i64, deadline: UnixMillis) -> Result<(), BatchError> {
         let add = Case { until: Some(deadline), ..addition(delta) };
-        self.push_cases(
-            key,
-            delta,
-            &[Case { guard: Guard::Missing, deadline: DeadlineEffect::At(deadline), ..add }, add],
-        )
+        let create = Case { guard: Guard::Missing, deadline: DeadlineEffect::At(deadline), ..add };
+        self.push_any(key, delta, Operation::Cases(&[create, add]))
     }
 
     /// Adds a conditional operation. The batch then needs a cluster of format level 6, and its reply has
@@ -142,12 +140,25 @@ impl Batch {
     /// # Panics
     /// If there are more than [`OPERATION_CASES_MAX`] cases, or the batch has bounds or deletes.
     pub fn push_operation(&mut self, key: &[u8], cases: &[Case]) -> Result<(), BatchError> {
-        self.push_cases(key, 0, cases)
+        self.push_any(key, 0, Operation::Cases(cases))
+    }
+
+    /// Adds a throttle. It is an operation, and [`Throttle::decision`] reads its outcome. The batch then needs a cluster
+    /// of format level 9, and is not retried while memory or a disk is full.
+    ///
+    /// # Errors
+    /// As for [`Batch::push`].
+    ///
+    /// # Panics
+    /// If the batch has bounds or deletes.
+    pub fn push_throttle(&mut self, key: &[u8], throttle: Throttle) -> Result<(), BatchError> {
+        self.push_any(key, 0, Operation::Throttle(throttle))
     }
 
     #[cold]
-    fn push_cases(&mut self, key: &[u8], delta: i64, cases: &[Case]) -> Result<(), BatchError> {
-        assert!(cases.len() <= OPERATION_CASES_MAX, "an operation has at most {OPERATION_CASES_MAX} cases");
+    fn push_any(&mut self, key: &[u8], delta: i64, operation: Operation<'_>) -> Result<(), BatchError> {
+        let cases = operation.encoded_cases();
+        assert!(cases <= OPERATION_CASES_MAX, "an operation has at most {OPERATION_CASES_MAX} cases");
         assert!(
             matches!(self.update, Update::Add | Update::AddWithin(Bounds::NONE)),
             "operations have their own bounds"
@@ -155,7 +166,7 @@ impl Batch {
         check_key(&self.keys, key)?;
         let converted = self.keys.bytes.len() + self.len() * Operations::bytes_of(0, 1);
         let bytes = self.operations().map_or(converted, Operations::bytes);
-        if bytes + Operations::bytes_of(key.len(), cases.len()) > OPERATIONS_BYTES_MAX {
+        if bytes + Operations::bytes_of(key.len(), cases) > OPERATIONS_BYTES_MAX {
             return Err(BatchError::Full);
         }
         let operations = self.operations.get_or_insert_with(|| {
@@ -163,7 +174,7 @@ impl Batch {
             self.keys.iter().zip(&self.deltas).for_each(|(key, delta)| earlier.push(key, &[addition(*delta)]));
             earlier
         });
-        operations.push(key, cases);
+        operations.push_any(key, operation);
         self.keys.push(key);
         self.deltas.push(delta);
         Ok(())

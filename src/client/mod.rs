@@ -64,6 +64,7 @@ mod socket_tests;
 
 pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
+pub use crate::types::throttle::{Decision, Throttle, ThrottleError};
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};

@@ -43,6 +43,7 @@ use crate::types::ids::{KeyHash, Micros, NodeNumber, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
+use crate::types::throttle::{Decision, Throttle};
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -291,6 +292,30 @@ impl Client {
     pub async fn operate(&self, key: impl AsRef<[u8]>, cases: &[Case]) -> Result<operation::Outcome, ClientError> {
         let batch = expiry::single_operation(key.as_ref(), cases)?;
         expiry::single_outcome(&self.update(batch).await?)
+    }
+
+    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no error.
+    /// Needs a cluster of format level 9.
+    ///
+    /// ```
+    /// # use dkc::client::Throttle;
+    /// # use std::time::Duration;
+    /// # let server = dkc::sim::host::Server::start();
+    /// # let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    /// # runtime.block_on(async {
+    /// # let client = dkc::client::tokio::Client::connect(&[server.endpoint()], Duration::from_secs(10)).await?;
+    /// let once_a_day = Throttle::new(1, Duration::from_secs(86_400), 1)?;
+    /// assert!(client.throttle("user:7", once_a_day).await?.allowed);
+    /// assert!(!client.throttle("user:7", once_a_day).await?.allowed);
+    /// # Ok::<(), dkc::client::ClientError>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`blocking::Client::throttle`](super::blocking::Client::throttle).
+    pub async fn throttle(&self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
+        let batch = expiry::single_throttle(key.as_ref(), throttle)?;
+        expiry::single_decision(throttle, &self.update(batch).await?)
     }
 
     async fn update(&self, batch: Batch) -> Result<IncrementReply, ClientError> {

@@ -91,6 +91,13 @@ impl KnownNamespaces {
                 "keys cannot have a TTL in a namespace that resets; they end with their period",
             ));
         }
+        if scope.periods.is_some()
+            && matches!(request, Request::Operate(operate) if operate.operations.first_throttle().is_some())
+            && !mutant!("buckets-in-periods")
+        {
+            let text = "a namespace that resets cannot have token buckets; use a namespace without periods";
+            return Err((ErrorCode::Unsupported, text));
+        }
 
         // An older `export --all` scans each slot, and would write a month thousands of times.
         if let Request::Scan { scope: Scope { at: Some(at), .. }, .. } = request

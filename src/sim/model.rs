@@ -345,6 +345,12 @@ impl Model {
         (applied().filter(|item| item.cases.is_some()).count() as u64 - sweeps, sweeps)
     }
 
+    /// Throttles in the log.
+    pub(super) fn throttles(&self) -> u64 {
+        let applied = self.found.values().flat_map(Replay::own_changes).filter_map(LoggedChange::applied);
+        applied.filter(|item| item.throttle.is_some()).count() as u64
+    }
+
     /// Events that were reported as copies, and sweeps of event ids.
     pub(super) fn events(&self) -> (u64, u64) {
         let copies = |op: &ModelRequest| match &op.reply {

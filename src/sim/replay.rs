@@ -21,8 +21,9 @@ use crate::types::ids::{
     FormatLevel, Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
 use crate::types::namespace::NamespaceList;
-use crate::types::operation::Case;
+use crate::types::operation::{Case, Operation};
 use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
+use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wal::Record;
 use crate::wire::calls::backups::RestoreNames;
@@ -46,6 +47,8 @@ pub(super) struct AppliedIncrement {
     pub(super) delta: i64,
     /// The cases, if it is a conditional operation.
     pub(super) cases: Option<Vec<Case>>,
+    /// The throttle, if it is one. Then it has no cases.
+    pub(super) throttle: Option<Throttle>,
     /// Its event id. A duplicate is in the log like any other event.
     pub(super) event: Option<LoggedEvent>,
     /// The time by which its entry deletes due keys.
@@ -230,19 +233,26 @@ impl Replay {
                     let mut events = events.into_iter().flat_map(|events| {
                         events.digests().map(move |digest| LoggedEvent { digest, ttl_seconds: events.ttl_seconds })
                     });
+                    let mut lists = lists.map(command::CaseLists::reader);
                     for _ in 0..count {
                         let one = batch.next_increment(0).map_err(text)?;
                         if applies {
-                            let cases = lists.map(|lists| cases_at(lists, one.delta)).transpose().map_err(text)?;
-                            let (key, delta) = (one.key.to_vec(), cases.as_deref().map_or(one.delta, fingerprint));
+                            let operation = lists.as_mut().map(|lists| lists.read(one.delta));
+                            let operation = operation.transpose().map_err(text)?;
+                            let (cases, throttle) = match operation {
+                                Some(Operation::Cases(cases)) => (Some(cases.to_vec()), None),
+                                Some(Operation::Throttle(throttle)) => (None, Some(throttle)),
+                                None => (None, None),
+                            };
                             let applied = AppliedIncrement {
                                 position,
                                 table,
-                                key,
+                                key: one.key.to_vec(),
                                 update,
                                 bounds,
-                                delta,
+                                delta: operation.map_or(one.delta, fingerprint),
                                 cases,
+                                throttle,
                                 event: events.next(),
                                 millis,
                                 number,
@@ -339,11 +349,6 @@ fn replay_entries(map: &FoundingMap, records: &[Record]) -> Result<(BTreeMap<Sha
         }
     }
     Ok((found, meta))
-}
-
-fn cases_at(lists: command::CaseLists<'_>, offset: i64) -> Result<Vec<Case>, command::CommandError> {
-    let mut cases = Vec::new();
-    lists.read(offset, &mut cases).map(|()| cases)
 }
 
 fn decode_call(encoded: &[u8]) -> Result<AnyControl, String> {

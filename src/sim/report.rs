@@ -105,6 +105,7 @@ report! {
     windows_with_errors: "answers of shards about a window with an error above 0",
     windows_shortened: "answers of shards about a shorter window than was asked for",
     operations: "conditional operations applied",
+    throttles: "throttles decided",
     swept: "keys named by sweeps, or read in the log",
     event_copies: "copies of events that changed nothing",
     id_sweeps: "sweeps of event ids",

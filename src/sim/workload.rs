@@ -13,7 +13,7 @@ use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::namespace::Scope;
-use crate::types::operation::{Case, Operations};
+use crate::types::operation::{Case, Operation, Operations};
 use crate::types::prng::Prng;
 use crate::types::update::{Bounds, OwnBound, Update};
 use crate::wire::client::{NamespacesRequest, Reply, ScanRequest};
@@ -106,7 +106,13 @@ impl ClientRequest {
     pub fn operate(key: &[u8], cases: &[Case]) -> ClientRequest {
         let mut operations = Operations::default();
         operations.push(key, cases);
-        ClientRequest::Operate { items: vec![(key.to_vec(), deadlines::fingerprint(cases))], operations }
+        ClientRequest::of_operations(operations)
+    }
+
+    fn of_operations(operations: Operations) -> ClientRequest {
+        let items =
+            operations.all().map(|(key, operation)| (key.to_vec(), deadlines::fingerprint(operation))).collect();
+        ClientRequest::Operate { items, operations }
     }
 
     /// The keys that it may change, each with its delta or the hash of its cases, and the update.
@@ -140,8 +146,12 @@ impl ClientRequest {
             }
             ClientRequest::Operate { operations, .. } => {
                 let mut batch = Batch::of(Update::Add);
-                for (key, cases) in operations.iter() {
-                    batch.push_operation(key, cases).expect("a small batch");
+                for (key, operation) in operations.all() {
+                    let pushed = match operation {
+                        Operation::Cases(cases) => batch.push_operation(key, cases),
+                        Operation::Throttle(throttle) => batch.push_throttle(key, throttle),
+                    };
+                    pushed.expect("a small batch");
                 }
                 Op::Increment { batch, want_values: false, delivery }
             }
@@ -221,6 +231,7 @@ pub struct Workload {
     /// The cluster's format level, which says what it can do.
     level: FormatLevel,
     has_deadlines: bool,
+    has_buckets: bool,
     broker: Option<Broker>,
 }
 
@@ -245,6 +256,7 @@ impl Workload {
             batch_max: 1 + prng.below(12),
             level,
             has_deadlines: false,
+            has_buckets: false,
             broker: None,
         }
     }
@@ -261,6 +273,7 @@ impl Workload {
             batch_max: 8,
             level: FormatLevel::NEWEST,
             has_deadlines: false,
+            has_buckets: false,
             broker: Some(Broker::default()),
         }
     }
@@ -275,6 +288,16 @@ impl Workload {
         self.has_deadlines
     }
 
+    /// From now on, half of the conditional operations are throttles.
+    pub(super) fn use_buckets(&mut self) {
+        self.has_buckets = true;
+    }
+
+    /// Whether there are throttles.
+    pub(super) fn has_buckets(&self) -> bool {
+        self.has_buckets
+    }
+
     /// From now on, a third of the requests are events.
     pub(super) fn use_events(&mut self) {
         self.broker = Some(Broker::default());
@@ -285,10 +308,16 @@ impl Workload {
         self.broker.is_some()
     }
 
-    /// All keys.
+    /// The keys of increments and reads.
     #[must_use]
     pub fn keys(&self) -> &[Vec<u8>] {
         &self.keys
+    }
+
+    /// The same, with the keys that only throttles change.
+    pub(super) fn all_keys(&self) -> Vec<Vec<u8>> {
+        let buckets = deadlines::BUCKET_KEYS.iter().filter(|_| self.has_buckets).map(|key| key.to_vec());
+        self.keys.iter().cloned().chain(buckets).collect()
     }
 
     /// Generates a request.
@@ -322,14 +351,20 @@ impl Workload {
     }
 
     fn operate(&mut self, prng: &mut Prng) -> ClientRequest {
-        let (mut items, mut operations) = (Vec::new(), Operations::default());
+        let mut operations = Operations::default();
         for _ in 0..=prng.below(self.batch_max) {
-            let (key, delta) = (self.key(prng), self.delta(prng));
-            let cases = deadlines::cases(prng, delta);
-            operations.push(&key, &cases);
-            items.push((key, deadlines::fingerprint(&cases)));
+            let key = self.key(prng);
+            let delta = self.delta(prng);
+            if self.has_buckets && prng.chance(1, 2) {
+                // Some throttles meet the keys of other writes.
+                let bucket = prng.below(deadlines::BUCKET_KEYS.len() as u64) as usize;
+                let key = if prng.chance(1, 4) { &key } else { deadlines::BUCKET_KEYS[bucket] };
+                operations.push_any(key, Operation::Throttle(deadlines::throttle(prng, bucket, delta)));
+            } else {
+                operations.push(&key, &deadlines::cases(prng, delta));
+            }
         }
-        ClientRequest::Operate { items, operations }
+        ClientRequest::of_operations(operations)
     }
 
     fn key(&self, prng: &mut Prng) -> Vec<u8> {

@@ -211,8 +211,10 @@ impl FormatLevel {
     pub const INVITER_STORES: FormatLevel = FormatLevel(8);
     /// Every node of a large cluster forwards its parts, so no node connects each pair of stores.
     pub const FORWARDERS: FormatLevel = FormatLevel(8);
+    /// An operation can be a throttle, which takes tokens from a bucket.
+    pub const THROTTLES: FormatLevel = FormatLevel(9);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel(8);
+    pub const NEWEST: FormatLevel = FormatLevel(9);
 }
 
 impl NamespaceId {

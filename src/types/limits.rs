@@ -54,6 +54,8 @@ pub const OPERATION_CASE_BYTES: usize = 64;
 pub const OPERATIONS_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
 /// The latest deadline of a key, in milliseconds since 1970: the year 10889. It has 48 bits.
 pub const DEADLINE_MILLIS_MAX: u64 = (1 << 48) - 1;
+/// The longest time that a token bucket may take to fill, in milliseconds: over 4,000 years. So its deadline fits.
+pub const BUCKET_REFILL_MILLIS_MAX: u64 = DEADLINE_MILLIS_MAX / 2;
 /// Maximum `k` of a TopK.
 pub const TOP_KEYS_MAX: usize = 10_000;
 /// Maximum length of a namespace's name, bytes.

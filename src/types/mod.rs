@@ -18,5 +18,5 @@ pub mod user;
 pub mod warning;
 pub(crate) mod window;
 
-pub use counting::{calendar, consistency, event, keys, namespace, operation, totals, update};
+pub use counting::{calendar, consistency, event, keys, namespace, operation, throttle, totals, update};
 pub use text::{escape, units};

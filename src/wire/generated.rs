@@ -436,16 +436,17 @@ impl ::flatbuffers::SimpleToVerifyInSlice for OwnBound {}
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 pub const ENUM_MIN_GUARD: u8 = 0;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
-pub const ENUM_MAX_GUARD: u8 = 5;
+pub const ENUM_MAX_GUARD: u8 = 6;
 #[deprecated(since = "2.0.0", note = "Use associated constants instead. This will no longer be generated in 2021.")]
 #[allow(non_camel_case_types)]
-pub const ENUM_VALUES_GUARD: [Guard; 6] = [
+pub const ENUM_VALUES_GUARD: [Guard; 7] = [
   Guard::Always,
   Guard::Missing,
   Guard::Exists,
   Guard::NoDeadline,
   Guard::TimeLeft,
   Guard::Deadline,
+  Guard::Throttle,
 ];
 
 /// The states of a key in which a case applies. A key whose deadline is reached is missing.
@@ -464,9 +465,12 @@ impl Guard {
   pub const TimeLeft: Self = Self(4);
   /// Its deadline, in milliseconds since 1970, is within `millis_minimum` and `millis_maximum`.
   pub const Deadline: Self = Self(5);
+  /// No guard, but a throttle: the key is a token bucket. It must be the only case of its operation, and needs format
+  /// level 9. The rate is in `count_minimum`, its period in `millis`, the burst in `count_maximum`, and the cost in `count`.
+  pub const Throttle: Self = Self(6);
 
   pub const ENUM_MIN: u8 = 0;
-  pub const ENUM_MAX: u8 = 5;
+  pub const ENUM_MAX: u8 = 6;
   pub const ENUM_VALUES: &'static [Self] = &[
     Self::Always,
     Self::Missing,
@@ -474,6 +478,7 @@ impl Guard {
     Self::NoDeadline,
     Self::TimeLeft,
     Self::Deadline,
+    Self::Throttle,
   ];
   /// Returns the variant's name or "" if unknown.
   pub fn variant_name(self) -> Option<&'static str> {
@@ -484,6 +489,7 @@ impl Guard {
       Self::NoDeadline => Some("NoDeadline"),
       Self::TimeLeft => Some("TimeLeft"),
       Self::Deadline => Some("Deadline"),
+      Self::Throttle => Some("Throttle"),
       _ => None,
     }
   }

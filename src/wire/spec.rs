@@ -5,13 +5,14 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use crate::mutant::mutant;
 use crate::types::ids::{FormatLevel, KeyHash, NamespaceId, ShardId};
 use crate::types::limits::{
     CLUSTER_PROBLEMS_MAX, CLUSTER_STATE_BYTES_MAX, CLUSTER_STORES_MAX, ERROR_TEXT_BYTES_MAX, KEY_BYTES_MAX,
     NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, SCAN_REPLY_BYTES_MAX, SESSION_NAME_BYTES_MAX, USERS_BYTES_MAX,
 };
 use crate::types::namespace::Scope;
-use crate::types::operation::Case;
+use crate::types::operation::{Operation, Operations};
 use crate::types::operator::{Invitation, OperatorKey};
 use crate::types::update::Update;
 use crate::types::user::Right::{self, Admin, Count, Manage, Monitor, Read};
@@ -195,8 +196,8 @@ impl Request<'_> {
                     .reply_bytes(request.keys.len() * if request.want_values { 12 } else { 4 })
             }
             Request::Operate(request) => {
-                let right = if request.cases().all(Case::is_read) { Read } else { Count };
-                Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys, FormatLevel::DEADLINES)
+                let (right, level) = needs_of(&request.operations);
+                Spec::write(Access::Namespace(right, request.scope.namespace), Route::Keys, level)
                     .reply_bytes(request.keys.len() * OPERATION_REPLY_BYTES)
             }
             Request::Get(request) => read(request.scope, Route::Keys).reply_bytes(request.keys.len() * GET_REPLY_BYTES),
@@ -262,6 +263,17 @@ impl NamespacesRequest {
 
 fn level_of(scope: Scope) -> FormatLevel {
     if scope == Scope::default() { FormatLevel::FIRST } else { FormatLevel::TIMES }
+}
+
+/// The right and the format level that operations need.
+fn needs_of(operations: &Operations) -> (Right, FormatLevel) {
+    let only_reads = operations.all().all(|(_, operation)| match operation {
+        Operation::Throttle(_) if mutant!("throttles-need-only-the-right-to-read") => true,
+        operation => operation.is_read(),
+    });
+    let has_throttles = operations.first_throttle().is_some() && !mutant!("throttles-below-their-level");
+    let right = if only_reads { Read } else { Count };
+    (right, if has_throttles { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES })
 }
 
 /// The row of a backup's read that begins at this hash.

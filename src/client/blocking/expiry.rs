@@ -1,4 +1,4 @@
-//! The calls of the blocking client for keys that expire. All need a cluster of format level 6.
+//! The calls of the blocking client for keys that expire. They need a cluster of format level 6, and token buckets level 9.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use crate::client::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
 use crate::client::{ClientError, pack};
 use crate::types::consistency::ReadConsistency;
 use crate::types::operation::{Case, Outcome};
+use crate::types::throttle::{Decision, Throttle};
 use crate::types::update::Bounds;
 
 impl Client {
@@ -40,6 +41,30 @@ impl Client {
     ) -> Result<ExpiringCount, ClientError> {
         let increment = ExpiringIncrement::new(delta, bounds.into(), ttl);
         increment.result(&self.update(increment.batch(key.as_ref())?)?)
+    }
+
+    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no error.
+    /// Needs a cluster of format level 9.
+    ///
+    /// ```
+    /// # use dkc::client::{Throttle, blocking::Client};
+    /// # use std::time::Duration;
+    /// # let server = dkc::sim::host::Server::start();
+    /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
+    /// // Ten tokens a day, and five at once.
+    /// let throttle = Throttle::new(10, Duration::from_secs(86_400), 5)?;
+    /// assert_eq!(client.throttle("user:7", throttle)?.remaining, 4);
+    /// let refused = client.throttle("user:7", throttle.cost(5))?;
+    /// assert!(!refused.allowed);
+    /// println!("try again in {:?}", refused.retry_after.expect("the cost is within the burst"));
+    /// # Ok::<(), dkc::client::ClientError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Client::increment`], but full memory or a full disk ends the call at once. A key without a deadline is
+    /// refused, and so is a namespace with periods.
+    pub fn throttle(&mut self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
+        expiry::single_decision(throttle, &self.update(expiry::single_throttle(key.as_ref(), throttle)?)?)
     }
 
     /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.

@@ -230,6 +230,10 @@ impl Client {
                 let verdict = pending.history.end();
                 self.end_increment(id, verdict);
             }
+            (Verdict::Retry, _) if pending.is_throttle_without_room() => {
+                let verdict = pending.history.end();
+                self.apply_verdict(now, id, verdict);
+            }
             (Verdict::Retry, _) => self.back_off(now, id),
             // The answer to another attempt may still be definite.
             (Verdict::Unknown(..), delivery)

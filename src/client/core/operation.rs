@@ -327,6 +327,13 @@ impl Pending {
         }
     }
 
+    /// Whether it has a throttle, and memory or a disk is full. Retries would hold each worker of a web server until its
+    /// timeout.
+    pub(super) fn is_throttle_without_room(&self) -> bool {
+        let Request::Increment { batch, .. } = &self.request else { return false };
+        self.history.is_storage_full() && batch.operations().and_then(Operations::first_throttle).is_some()
+    }
+
     /// How its increments are delivered, if it has any.
     pub(super) fn delivery(&self) -> Option<Delivery> {
         match &self.request {

@@ -131,12 +131,12 @@ impl PendingIncrement {
 
             // The cases come first in the encoding, but are known only after all keys. So the keys get a buffer of
             // their own.
-            let mut lists = CaseListsWriter::default();
+            let mut lists = CaseListsWriter::for_operations(operations);
             let mut pairs = Vec::new();
             let mut encoded = Vec::new();
             for nth in 0..count as usize {
                 let position = positions.map_or(nth, |positions| positions[nth] as usize);
-                command::push_increment(&mut pairs, keys.key(position), lists.add(operations.cases(position)));
+                command::push_increment(&mut pairs, keys.key(position), lists.add_any(operations.operation(position)));
             }
 
             lists.lists().push_to(&mut encoded);

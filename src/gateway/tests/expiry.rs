@@ -1,5 +1,6 @@
 //! Keys that expire, from frames to state machines, in simulated time. This file has the cluster and the tests of writes.
 
+mod buckets;
 mod clocks;
 mod reads;
 mod splits;

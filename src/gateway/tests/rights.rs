@@ -5,8 +5,9 @@ use crate::gateway::tests::*;
 use crate::types::calendar::CalendarUnit;
 use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
+use crate::types::throttle::Throttle;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
@@ -110,6 +111,9 @@ fn requests(id: NamespaceId) -> Vec<(Needs, Vec<u8>)> {
         operations.push(b"key", &[Case::new(Guard::Always, CountEffect::Keep, effect)]);
         add(InNamespace(right), &|e, out| e.operate(out, 1, &operations, OperateOptions::default()));
     }
+    let mut throttle = Operations::default();
+    throttle.push_any(b"key", Operation::Throttle(Throttle::of_numbers([1; 4]).expect("valid")));
+    add(InNamespace(Count), &|e, out| e.operate(out, 1, &throttle, OperateOptions::default()));
     add(InNamespace(Read), &|e, out| e.get(out, 1, &keys, reading));
     add(InNamespace(Read), &|e, out| e.top_k(out, 1, 3, reading));
     add(InNamespace(Read), &|e, out| e.top_recent(out, 1, 3, 60, reading));
@@ -247,6 +251,7 @@ fn each_request_needs_its_right_in_its_namespace() {
     check();
     mutant::assert_caught("unknown-namespaces-passed-on", check);
     mutant::assert_caught("session-names-belong-to-all", check);
+    mutant::assert_caught("throttles-need-only-the-right-to-read", check);
 }
 
 #[test]

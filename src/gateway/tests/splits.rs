@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use crate::cluster::ShardMap;
 use crate::gateway::tests::*;
 use crate::types::ids::EntryId;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Operations, Outcome, Verdict};
+use crate::types::operation::{
+    Case, CountEffect, DeadlineEffect, Guard, KeyState, Operation, Operations, Outcome, Verdict,
+};
 use crate::types::prng::Prng;
 use crate::types::totals::Totals;
 use crate::wire::calls::backups::{RangePosition, ReadRange};
@@ -235,8 +237,8 @@ fn conditional_operations_keep_their_cases_and_their_outcomes_keep_their_order()
         let Ok(Some(CommandPart::Increments { cases: Some(lists), .. })) = part else { panic!("{part:?}") };
         // Each outcome shows the count that its case sets.
         let outcome = |(_, offset)| {
-            let mut cases = Vec::new();
-            lists.read(offset, &mut cases).expect("a list");
+            let mut reader = lists.reader();
+            let Ok(Operation::Cases(cases)) = reader.read(offset) else { panic!("no list at {offset}") };
             let [Case { count: CountEffect::Set(count), .. }] = cases[..] else { panic!("{cases:?}") };
             let before = Some(KeyState { count, deadline: None });
             Outcome { before, time: UnixMillis(1), verdict: Verdict::Applied(0) }.to_words()

@@ -8,8 +8,10 @@
 //! 3. no linearizable read covers a key that was due by every store's clock during the whole read. A scan or a range read may,
 //!    if a store has skipped a sweep meanwhile because of a full or read-only disk. A TopK with `keys_only` covers only
 //!    the keys that it returns;
-//! 4. a local read hides only keys that were due by some store's clock.
+//! 4. a local read hides only keys that were due by some store's clock;
+//! 5. a throttle has an entry with a time, and a namespace without periods.
 
+mod buckets;
 mod clocks;
 #[cfg(test)]
 mod tests;
@@ -27,18 +29,25 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Outcome, Verdict};
+use crate::types::operation::{
+    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Outcome, Verdict,
+};
 use crate::types::update::Bounds;
 use crate::wire::client::GetReply;
+pub(super) use buckets::ModelBuckets;
 pub(super) use clocks::{ClockLog, ClockMark, TimeSpan};
-pub(super) use workload::{cases, is_keys_only};
+pub(super) use workload::{BUCKET_KEYS, cases, is_keys_only, throttle};
 
 /// The keys of a table that have a deadline.
 pub(super) type Deadlines<'a> = BTreeMap<&'a [u8], UnixMillis>;
 
 /// Identifies an operation in the log, as the delta identifies an increment.
-pub(super) fn fingerprint(cases: &[Case]) -> i64 {
-    xxh3_64(format!("{cases:?}").as_bytes()).cast_signed()
+pub(super) fn fingerprint(operation: Operation<'_>) -> i64 {
+    let text = match operation {
+        Operation::Cases(cases) => format!("{cases:?}"),
+        Operation::Throttle(throttle) => format!("{:?}", throttle.numbers()),
+    };
+    xxh3_64(text.as_bytes()).cast_signed()
 }
 
 /// What became of one key of a request.
@@ -89,11 +98,11 @@ impl AppliedIncrement {
         (after, KeyOutcome::Operation(Outcome { before, time, verdict }))
     }
 
-    /// Whether one of its cases has a time limit or sets a deadline.
+    /// Whether it is a throttle, or one of its cases has a time limit or sets a deadline.
     pub(super) fn names_a_time(&self) -> bool {
         let is_timeless =
             |case: &Case| case.until.is_none() && matches!(case.deadline, DeadlineEffect::Keep | DeadlineEffect::Clear);
-        !self.cases.iter().flatten().all(is_timeless)
+        self.throttle.is_some() || !self.cases.iter().flatten().all(is_timeless)
     }
 
     /// Whether it only deletes its key if that is due. Leaders send such operations by themselves.

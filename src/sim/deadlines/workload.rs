@@ -1,8 +1,9 @@
-//! The conditional operations of simulated clients: rate limits, TTLs that are set, extended and removed, and imports.
+//! The conditional operations of simulated clients: rate limits, token buckets, TTLs that are set, extended and removed, and imports.
 
 use crate::types::ids::UnixMillis;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
 use crate::types::prng::Prng;
+use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
 /// When simulated worlds begin.
@@ -42,6 +43,20 @@ pub(in crate::sim) fn cases(prng: &mut Prng, delta: i64) -> Vec<Case> {
             .into(),
         _ => Vec::new(),
     }
+}
+
+/// Keys that only throttles change, so that their buckets have long histories.
+pub(in crate::sim) const BUCKET_KEYS: [&[u8]; 4] = [b"b0", b"b1", b"b2", b"b3"];
+/// The rate and the period of each of these keys. Most deadlines are rounded. The last rate lets counts overflow.
+const RATES: [(i64, i64); BUCKET_KEYS.len()] = [(7, 1_000), (6_000, 1_000), (301, 3_600_000), (i64::MAX / 3, 60_000)];
+
+/// A random throttle for one of the [`BUCKET_KEYS`], now and then with another rate. `cost` is one that no other request uses.
+pub(in crate::sim) fn throttle(prng: &mut Prng, bucket: usize, cost: i64) -> Throttle {
+    let plan = if prng.chance(1, 12) { prng.below(RATES.len() as u64) as usize } else { bucket };
+    let (rate, period_millis) = RATES[plan];
+    let burst = 1 + prng.below(4 * cost.unsigned_abs().clamp(1, 1 << 20)) as i64;
+    let throttle = Throttle::of_numbers([rate, period_millis, burst, cost]).expect("it fills within years");
+    throttle.force(cost > i64::from(i32::MAX) || prng.chance(1, 8))
 }
 
 /// Whether raw clients send a linearizable TopK of `k` keys with `keys_only`.

@@ -173,7 +173,7 @@ impl Server {
 /// The faults that a test has asked for.
 #[derive(Default)]
 struct Faults {
-    /// Requests with increments so far.
+    /// Requests with increments or operations so far.
     increments: u64,
     /// 0: never.
     break_every: u64,
@@ -196,7 +196,7 @@ enum Treatment {
 impl Faults {
     fn treat(&mut self, frame: Frame<'_>) -> Treatment {
         match decode_request(frame.kind, frame.payload) {
-            Ok(Request::Increment(_)) => {
+            Ok(Request::Increment(_) | Request::Operate(_)) => {
                 self.increments += 1;
                 if self.increments.is_multiple_of(self.break_every) {
                     Treatment::Break { is_applied: self.increments / self.break_every % 2 == 1 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::FoundingMap;
-use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome};
+use crate::sim::deadlines::{ClockLog, Deadlines, KeyOutcome, ModelBuckets};
 use crate::sim::events::ModelIds;
 use crate::sim::lineage::owns;
 use crate::sim::replay::AppliedIncrement;
@@ -19,6 +19,7 @@ pub(in crate::sim) struct ModelTable<'a> {
     pub(in crate::sim) deadlines: Deadlines<'a>,
     pub(in crate::sim) ids: ModelIds<'a>,
     pub(super) history: History<'a>,
+    buckets: ModelBuckets<'a>,
 }
 
 impl<'a> ModelTable<'a> {
@@ -40,12 +41,19 @@ impl<'a> ModelTable<'a> {
         if !item.millis.map_or(!needs_time, |time| clocks.admits(time)) {
             return Err(format!("an entry lacks the cluster's time: {item:?}"));
         }
+        if item.throttle.is_some() && item.table.1 > 0 {
+            return Err(format!("a period has a token bucket: {item:?}"));
+        }
+
         let stored = self.state(&item.key);
         let before = item.unless_due(stored);
         if before != stored {
             self.set(&item.key, None);
         }
-        let (after, outcome) = self.ids.apply(item, before);
+        let (after, outcome) = match item.throttle {
+            Some(throttle) => self.buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default()),
+            None => self.ids.apply(item, before),
+        };
         self.set(&item.key, after);
         Ok(outcome)
     }

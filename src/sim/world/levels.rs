@@ -18,6 +18,7 @@ use crate::store::command::{self, Command, CommandError, CommandPart, MetaPart};
 use crate::store::peer::PeerMessage;
 use crate::types::ids::FormatLevel;
 use crate::types::namespace::NamespaceList;
+use crate::types::operation::Operation;
 use crate::types::prng::Prng;
 use crate::types::update::Update;
 use crate::wire::calls::{self, AnyControl};
@@ -200,7 +201,14 @@ fn level_of_entry(payload: &[u8]) -> Result<FormatLevel, CommandError> {
                         FormatLevel::FIRST
                     }
                 });
-                if let CommandPart::Increments { count, .. } = part {
+                if let CommandPart::Increments { count, cases: Some(lists), .. } = part {
+                    let mut lists = lists.reader();
+                    for _ in 0..count {
+                        if let Operation::Throttle(_) = lists.read(batch.next_increment(0)?.delta)? {
+                            level = level.max(FormatLevel::THROTTLES);
+                        }
+                    }
+                } else if let CommandPart::Increments { count, .. } = part {
                     batch.skip_increments(count)?;
                 }
             }

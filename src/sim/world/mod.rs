@@ -201,7 +201,7 @@ pub fn run_sabotaged(seed: u64, sabotage: Sabotage) -> Result<Report, Violation>
 }
 
 /// Runs worlds with an injected bug until one notices it, `runs_max` at most. Bugs that a single node can show are
-/// searched for in worlds of one node, bugs of splits and of event ids in worlds that have them, bugs of timing in slow worlds,
+/// searched for in worlds of one node, bugs of splits, event ids and buckets in worlds that have them, bugs of timing in slow worlds,
 /// and the rest in clusters with faults. A search from 0 first tries the [stored seed](Mutant::stored_seed).
 #[must_use]
 pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
@@ -210,6 +210,9 @@ pub fn search(mutant: &Mutant, first: u64, runs_max: u64) -> Search {
         _ if mutant::SPLITS.contains(mutant) => Some(seed_with_splits(number)),
         _ if mutant::EVENTS.contains(mutant) => {
             (has_one_node(number) && World::new(number, Sabotage::None, None).workload.has_events()).then_some(number)
+        }
+        _ if mutant::BUCKETS.contains(mutant) => {
+            (has_one_node(number) && World::new(number, Sabotage::None, None).workload.has_buckets()).then_some(number)
         }
         _ if mutant::SICK_NODES.contains(mutant) => Some(sick_seed(number)),
         _ if mutant::TURN.contains(mutant) || mutant::NETWORK.contains(mutant) => Some(slow_seed(number)),
@@ -256,6 +259,9 @@ impl World {
         let mut workload = Workload::new(&mut prng, levels.last);
         if levels.last >= FormatLevel::DEADLINES && mix(seed ^ 0x771).is_multiple_of(2) {
             workload.use_deadlines();
+            if levels.last >= FormatLevel::THROTTLES && mix(seed ^ 0xb0c).is_multiple_of(2) {
+                workload.use_buckets();
+            }
         }
         if levels.last >= FormatLevel::EVENT_IDS && mix(seed ^ 0xe7e).is_multiple_of(3) {
             workload.use_events();
@@ -342,6 +348,7 @@ impl World {
         self.report.virtual_micros = self.now.0;
         (self.report.repeats, self.report.expired) = self.model.copies();
         (self.report.operations, self.report.swept) = self.model.operations();
+        self.report.throttles = self.model.throttles();
         (self.report.event_copies, self.report.id_sweeps) = self.model.events();
         (self.report.scans, self.report.emptied) = (self.model.whole_scans, self.model.tables_emptied());
         (self.report.splits, self.report.split_worlds) = (self.splits.count(), self.splits.count().min(1));
@@ -362,7 +369,7 @@ impl World {
         self.run_with_faults(events)?;
         self.heal()?;
         self.fast_forward("the upgrade cannot be finalized", |world| !world.levels.is_upgrading())?;
-        let keys: Vec<Vec<u8>> = self.workload.keys().to_vec();
+        let keys = self.workload.all_keys();
         for ask in [
             ClientRequest::Get { keys, local: false },
             ClientRequest::TopK { k: 1_000, local: false },

@@ -125,7 +125,7 @@ pub use meta::{
     open_part,
 };
 
-pub use operations::{CaseLists, CaseListsWriter, has_operations};
+pub use operations::{CaseLists, CaseListsReader, CaseListsWriter, has_operations};
 pub use periods::ExpiredPeriods;
 
 use crate::cluster::codec::Encode;
@@ -382,7 +382,7 @@ pub fn level_of_part(encoded: &[u8]) -> FormatLevel {
         Some(&(PART_SCOPED | PART_NAMESPACES)) => FormatLevel::TIMES,
         Some(&PART_NAMESPACE_BOUNDS) if is_update(&encoded[1..]) => FormatLevel::INHERITED_BOUNDS,
         Some(&(PART_REQUEST_BOUNDS | PART_NAMESPACE_BOUNDS)) => FormatLevel::RECORDED_BOUNDS,
-        Some(&PART_OPERATIONS) => FormatLevel::DEADLINES,
+        Some(&PART_OPERATIONS) => operations::level_of_part(&encoded[1..]),
         Some(&PART_EVENTS) => FormatLevel::EVENT_IDS,
         _ => FormatLevel::FIRST,
     }

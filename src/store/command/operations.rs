@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! operations  varint bytes │ case lists │ a part of increments; each "delta" is the offset of a case list
-//! case list   u8 cases │ the cases
+//! case list   u8 cases │ the cases; or 255 │ varint zigzag: rate, period, burst and cost of a throttle
 //! case        u8 guard (bits 0 to 2), count effect (3, 4), deadline effect (5, 6), has a time limit (7)
 //!             │ varint zigzag, as far as the case has them: bounds of the count, bounds of the deadline, number of the
 //!               count effect, number of the deadline effect, time limit
 //! ```
 //!
 //! So operations share sessions, scopes and positions with increments, and operations with equal cases share a list.
+//! If a part has throttles, its first list is a throttle. So its format level shows without reading all lists.
 
 use std::collections::VecDeque;
 
@@ -16,14 +17,18 @@ use super::{
     Batch, BoundsFrom, CommandError, CommandPart, CommandReader, PART_NAMESPACE_BOUNDS, PART_OPERATIONS, PART_PLAIN,
     PART_REQUEST_BOUNDS, PART_SCOPED, PART_STAMPED, push_signed, push_varint,
 };
-use crate::types::ids::UnixMillis;
+use crate::types::ids::{FormatLevel, UnixMillis};
 use crate::types::limits::OPERATION_CASES_MAX;
 use crate::types::namespace::PartScope;
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation, Operations};
+use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
 /// A new list is compared with this many earlier lists. A pipeline usually alternates between a few commands.
 const LISTS_COMPARED: usize = 4;
+/// Stands for the number of cases, if a list is a throttle.
+const THROTTLE: u8 = 255;
+const _: () = assert!(OPERATION_CASES_MAX < THROTTLE as usize);
 
 /// Collects the case lists of a part.
 #[derive(Debug, Default)]
@@ -34,12 +39,37 @@ pub struct CaseListsWriter {
 }
 
 impl CaseListsWriter {
+    /// A writer for some or all of these operations.
+    #[must_use]
+    pub fn for_operations(operations: &Operations) -> CaseListsWriter {
+        let mut writer = CaseListsWriter::default();
+        if let Some(throttle) = operations.first_throttle() {
+            writer.add_any(Operation::Throttle(throttle));
+        }
+        writer
+    }
+
     /// Adds a list of up to [`OPERATION_CASES_MAX`] cases. Returns its offset.
     pub fn add(&mut self, cases: &[Case]) -> i64 {
-        debug_assert!(cases.len() <= OPERATION_CASES_MAX, "the request was checked");
+        self.add_any(Operation::Cases(cases))
+    }
+
+    /// Adds the list of an operation, and returns its offset. A throttle needs [`CaseListsWriter::for_operations`].
+    pub fn add_any(&mut self, operation: Operation<'_>) -> i64 {
         let start = self.bytes.len();
-        self.bytes.push(cases.len() as u8);
-        cases.iter().for_each(|case| push_case(&mut self.bytes, case));
+        match operation {
+            Operation::Cases(cases) => {
+                debug_assert!(cases.len() <= OPERATION_CASES_MAX, "the request was checked");
+                self.bytes.push(cases.len() as u8);
+                cases.iter().for_each(|case| push_case(&mut self.bytes, case));
+            }
+            Operation::Throttle(throttle) => {
+                self.bytes.push(THROTTLE);
+                debug_assert!(self.lists().has_throttles(), "the first list is a throttle");
+                throttle.numbers().into_iter().for_each(|number| push_signed(&mut self.bytes, number));
+            }
+        }
+
         // No list is the beginning of another.
         let (earlier, new) = self.bytes.split_at(start);
         if let Some(&offset) = self.recent.iter().find(|offset| earlier[**offset..].starts_with(new)) {
@@ -62,35 +92,79 @@ impl CaseListsWriter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CaseLists<'a>(pub(super) &'a [u8]);
 
-impl CaseLists<'_> {
-    /// Replaces `cases` with the list at an offset.
-    ///
-    /// # Errors
-    /// There is no list.
-    pub fn read(self, offset: i64, cases: &mut Vec<Case>) -> Result<(), CommandError> {
-        const NO_LIST: CommandError = CommandError("an operation has no list of cases");
-        let bytes = usize::try_from(offset).ok().and_then(|offset| self.0.get(offset..));
-        let mut rest = CommandReader(bytes.ok_or(NO_LIST)?);
-        let count = rest.byte().filter(|count| usize::from(*count) <= OPERATION_CASES_MAX).ok_or(NO_LIST)?;
-        cases.clear();
-        for _ in 0..count {
-            cases.push(rest.case()?);
-        }
-        Ok(())
+impl<'a> CaseLists<'a> {
+    /// A reader of the lists.
+    #[must_use]
+    pub fn reader(self) -> CaseListsReader<'a> {
+        CaseListsReader { lists: self, offset: None, cases: Vec::new(), throttle: None }
+    }
+
+    fn has_throttles(self) -> bool {
+        self.0.first() == Some(&THROTTLE)
     }
 
     /// Whether each of the next `count` operations of a batch has a list.
     pub(super) fn has_all(self, mut batch: Batch<'_>, count: u32) -> bool {
-        let mut cases = Vec::new();
-        (0..count).all(|_| batch.next_pair().is_ok_and(|(_, offset)| self.read(offset, &mut cases).is_ok()))
+        let mut reader = self.reader();
+        (0..count).all(|_| batch.next_pair().is_ok_and(|(_, offset)| reader.read(offset).is_ok()))
     }
 
-    /// Begins a part of operations with the lists. Needs format level 6.
+    /// Begins a part of operations with the lists. Needs format level 6, or 9 with throttles.
     pub fn push_to(self, part: &mut Vec<u8>) {
         part.push(PART_OPERATIONS);
         push_varint(part, self.0.len() as u64);
         part.extend_from_slice(self.0);
     }
+}
+
+/// Decodes the lists of a part. It keeps the last list, because most operations have that of the operation before them.
+#[derive(Debug)]
+pub struct CaseListsReader<'a> {
+    lists: CaseLists<'a>,
+    /// Where the decoded list is.
+    offset: Option<i64>,
+    cases: Vec<Case>,
+    throttle: Option<Throttle>,
+}
+
+impl CaseListsReader<'_> {
+    /// The operation whose list is at an offset.
+    ///
+    /// # Errors
+    /// There is no valid list.
+    #[inline]
+    pub fn read(&mut self, offset: i64) -> Result<Operation<'_>, CommandError> {
+        if self.offset.take() != Some(offset) {
+            self.decode(offset)?;
+        }
+        self.offset = Some(offset);
+        Ok(self.throttle.map_or(Operation::Cases(&self.cases), Operation::Throttle))
+    }
+
+    fn decode(&mut self, offset: i64) -> Result<(), CommandError> {
+        const NO_LIST: CommandError = CommandError("an operation has no list of cases");
+        let bytes = usize::try_from(offset).ok().and_then(|offset| self.lists.0.get(offset..));
+        let mut rest = CommandReader(bytes.ok_or(NO_LIST)?);
+        self.cases.clear();
+        self.throttle = None;
+        match rest.byte() {
+            Some(THROTTLE) if self.lists.has_throttles() => self.throttle = Some(rest.throttle()?),
+            Some(count) if usize::from(count) <= OPERATION_CASES_MAX => {
+                for _ in 0..count {
+                    self.cases.push(rest.case()?);
+                }
+            }
+            _ => return Err(NO_LIST),
+        }
+        Ok(())
+    }
+}
+
+/// [`super::level_of_part`] for a part of operations, without its first byte.
+#[inline(never)]
+pub(super) fn level_of_part(rest: &[u8]) -> FormatLevel {
+    let has_throttles = CommandReader(rest).sized().is_ok_and(|lists| CaseLists(lists).has_throttles());
+    if has_throttles { FormatLevel::THROTTLES } else { FormatLevel::DEADLINES }
 }
 
 /// Whether an encoded part has conditional operations.
@@ -152,6 +226,11 @@ impl<'a> CommandReader<'a> {
         Ok(Bounds { minimum: self.signed()?, maximum: self.signed()? })
     }
 
+    fn throttle(&mut self) -> Result<Throttle, CommandError> {
+        let numbers = [self.signed()?, self.signed()?, self.signed()?, self.signed()?];
+        Throttle::of_numbers(numbers).map_err(|_| CommandError("the numbers of a throttle are out of range"))
+    }
+
     fn case(&mut self) -> Result<Case, CommandError> {
         let kinds = self.take(1)?[0];
         let guard = match kinds & 7 {
@@ -198,9 +277,9 @@ mod tests {
             (CaseListsWriter::default(), [vec![long, short], vec![], vec![long], vec![long, short]]);
         let offsets = lists.each_ref().map(|cases| writer.add(cases));
         assert_eq!(offsets[0], offsets[3]);
+        let mut reader = writer.lists().reader();
         for (offset, expected) in offsets.into_iter().zip(lists) {
-            let mut cases = vec![short];
-            assert_eq!((writer.lists().read(offset, &mut cases), cases), (Ok(()), expected));
+            assert_eq!(reader.read(offset), Ok(Operation::Cases(&expected)));
         }
         for (offset, is_valid) in [(offsets[2], true), (-1, false), (writer.bytes.len() as i64, false), (1, false)] {
             let mut part = Vec::new();
@@ -208,6 +287,33 @@ mod tests {
             begin_part(&mut part, Update::Add, 1, None);
             push_increment(&mut part, b"key", offset);
             assert_eq!(is_increment_part(&part, 1, None), is_valid, "{offset}");
+        }
+    }
+
+    #[test]
+    fn a_part_with_a_throttle_shows_its_level_and_has_valid_numbers() {
+        let throttle = Operation::Throttle(Throttle::of_numbers([i64::MAX, 3, 4, i64::MIN]).expect("valid"));
+        let mut operations = Operations::default();
+        operations.push(b"read", &[]);
+        operations.push_any(b"bucket", throttle);
+        let mut writer = CaseListsWriter::for_operations(&operations);
+        let offsets: Vec<i64> = operations.all().map(|(_, operation)| writer.add_any(operation)).collect();
+        let mut reader = writer.lists().reader();
+        assert_eq!(reader.read(offsets[1]), Ok(throttle));
+        assert_eq!(reader.read(offsets[0]), Ok(Operation::Cases(&[])));
+
+        let mut part = Vec::new();
+        writer.lists().push_to(&mut part);
+        assert_eq!(crate::store::command::level_of_part(&part), FormatLevel::THROTTLES);
+
+        // A valid throttle; a rate of 0; a missing number; a throttle in a part of a lower level.
+        for (lists, offset, is_valid) in [
+            (&[THROTTLE, 2, 2, 2, 2][..], 0, true),
+            (&[THROTTLE, 0, 2, 2, 2], 0, false),
+            (&[THROTTLE, 2, 2, 2], 0, false),
+            (&[0, THROTTLE, 2, 2, 2, 2], 1, false),
+        ] {
+            assert_eq!(CaseLists(lists).reader().read(offset).is_ok(), is_valid, "{lists:?}");
         }
     }
 }

@@ -8,9 +8,9 @@ use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped}
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
-use crate::types::ids::Index;
+use crate::types::ids::{Index, UnixMillis};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{Case, Outcome, Verdict, evaluate};
+use crate::types::operation::{KeyState, Operation, Outcome, Verdict, evaluate};
 use crate::types::update::{Bounds, Update};
 
 /// The work of one operation: a lookup without prefetching, its cases, and the change.
@@ -44,12 +44,10 @@ impl CountingShard {
         let Table { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
         let (mut values, mut refused) = (Vec::new(), Vec::new());
-        let (mut cases, mut cases_offset) = (Vec::new(), None);
+        let mut lists = lists.reader();
         for nth in 0..count {
             let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
-            if cases_offset.replace(offset) != Some(offset) {
-                lists.read(offset, &mut cases)?;
-            }
+            let operation = lists.read(offset)?;
             // The outcome of a skipped operation is never read: the sessions are replaced after the replay.
             let mut outcome = Outcome { before: None, time, verdict: Verdict::NoCase };
             if let Some((replay, applied)) = &mut replay
@@ -60,7 +58,7 @@ impl CountingShard {
             } else {
                 counters.operate(hash, key, |stored| {
                     let after;
-                    (outcome, after) = evaluate(cases.iter().copied(), stored, time, bounds);
+                    (outcome, after) = evaluate_with_mutants(operation, stored, time, bounds);
                     after
                 });
             }
@@ -92,6 +90,33 @@ impl CountingShard {
 
 /// Whether the operation with the list at an offset can create its key. True if there is no such list.
 pub(super) fn may_create(lists: CaseLists<'_>, offset: i64) -> bool {
-    let mut cases = Vec::new();
-    lists.read(offset, &mut cases).is_err() || cases.iter().any(Case::creates)
+    match lists.reader().read(offset) {
+        Ok(Operation::Throttle(_)) if mutant!("buckets-need-no-memory") => false,
+        Ok(operation) => operation.creates(),
+        Err(_) => true,
+    }
+}
+
+/// [`Operation::evaluate`], with the injected bugs of token buckets.
+#[inline]
+fn evaluate_with_mutants(
+    operation: Operation<'_>,
+    stored: Option<KeyState>,
+    time: UnixMillis,
+    bounds: Bounds,
+) -> (Outcome, Option<KeyState>) {
+    match operation {
+        Operation::Throttle(throttle) if mutant!("buckets-drop-the-remainder") => {
+            let seen = stored.map(|state| KeyState { count: 0, ..state });
+            evaluate(throttle.case(seen, time), stored, time, Bounds::NONE)
+        }
+        Operation::Throttle(throttle) if mutant!("throttles-expire-counters") => {
+            let seen = stored.filter(|state| state.deadline.is_some());
+            evaluate(throttle.case(seen, time), stored, time, Bounds::NONE)
+        }
+        Operation::Throttle(throttle) if mutant!("buckets-have-the-bounds-of-their-namespace") => {
+            evaluate(throttle.case(stored, time), stored, time, bounds)
+        }
+        _ => operation.evaluate(stored, time, bounds),
+    }
 }

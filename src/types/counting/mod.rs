@@ -6,5 +6,6 @@ pub mod event;
 pub mod keys;
 pub mod namespace;
 pub mod operation;
+pub mod throttle;
 pub mod totals;
 pub mod update;

@@ -1,7 +1,7 @@
 //! The conditional operation on one key.
 //!
 //! ```text
-//! operation   a key and its cases; the first case whose guard holds is applied
+//! operation   a key and its cases; the first case whose guard holds is applied. Or a key and a throttle
 //! guard       always │ the key is missing │ it exists, with a count and a deadline in given ranges
 //! effect      count: keep, add, set, delete │ deadline: keep, clear, in n ms, at a time
 //! outcome     the state before, the time of the log entry, and which case was applied
@@ -13,6 +13,7 @@
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{DEADLINE_MILLIS_MAX, OPERATION_CASE_BYTES};
+use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
 /// What is stored for a key.
@@ -274,6 +275,63 @@ pub fn evaluate(
     (Outcome { before, time, verdict }, after)
 }
 
+/// What an operation does to its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Operation<'a> {
+    /// Applies the first case whose guard holds. Without cases, it only reads.
+    Cases(&'a [Case]),
+    /// Takes tokens from the key's bucket. Needs format level 9.
+    Throttle(Throttle),
+}
+
+impl Operation<'_> {
+    /// Whether it leaves every key as it is. A throttle never counts as a read.
+    #[must_use]
+    pub fn is_read(self) -> bool {
+        match self {
+            Operation::Cases(cases) => cases.iter().all(Case::is_read),
+            Operation::Throttle(_) => false,
+        }
+    }
+
+    /// Whether it depends on the time even for a key without a deadline.
+    #[must_use]
+    pub fn needs_time(self) -> bool {
+        match self {
+            Operation::Cases(cases) => cases.iter().any(Case::needs_time),
+            Operation::Throttle(_) => true,
+        }
+    }
+
+    /// Whether it can create a key.
+    #[must_use]
+    pub fn creates(self) -> bool {
+        match self {
+            Operation::Cases(cases) => cases.iter().any(Case::creates),
+            Operation::Throttle(throttle) => throttle.creates(),
+        }
+    }
+
+    /// Like [`evaluate`]. A throttle makes one case or none, and ignores the `bounds` of its namespace.
+    #[inline]
+    #[must_use]
+    pub fn evaluate(self, stored: Option<KeyState>, time: UnixMillis, bounds: Bounds) -> (Outcome, Option<KeyState>) {
+        match self {
+            Operation::Cases(cases) => evaluate(cases.iter().copied(), stored, time, bounds),
+            Operation::Throttle(throttle) => evaluate(throttle.case(stored, time), stored, time, Bounds::NONE),
+        }
+    }
+
+    /// How many cases it takes in a request.
+    pub(crate) fn encoded_cases(self) -> usize {
+        match self {
+            Operation::Cases(cases) => cases.len(),
+            Operation::Throttle(_) => 1,
+        }
+    }
+}
+
 /// The operations of one request. Those of one key are applied in order, in one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operations {
@@ -281,6 +339,8 @@ pub struct Operations {
     cases: Vec<Case>,
     /// Where the cases of each operation end.
     case_ends: Vec<u32>,
+    /// The operations that are throttles, by ascending position. They have no cases.
+    throttles: Vec<(u32, Throttle)>,
 }
 
 impl Operations {
@@ -294,7 +354,8 @@ impl Operations {
     #[must_use]
     pub fn with_capacity(operations: usize, key_bytes: usize, cases: usize) -> Operations {
         let keys = PackedKeys::with_capacity(operations, key_bytes);
-        Operations { keys, cases: Vec::with_capacity(cases), case_ends: Vec::with_capacity(operations) }
+        let case_ends = Vec::with_capacity(operations);
+        Operations { keys, cases: Vec::with_capacity(cases), case_ends, throttles: Vec::new() }
     }
 
     /// Removes all operations, and keeps the memory.
@@ -303,6 +364,7 @@ impl Operations {
         self.keys.ends.clear();
         self.cases.clear();
         self.case_ends.clear();
+        self.throttles.clear();
     }
 
     /// Adds an operation. One without cases only reads its key.
@@ -310,6 +372,17 @@ impl Operations {
         self.keys.push(key);
         self.cases.extend_from_slice(cases);
         self.case_ends.push(self.cases.len() as u32);
+    }
+
+    /// Adds an operation of any kind.
+    pub fn push_any(&mut self, key: &[u8], operation: Operation<'_>) {
+        match operation {
+            Operation::Cases(cases) => self.push(key, cases),
+            Operation::Throttle(throttle) => {
+                self.throttles.push((self.len() as u32, throttle));
+                self.push(key, &[]);
+            }
+        }
     }
 
     /// Number of operations.
@@ -327,7 +400,12 @@ impl Operations {
     /// Bytes that they take in a request.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.keys.size_bytes() + size_of_val(self.case_ends.as_slice()) + self.cases.len() * OPERATION_CASE_BYTES
+        self.keys.size_bytes() + size_of_val(self.case_ends.as_slice()) + self.encoded_cases() * OPERATION_CASE_BYTES
+    }
+
+    /// How many cases they take in a request.
+    pub(crate) fn encoded_cases(&self) -> usize {
+        self.cases.len() + self.throttles.len()
     }
 
     /// The key of each operation.
@@ -336,7 +414,30 @@ impl Operations {
         &self.keys
     }
 
-    /// The cases of the operation at a position.
+    /// The first throttle, if there is any.
+    #[must_use]
+    pub fn first_throttle(&self) -> Option<Throttle> {
+        self.throttles.first().map(|(_, throttle)| *throttle)
+    }
+
+    /// The operation at a position.
+    ///
+    /// # Panics
+    /// If there are not as many operations.
+    #[must_use]
+    pub fn operation(&self, position: usize) -> Operation<'_> {
+        match self.throttles.binary_search_by_key(&position, |(position, _)| *position as usize) {
+            Ok(found) => Operation::Throttle(self.throttles[found].1),
+            Err(_) => Operation::Cases(self.cases(position)),
+        }
+    }
+
+    /// Each operation with its key.
+    pub fn all(&self) -> impl Iterator<Item = (&[u8], Operation<'_>)> {
+        self.keys.iter().enumerate().map(|(position, key)| (key, self.operation(position)))
+    }
+
+    /// The cases of the operation at a position. A throttle has none: see [`Operations::operation`].
     ///
     /// # Panics
     /// If there are not as many operations.
@@ -346,7 +447,7 @@ impl Operations {
         &self.cases[start as usize..self.case_ends[position] as usize]
     }
 
-    /// The key and the cases of each operation.
+    /// The key and the cases of each operation. A throttle has none: see [`Operations::all`].
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[Case])> {
         self.keys.iter().enumerate().map(|(position, key)| (key, self.cases(position)))
     }

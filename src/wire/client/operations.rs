@@ -13,9 +13,10 @@ use crate::types::ids::UnixMillis;
 use crate::types::limits::{OPERATION_CASE_BYTES, OPERATION_CASES_MAX};
 use crate::types::namespace::Scope;
 use crate::types::operation::{
-    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operations, Outcome, Verdict,
+    Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, KeyState, Operation, Operations, Outcome, Verdict,
 };
 use crate::types::prng::mix;
+use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 use crate::wire::frame::FrameKind;
 use crate::wire::payload::{Keys, create_bytes, elements, expect_length};
@@ -61,7 +62,7 @@ impl OperateRequest<'_> {
         columns.fold(seed ^ u64::from(self.options.unbounded), |seed, column| xxh3_64_with_seed(column, seed))
     }
 
-    /// The cases of all operations.
+    /// The cases of all operations. Throttles have none.
     pub fn cases(&self) -> impl Iterator<Item = &Case> {
         self.operations.iter().flat_map(|(_, cases)| cases)
     }
@@ -70,16 +71,16 @@ impl OperateRequest<'_> {
 impl Encoder {
     /// A batch of conditional operations. With a stamp it is idempotent.
     pub fn operate(&mut self, out: &mut Vec<u8>, request_id: u64, operations: &Operations, options: OperateOptions) {
-        let mut cases: Vec<fb::Case> = Vec::with_capacity(operations.iter().map(|(_, own)| own.len()).sum());
+        let mut cases: Vec<fb::Case> = Vec::with_capacity(operations.encoded_cases());
         let mut case_ends = Vec::with_capacity(operations.len());
-        let mut previous: &[Case] = &[];
-        for (_, own) in operations.iter() {
-            if own == previous {
-                cases.extend_from_within(cases.len() - own.len()..);
-            } else {
-                cases.extend(own.iter().map(encode_case));
+        let mut previous = Operation::Cases(&[]);
+        for (_, operation) in operations.all() {
+            match operation {
+                _ if operation == previous => cases.extend_from_within(cases.len() - operation.encoded_cases()..),
+                Operation::Cases(own) => cases.extend(own.iter().map(encode_case)),
+                Operation::Throttle(throttle) => cases.push(encode_throttle(throttle)),
             }
-            previous = own;
+            previous = operation;
             case_ends.push(cases.len() as u32);
         }
         let stamp = options.stamp.as_ref().map(session_stamp);
@@ -112,12 +113,18 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
         if end - start > OPERATION_CASES_MAX {
             return Err(PayloadError::too_large("cases of an operation", end - start, OPERATION_CASES_MAX));
         }
+        if end - start == 1 && all.get(start).guard() == fb::Guard::Throttle {
+            operations.push_any(key, Operation::Throttle(decode_throttle(all.get(start))?));
+            start = end;
+            continue;
+        }
+
         // Most operations have the cases of the operation before them.
         let encoded = &all.bytes()[start * OPERATION_CASE_BYTES..end * OPERATION_CASE_BYTES];
         if encoded != decoded {
             cases.clear();
             for position in start..end {
-                cases.push(decode_case(all.get(position)).ok_or_else(unknown_case)?);
+                cases.push(decode_case(all.get(position)).ok_or_else(|| refusal_of(all.get(position)))?);
             }
             decoded = encoded;
         }
@@ -134,9 +141,29 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
     Ok(Request::Operate(Box::new(OperateRequest { operations, keys, scope, options, content })))
 }
 
-fn unknown_case() -> PayloadError {
+/// Why a case cannot be decoded.
+fn refusal_of(case: &fb::Case) -> PayloadError {
+    if case.guard() == fb::Guard::Throttle {
+        return PayloadError::malformed("a throttle must be the only case of its operation");
+    }
     let text = "a case has a guard or an effect that this server does not know; upgrade it".to_owned();
     PayloadError { code: ErrorCode::Unsupported, text }
+}
+
+fn encode_throttle(throttle: Throttle) -> fb::Case {
+    let [rate, period_millis, burst, cost] = throttle.numbers();
+    let mut case = fb::Case::default();
+    case.set_guard(fb::Guard::Throttle);
+    case.set_count_minimum(rate);
+    case.set_millis(period_millis.cast_unsigned());
+    case.set_count_maximum(burst);
+    case.set_count(cost);
+    case
+}
+
+fn decode_throttle(case: &fb::Case) -> Result<Throttle, PayloadError> {
+    let numbers = [case.count_minimum(), case.millis().cast_signed(), case.count_maximum(), case.count()];
+    Throttle::of_numbers(numbers).map_err(|error| PayloadError { code: ErrorCode::Malformed, text: error.to_string() })
 }
 
 fn encode_case(case: &Case) -> fb::Case {
@@ -277,13 +304,34 @@ mod tests {
     #[test]
     fn invalid_columns_of_cases_are_refused() {
         let (case, mut unknown) = (fb::Case::default(), fb::Case::default());
-        unknown.set_guard(fb::Guard(6));
+        unknown.set_guard(fb::Guard(7));
         assert_eq!(decode(&[case; 2], &[0, 2]).map(|operations| operations.cases(1).len()), Ok(2));
         for ends in [&[2][..], &[2, 1], &[1, 3], &[1, 1], &[u32::MAX, 2]] {
             assert_eq!(decode(&[case; 2], ends), Err(ErrorCode::Malformed), "{ends:?}");
         }
         assert_eq!(decode(&[case; 65], &[0, 65]), Err(ErrorCode::TooLarge));
         assert_eq!(decode(&[case, unknown], &[1, 2]), Err(ErrorCode::Unsupported));
+    }
+
+    #[test]
+    fn a_throttle_is_the_only_case_of_its_operation_and_has_valid_numbers() {
+        let throttle = Throttle::of_numbers([2, 3, 4, -5]).expect("valid");
+        let valid = encode_throttle(throttle);
+        let operations = decode(&[fb::Case::default(), valid], &[1, 2]).expect("valid");
+        assert_eq!((operations.cases(0).len(), operations.operation(1)), (1, Operation::Throttle(throttle)));
+        assert_eq!(decode(&[fb::Case::default(), valid], &[0, 2]), Err(ErrorCode::Malformed));
+
+        let breaks: [fn(&mut fb::Case); 4] = [
+            |case| case.set_count_minimum(0),
+            |case| case.set_millis(u64::MAX),
+            |case| case.set_count_maximum(-1),
+            |case| case.set_count_maximum(i64::MAX),
+        ];
+        for break_case in breaks {
+            let mut broken = valid;
+            break_case(&mut broken);
+            assert_eq!(decode(&[valid, broken], &[1, 2]), Err(ErrorCode::Malformed), "{broken:?}");
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::types::ids::FormatLevel;
 
 const FIVE_YEARS: u64 = 5 * 365 * 86_400 * SECOND;
 
-fn clock_ahead(micros: u64) -> WallClock {
+pub(super) fn clock_ahead(micros: u64) -> WallClock {
     WallClock::showing(Micros(0), BOOT + micros)
 }
 
@@ -47,7 +47,7 @@ fn the_sweep_goes_on_when_the_new_time_has_held() {
 impl Rig {
     /// One node becomes unreachable, and the clocks of the other two step apart. So neither knows the time. The client goes to
     /// the leader. Returns the unreachable node.
-    fn lose_the_time(&mut self) -> usize {
+    pub(super) fn lose_the_time(&mut self) -> usize {
         let leader = self.leader();
         let (follower, unreachable) = ((leader + 1) % 3, (leader + 2) % 3);
         self.node = leader;

@@ -5,13 +5,13 @@
 //! (`Replica::may_get_deadlines`). Entries without a time set none, so they do not wait for each other.
 
 use crate::mutant::mutant;
-use crate::store::command::{Batch, CommandError, CommandPart};
+use crate::store::command::{Batch, CaseLists, CommandError, CommandPart};
 use crate::store::counting::CountingShard;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::PartReply;
 use crate::store::replica::{Replica, WaitingPart};
 use crate::types::ids::FormatLevel;
-use crate::types::operation::Case;
+use crate::types::operation::Operation;
 
 impl Replica {
     /// Sends the waiting parts that need the time back to their gateways.
@@ -61,14 +61,16 @@ fn needs_time(
         Some(_) if level < FormatLevel::UNTIMED_OPERATIONS || scope.periods.is_some() => return Ok(true),
         _ => {}
     }
-    let (seed, mut cases) = (scope.namespace.routing_seed(routing_seed), Vec::new());
+    let seed = scope.namespace.routing_seed(routing_seed);
+    let mut lists = lists.map(CaseLists::reader);
     for _ in 0..count {
         let item = batch.next_increment(seed)?;
-        if let Some(lists) = lists {
-            lists.read(item.delta, &mut cases)?;
-        }
+        let is_timed = match lists.as_mut().map(|lists| lists.read(item.delta)).transpose()? {
+            Some(Operation::Throttle(_)) if mutant!("throttles-without-a-time") => false,
+            operation => operation.is_some_and(Operation::needs_time),
+        };
         let deadline = expiring.and_then(|counters| counters.state(item.hash, item.key)?.deadline);
-        if deadline.is_some() || cases.iter().any(Case::needs_time) {
+        if deadline.is_some() || is_timed {
             return Ok(true);
         }
     }

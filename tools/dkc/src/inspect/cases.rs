@@ -1,14 +1,19 @@
 //! Describes the cases of a conditional operation in a log entry.
 
-use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard};
+use dkc::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Operation};
 use dkc::types::update::Bounds;
 
 /// All cases in one line. Times are milliseconds; absolute ones count from 1970.
-pub(super) fn describe(cases: &[Case]) -> String {
-    if cases.is_empty() {
-        return "read, and delete if expired".to_owned();
+pub(super) fn describe(operation: Operation<'_>) -> String {
+    match operation {
+        Operation::Cases([]) => "read, and delete if expired".to_owned(),
+        Operation::Cases(cases) => cases.iter().map(describe_case).collect::<Vec<_>>().join("; "),
+        Operation::Throttle(throttle) => {
+            let [rate, period_millis, burst, cost] = throttle.numbers();
+            format!("throttle: cost {cost}, rate {rate} in {period_millis} ms, burst {burst}")
+        }
+        other => format!("{other:?}"),
     }
-    cases.iter().map(describe_case).collect::<Vec<_>>().join("; ")
 }
 
 fn describe_case(case: &Case) -> String {

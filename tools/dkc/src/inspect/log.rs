@@ -554,11 +554,10 @@ impl<'a> RecordContent<'a> {
             parts += 1;
             if let CommandPart::Increments { count, stamped, cases: Some(case_lists), .. } = part {
                 stamped_parts += usize::from(stamped.is_some());
-                let mut cases = Vec::new();
+                let mut reader = case_lists.reader();
                 for _ in 0..count {
                     let operation = batch.next_increment(0)?;
-                    case_lists.read(operation.delta, &mut cases)?;
-                    operations.push((operation.key, cases::describe(&cases)));
+                    operations.push((operation.key, cases::describe(reader.read(operation.delta)?)));
                 }
             } else if let CommandPart::Increments { update, count, stamped, events, .. } = part {
                 ids += events.map_or(0, |_| count);

@@ -1,0 +1,23 @@
+//! Bugs in token buckets.
+
+use super::Mutant;
+
+/// The simulator must find each, in a world of one node with buckets.
+pub const BUCKETS: &[Mutant] = &[
+    Mutant { name: "buckets-drop-the-remainder", what: "each throttle rounds the debt up to a whole millisecond" },
+    Mutant { name: "throttles-expire-counters", what: "a throttle takes a key without a deadline for a full bucket" },
+    Mutant { name: "buckets-have-the-bounds-of-their-namespace", what: "a namespace's maximum refuses a throttle" },
+    Mutant { name: "buckets-in-periods", what: "a gateway sends a throttle into a namespace with periods" },
+];
+
+/// Each takes a throttle for an operation without cases. It is named in the test that finds it.
+pub const BUCKETS_CAUGHT_BY_TESTS: &[Mutant] = &[
+    Mutant { name: "throttles-need-only-the-right-to-read", what: "a user who may only read takes tokens" },
+    Mutant { name: "throttles-below-their-level", what: "a throttle is logged although an older program may start" },
+    Mutant { name: "throttles-without-a-time", what: "a leader without the cluster's time logs a throttle" },
+    Mutant { name: "buckets-need-no-memory", what: "a throttle creates its key although memory is full" },
+    Mutant {
+        name: "throttles-sent-again-without-room",
+        what: "a Redis pipeline sends a refused throttle again, beside the commands that would free memory",
+    },
+];

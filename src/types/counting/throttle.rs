@@ -1,0 +1,305 @@
+//! Token buckets, by the generic cell rate algorithm (GCRA).
+//!
+//! A bucket is an ordinary key. Its count is the tokens taken since it was last full. Its deadline is when it is full again,
+//! rounded up to a millisecond. A full bucket has no key. So checkpoints, splits, backups and sweeps know nothing of buckets.
+//!
+//! The *debt* is the tokens that a bucket lacks, times the period. The count gives the remainder of the deadline's rounding,
+//! so the debt is exact, also if many tokens come in one millisecond:
+//!
+//! ```text
+//! debt      (deadline − time) × rate − (−count × period) mod rate
+//! after     debt + cost × period
+//! allowed   cost ≤ 0, or after ≤ burst × period
+//! then      count += cost, deadline = time + ⌈after / rate⌉
+//! ```
+
+use std::time::Duration;
+
+use thiserror::Error;
+
+use crate::types::ids::UnixMillis;
+use crate::types::limits::{BUCKET_REFILL_MILLIS_MAX, DEADLINE_MILLIS_MAX};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Outcome};
+
+/// A request for tokens, with the rate and the size of their bucket. Servers store neither, so each request names them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Throttle {
+    rate: i64,
+    period_millis: i64,
+    burst: i64,
+    cost: i64,
+    is_forced: bool,
+}
+
+/// Why a throttle is not possible. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum ThrottleError {
+    /// The rate is 0, or has more than 63 bits.
+    #[error("the rate of a token bucket must be from 1 to 2^63 - 1")]
+    Rate,
+    /// The period is 0, or above [`DEADLINE_MILLIS_MAX`].
+    #[error("the period of a token bucket must be from 1 ms to 8,000 years")]
+    Period,
+    /// The burst is 0, or has more than 63 bits.
+    #[error("the burst of a token bucket must be from 1 to 2^63 - 1")]
+    Burst,
+    /// An empty bucket would take longer than [`BUCKET_REFILL_MILLIS_MAX`] to fill.
+    #[error("the token bucket would take more than 4,000 years to fill; raise the rate, or lower the burst")]
+    Refill,
+    /// The key exists, and has no deadline. A throttle would make its count expire.
+    #[error("the key is a counter without a TTL, not a token bucket; give the bucket a key of its own")]
+    NotABucket,
+}
+
+/// The result of a throttle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "a refusal is no error: check `allowed`"]
+pub struct Decision {
+    /// Whether the tokens were taken. Otherwise nothing has changed.
+    pub allowed: bool,
+    /// The whole tokens that are left.
+    pub remaining: u64,
+    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the burst.
+    pub retry_after: Option<Duration>,
+    /// The time until the bucket is full.
+    pub reset_after: Duration,
+}
+
+impl Throttle {
+    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The period
+    /// is rounded up to milliseconds.
+    ///
+    /// # Errors
+    /// A number is 0 or too large.
+    pub fn new(rate: u64, period: Duration, burst: u64) -> Result<Throttle, ThrottleError> {
+        let rate = rate.try_into().map_err(|_| ThrottleError::Rate)?;
+        let period_millis = period.as_nanos().div_ceil(1_000_000).try_into().map_err(|_| ThrottleError::Period)?;
+        let burst = burst.try_into().map_err(|_| ThrottleError::Burst)?;
+        Throttle::of_numbers([rate, period_millis, burst, 1])
+    }
+
+    /// Takes this many tokens. 0 only looks at the bucket. A negative cost is a refund, which fills the bucket at most.
+    #[must_use]
+    pub fn cost(self, cost: i64) -> Throttle {
+        Throttle { cost, ..self }
+    }
+
+    /// Takes the tokens even if the bucket lacks them, for a cost that is known only afterwards. Later requests wait until
+    /// that debt is paid. Only a debt of more than [`BUCKET_REFILL_MILLIS_MAX`] is refused.
+    #[must_use]
+    pub fn force(self, is_forced: bool) -> Throttle {
+        Throttle { is_forced, ..self }
+    }
+
+    /// The numbers in messages and files: rate, period in milliseconds, burst and cost. A forced throttle has the largest
+    /// burst.
+    #[must_use]
+    pub fn numbers(self) -> [i64; 4] {
+        [self.rate, self.period_millis, self.burst_in_effect(), self.cost]
+    }
+
+    /// The opposite of [`Throttle::numbers`].
+    ///
+    /// # Errors
+    /// A number is below 1 or too large.
+    pub fn of_numbers([rate, period_millis, burst, cost]: [i64; 4]) -> Result<Throttle, ThrottleError> {
+        let throttle = Throttle { rate, period_millis, burst, cost, is_forced: false };
+        if rate < 1 {
+            Err(ThrottleError::Rate)
+        } else if !(1..=DEADLINE_MILLIS_MAX.cast_signed()).contains(&period_millis) {
+            Err(ThrottleError::Period)
+        } else if burst < 1 {
+            Err(ThrottleError::Burst)
+        } else if throttle.debt_of(burst) > throttle.debt_max() {
+            Err(ThrottleError::Refill)
+        } else {
+            Ok(throttle)
+        }
+    }
+
+    /// Whether it creates its key if that is missing.
+    #[must_use]
+    pub fn creates(self) -> bool {
+        (1..=self.burst_in_effect()).contains(&self.cost)
+    }
+
+    /// What it does to a `stored` key at `time`. `None` if it changes nothing.
+    #[must_use]
+    pub fn case(self, stored: Option<KeyState>, time: UnixMillis) -> Option<Case> {
+        let before = stored.filter(|state| !state.is_due(time));
+        let debt = self.debt(before, time).ok()?;
+        if self.cost == 0 || self.shortfall(debt) > 0 {
+            return None;
+        }
+
+        // A bucket that is never full can use up the range of its count. The debt needs the count only modulo the rate.
+        let count = before.map_or(0, |state| state.count);
+        let count_effect = match count.checked_add(self.cost) {
+            Some(_) => CountEffect::Add(self.cost),
+            None => CountEffect::Set((i128::from(count) + i128::from(self.cost)).rem_euclid(self.rate.into()) as i64),
+        };
+
+        // A refund that fills the bucket gives a TTL of 0, which leaves no key.
+        let ttl_millis = self.millis_to_pay(debt + self.debt_of(self.cost));
+        Some(Case::new(Guard::Always, count_effect, DeadlineEffect::In(ttl_millis)))
+    }
+
+    /// What the outcome of its operation means.
+    ///
+    /// # Errors
+    /// [`ThrottleError::NotABucket`].
+    pub fn decision(self, outcome: Outcome) -> Result<Decision, ThrottleError> {
+        self.decision_at(outcome.before, outcome.time)
+    }
+
+    /// The decision about a key that is not due at `time`.
+    pub(crate) fn decision_at(self, before: Option<KeyState>, time: UnixMillis) -> Result<Decision, ThrottleError> {
+        let debt = self.debt(before, time)?;
+        let shortfall = self.shortfall(debt);
+        let allowed = shortfall == 0;
+        let debt_after = if allowed { debt + self.debt_of(self.cost) } else { debt };
+        let tokens = (self.debt_of(self.burst) - debt_after) / i128::from(self.period_millis);
+        let can_pass = self.cost <= self.burst_in_effect();
+        Ok(Decision {
+            allowed,
+            remaining: tokens.clamp(0, self.burst.into()) as u64,
+            retry_after: can_pass.then(|| Duration::from_millis(self.millis_to_pay(shortfall))),
+            reset_after: Duration::from_millis(self.millis_to_pay(debt_after)),
+        })
+    }
+
+    /// The debt of a key that is not due. It is below 2¹¹¹, like that of any cost, so no sum of debts overflows.
+    fn debt(self, before: Option<KeyState>, time: UnixMillis) -> Result<i128, ThrottleError> {
+        let Some(state) = before else { return Ok(0) };
+        let millis_left = state.millis_left(time).ok_or(ThrottleError::NotABucket)?.min(DEADLINE_MILLIS_MAX);
+        let rounding = (-self.debt_of(state.count)).rem_euclid(self.rate.into());
+        Ok(i128::from(millis_left) * i128::from(self.rate) - rounding)
+    }
+
+    /// How much of a debt must be paid before the cost is allowed.
+    fn shortfall(self, debt: i128) -> i128 {
+        if self.cost <= 0 { 0 } else { (debt + self.debt_of(self.cost) - self.debt_of(self.burst_in_effect())).max(0) }
+    }
+
+    fn debt_of(self, tokens: i64) -> i128 {
+        i128::from(tokens) * i128::from(self.period_millis)
+    }
+
+    /// A higher debt could have a deadline that no key can store.
+    fn debt_max(self) -> i128 {
+        i128::from(BUCKET_REFILL_MILLIS_MAX) * i128::from(self.rate)
+    }
+
+    fn burst_in_effect(self) -> i64 {
+        if !self.is_forced {
+            return self.burst;
+        }
+        i64::try_from(self.debt_max() / i128::from(self.period_millis)).unwrap_or(i64::MAX)
+    }
+
+    fn millis_to_pay(self, debt: i128) -> u64 {
+        let millis = debt.max(0).cast_unsigned().div_ceil(self.rate.cast_unsigned().into());
+        u64::try_from(millis).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::operation::Operation;
+    use crate::types::update::Bounds;
+
+    const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Applies a throttle to a key, in a namespace whose bounds allow nothing.
+    fn apply(throttle: Throttle, key: &mut Option<KeyState>, time: UnixMillis) -> Result<Decision, ThrottleError> {
+        let on_the_wire = Throttle::of_numbers(throttle.numbers()).expect("its numbers are valid");
+        let (outcome, after) = Operation::Throttle(on_the_wire).evaluate(*key, time, Bounds::from(0..=0));
+        *key = after;
+        throttle.decision(outcome)
+    }
+
+    /// The four fields, with times in milliseconds.
+    fn fields(throttle: Throttle, key: &mut Option<KeyState>, millis: u64) -> (bool, u64, Option<u128>, u128) {
+        let decision = apply(throttle, key, UnixMillis(NOW.0 + millis)).expect("it is a bucket");
+        let retry_after = decision.retry_after.map(|wait| wait.as_millis());
+        (decision.allowed, decision.remaining, retry_after, decision.reset_after.as_millis())
+    }
+
+    #[test]
+    fn a_bucket_gives_its_burst_and_then_its_rate() {
+        let throttle = Throttle::new(3, SECOND, 2).expect("valid");
+        let key = &mut None;
+        assert_eq!(fields(throttle, key, 0), (true, 1, Some(0), 334));
+        assert_eq!(fields(throttle, key, 0), (true, 0, Some(0), 667));
+        assert_eq!(fields(throttle, key, 333), (false, 0, Some(1), 334));
+        assert_eq!(fields(throttle, key, 334), (true, 0, Some(0), 666));
+        assert_eq!(*key, Some(KeyState { count: 3, deadline: Some(UnixMillis(NOW.0 + 1_000)) }));
+        assert_eq!(fields(throttle.cost(3), key, 1_000), (false, 2, None, 0));
+        assert_eq!(*key, None);
+    }
+
+    #[test]
+    fn a_look_and_a_refund_create_no_key_and_force_makes_debt() {
+        let throttle = Throttle::new(1, SECOND, 5).expect("valid");
+        let key = &mut None;
+        for cost in [0, -1, i64::MIN] {
+            assert_eq!((fields(throttle.cost(cost), key, 0), *key), ((true, 5, Some(0), 0), None));
+        }
+        assert_eq!(fields(throttle.cost(8).force(true), key, 0), (true, 0, Some(0), 8_000));
+        assert_eq!(fields(throttle, key, 0), (false, 0, Some(4_000), 8_000));
+        assert_eq!(fields(throttle.cost(0), key, 0), (true, 0, Some(0), 8_000));
+        assert_eq!(fields(throttle.cost(-4), key, 0), (true, 1, Some(0), 4_000));
+        assert_eq!(fields(throttle.cost(i64::MAX).force(true), key, 0), (false, 1, None, 4_000));
+        assert_eq!((fields(throttle.cost(-9), key, 0), *key), ((true, 5, Some(0), 0), None));
+    }
+
+    #[test]
+    fn a_count_without_a_deadline_is_no_bucket_and_stays() {
+        for cost in [-1, 0, 1, 9] {
+            let mut key = Some(KeyState::from(7));
+            let throttle = Throttle::new(1, SECOND, 5).expect("valid").cost(cost);
+            assert_eq!((apply(throttle, &mut key, NOW), key), (Err(ThrottleError::NotABucket), Some(7.into())));
+        }
+    }
+
+    #[test]
+    fn a_bucket_stays_exact_when_its_count_would_overflow() {
+        let throttle = Throttle::of_numbers([i64::MAX, 7, i64::MAX, i64::MAX / 2]).expect("valid");
+        let key = &mut None;
+        let allowed = (0..700).filter(|millis| fields(throttle, key, *millis).0).count();
+        assert_eq!(allowed, 2 + 699 * 2 / 7);
+    }
+
+    #[test]
+    fn numbers_are_refused_or_never_overflow() {
+        for (rate, period, burst, error) in [
+            (0, SECOND, 1, ThrottleError::Rate),
+            (1 << 63, SECOND, 1, ThrottleError::Rate),
+            (1, Duration::ZERO, 1, ThrottleError::Period),
+            (1 << 62, Duration::from_millis(DEADLINE_MILLIS_MAX + 1), 1, ThrottleError::Period),
+            (1, Duration::MAX, 1, ThrottleError::Period),
+            (1, SECOND, 0, ThrottleError::Burst),
+            (1, SECOND, 1 << 63, ThrottleError::Burst),
+            (1, SECOND, 1 << 40, ThrottleError::Refill),
+        ] {
+            assert_eq!(Throttle::new(rate, period, burst), Err(error));
+        }
+
+        // Each combination of the ends of all ranges, also of keys that only a faulty server reports.
+        let ends = [i64::MIN, -1, 0, 1, DEADLINE_MILLIS_MAX.cast_signed(), i64::MAX];
+        for combination in 0..6usize.pow(6) {
+            let [rate, period, burst, cost, count, deadline] =
+                std::array::from_fn(|digit| ends[combination / 6usize.pow(digit as u32) % 6]);
+            let Ok(throttle) = Throttle::of_numbers([rate, period, burst, cost]) else { continue };
+            for throttle in [throttle, throttle.force(true)] {
+                let mut key = Some(KeyState { count, deadline: Some(UnixMillis(deadline.cast_unsigned())) });
+                let decision = apply(throttle, &mut key, NOW).expect("it has a deadline");
+                assert!(decision.remaining <= burst.cast_unsigned() && (decision.allowed || cost > 0), "{throttle:?}");
+            }
+        }
+    }
+}
