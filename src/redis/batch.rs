@@ -54,12 +54,15 @@ impl Answer<'_> {
     fn of_key(self, call: &Call, position: usize) -> KeyResult {
         let found = |is_found| if is_found { ErrorCode::Ok } else { ErrorCode::NoKey };
         let result = match self {
-            Answer::Written(reply) if *call == Call::Operate => match reply.outcome(position) {
+            Answer::Written(reply) if matches!(call, Call::Operate(_)) => match reply.outcome(position) {
                 ErrorCode::Ok => reply.operation(position).map(|outcome| {
                     let KeyState { count, deadline } = outcome.before.unwrap_or_default();
                     KeyResult { code: found(outcome.before.is_some()), value: count, deadline, time: outcome.time }
                 }),
-                code => Some(KeyResult::of(code, 0)),
+                code => {
+                    let before = reply.operation(position).and_then(|outcome| outcome.before);
+                    Some(KeyResult::of(code, before.unwrap_or_default().count))
+                }
             },
             Answer::Written(reply) => {
                 reply.values.get(position).map(|value| KeyResult::of(reply.outcome(position), *value))
@@ -119,7 +122,7 @@ pub(super) struct Batch {
     words: PackedKeys,
     /// What its commands take of a request.
     size: Size,
-    /// Whether any command is a conditional operation that writes.
+    /// Whether any command is an operation that writes a counter.
     has_operations: bool,
     /// Size of the replies that were known when their commands were read, and of what plans keep.
     held_bytes: usize,
@@ -196,6 +199,7 @@ impl Batch {
         let first = self.words.len() as u32;
         keys.for_each(|key| self.words.push(if is_valid_key(key) { key } else { &[] }));
         let keys = first..self.words.len() as u32;
+        self.has_operations |= matches!(work, Work::Throttle(_));
         self.entries.push(Entry::Unfinished(Unfinished { task: Task::new(work), set, keys, version, wave: 0 }));
     }
 
@@ -274,7 +278,7 @@ impl Batch {
                 let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
                 let (work, keys) = (&command.task.work, command.arguments(&self.words).valid_keys());
                 match request.call {
-                    Call::Operate => keys.for_each(|key| work.push_operations(key, &mut scratch.operations)),
+                    Call::Operate(_) => work.push_operations(keys, &mut scratch.operations),
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
                 }
                 if let Some(id) = work.event_id() {

@@ -19,7 +19,7 @@ pub(super) enum Command<'a> {
         key: &'a [u8],
         delta: i64,
     },
-    /// Any other command that needs the gateway. With a set, its keys are members.
+    /// Any other command that needs the gateway. With a set, its keys are members. See also [`Work::words_per_key`].
     Task {
         set: Option<&'a [u8]>,
         keys: Option<WordsOf<'a>>,
@@ -43,6 +43,9 @@ impl<'a> Command<'a> {
     pub(super) fn size(&self) -> Option<Size> {
         match self {
             Command::Add { key, .. } => Some(Size::of_keys([*key].into_iter())),
+            Command::Task { keys: Some(keys), work: work @ Work::SetScores(_), .. } => {
+                Some(Size::of_members(keys.clone().step_by(work.words_per_key())))
+            }
             Command::Task { keys, work, .. } => {
                 let id = Size { keys: 0, bytes: work.event_id().map_or(0, |id| id.len() + size_of::<u32>()) };
                 Some(Size::of_keys(keys.clone().into_iter().flatten()).plus(id))

@@ -10,7 +10,7 @@
 
 use std::ops::ControlFlow;
 
-use super::node::Node;
+use super::node::{Node, period_start};
 use super::reply::{Effect, Failure, KeyResult, Outcome};
 use super::request::Call;
 use super::words::Refusal;
@@ -46,17 +46,15 @@ pub(super) struct Event {
 impl Event {
     /// Its call. `namespace` is `None` for the default namespace.
     pub(super) fn call(&self, node: &dyn Node, namespace: Option<&Namespace>) -> Result<Call, Refusal> {
-        let calendar = namespace.and_then(|namespace| node.calendar(namespace));
-        let at = match (namespace.and_then(|namespace| namespace.periods), self.at) {
-            (_, Some(at)) if let Some(calendar) = calendar => Some(calendar.start(at, 0)),
-            (Some(periods), Some(at)) => Some(periods.start(periods.number(at))),
+        let at = match (namespace.filter(|namespace| namespace.periods.is_some()), self.at) {
+            (Some(namespace), Some(at)) => period_start(node, namespace, at),
             (Some(_), None) => return Err("ERR the namespace has periods: give the time of the event with AT".into()),
             (None, Some(_)) => return Err("ERR AT needs a namespace with periods: name it with IN".into()),
             (None, None) => None,
         };
         let namespace = namespace.map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
         if self.refused_period.is_some() {
-            return Ok(Call::Read(namespace));
+            return Ok(Call::Read(namespace, None));
         }
         Ok(Call::Events { namespace, at, update: self.update, ttl_seconds: self.ttl_seconds })
     }
@@ -78,14 +76,14 @@ impl Event {
                 self.refused_period = Some(*start);
                 return ControlFlow::Continue(());
             }
-            (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) if self.was_early(result.time) => {
+            (Call::Read(..), ErrorCode::Ok | ErrorCode::NoKey) if self.was_early(result.time) => {
                 replies.error(TOO_EARLY);
             }
-            (Call::Read(_), ErrorCode::Ok | ErrorCode::NoKey) => {
+            (Call::Read(..), ErrorCode::Ok | ErrorCode::NoKey) => {
                 replies.error(&Failure::Code(ErrorCode::NoPeriod).text(Effect::Counts));
             }
             // Without the time, the refusal is not known to be final.
-            (Call::Read(_), _) => replies.error(&Failure::Code(ErrorCode::Unavailable).text(Effect::Counts)),
+            (Call::Read(..), _) => replies.error(&Failure::Code(ErrorCode::Unavailable).text(Effect::Counts)),
             _ => self.reply(result, limit, replies),
         }
         ControlFlow::Break(())

@@ -113,7 +113,7 @@ impl InfoQuery {
 
     pub(super) fn call(&mut self, node: &dyn Node) -> Call {
         if std::mem::take(&mut self.lacks_keys) {
-            return Call::size_of(NamespaceId::DEFAULT);
+            return Call::size_of(NamespaceId::DEFAULT, None);
         }
         self.statistics = node.statistics();
         Call::Status

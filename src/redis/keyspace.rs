@@ -68,9 +68,9 @@ impl Keyspace {
     ) -> Option<Call> {
         let refusal_of = |key: &[u8]| context.set(key).and_then(|set| refusal(set, context));
         let counters = match self.deletes {
-            true if self.is_operation => Call::Operate,
+            true if self.is_operation => Call::Operate(NamespaceId::DEFAULT),
             true => Call::Write(NamespaceId::DEFAULT, Update::Delete),
-            false => Call::Read(NamespaceId::DEFAULT),
+            false => Call::Read(NamespaceId::DEFAULT, None),
         };
         let right = if self.deletes { Right::Count } else { Right::Read };
         match self.stage {
@@ -88,7 +88,7 @@ impl Keyspace {
             }
             Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
             Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
-                return Some(Call::Read(NamespaceId::DEFAULT));
+                return Some(Call::Read(NamespaceId::DEFAULT, None));
             }
             Stage::Verify
                 if let Some(why) = self.unmatched.iter().find_map(|at| refusal_of(arguments.key(*at as usize))) =>
@@ -106,7 +106,9 @@ impl Keyspace {
         }
         while let Some(position) = self.unmatched.pop() {
             let Some(set) = context.set(arguments.key(position as usize)) else { continue };
-            let Some(why) = refusal(set, context).filter(|_| self.deletes) else { return Some(Call::size_of(set.id)) };
+            let Some(why) = refusal(set, context).filter(|_| self.deletes) else {
+                return Some(Call::size_of(set.id, None));
+            };
             self.fail(&why, replies);
             return None;
         }
@@ -149,7 +151,7 @@ impl Keyspace {
                 // A drop takes two steps, and the first may have been done.
                 self.has_deleted |=
                     matches!((call, failure), (Call::Drop(_), Failure::Code(_) | Failure::NoClusterTime));
-                let is_read = !matches!(call, Call::Write(..) | Call::Operate | Call::Drop(_));
+                let is_read = !matches!(call, Call::Write(..) | Call::Operate(_) | Call::Drop(_));
                 let is_late = is_read && matches!(failure, Failure::Code(ErrorCode::Unknown));
                 self.fail(if is_late { &Failure::Late } else { failure }, replies);
                 return ControlFlow::Break(());

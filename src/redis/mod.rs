@@ -12,6 +12,7 @@
 //! | `command`, `work` | the parsed command, and its work in the cluster |
 //! | `command_table`, `unsupported` | which commands are offered, and how the others are refused |
 //! | `prepare`, `counter` | how expiry, `SET` and transactions become conditional operations |
+//! | `scores`, `throttle` | the operations and the replies of `ZADD` and `CL.THROTTLE` |
 //! | `script` | what scripts may do |
 //! | `order` | which commands of a pipeline depend on each other |
 //! | `batch` | when requests are sent, and replies written |
@@ -48,11 +49,13 @@ mod parse;
 mod prepare;
 mod reply;
 mod request;
+mod scores;
 mod script;
 mod sorted_set;
 mod task;
 #[cfg(test)]
 mod tests;
+mod throttle;
 pub mod unsupported;
 mod words;
 mod work;
@@ -204,7 +207,7 @@ impl Session {
                 self.last_request += 1;
                 self.running = Running::Plain { effect, count, deadline: now.plus(REDIS_REPLY_MICROS_MAX) };
                 let next = match effect {
-                    Effect::Reads => request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT)),
+                    Effect::Reads => request.encode(self.last_request, &Call::Read(NamespaceId::DEFAULT, None)),
                     _ => request.increments(self.last_request, NamespaceId::DEFAULT),
                 };
                 return (taken, next);
@@ -302,6 +305,9 @@ impl Session {
             let command = match (command, &mut self.connection.transaction) {
                 (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
                 (Command::Queued(words), Some(open)) => preparer.queue(open, words).unwrap_or_else(Command::Refused),
+                (Command::Task { work, .. }, _) if let Err(refusal) = preparer.check_level_of(&work) => {
+                    Command::Refused(refusal)
+                }
                 (command, _) => command,
             };
             // A command without room is read again, for the next batch.
@@ -347,7 +353,10 @@ impl Session {
         match command {
             Command::Nothing | Command::Unprepared(..) | Command::Queued(_) => {}
             Command::Add { key, delta } => batch.push(None, [key].into_iter(), work::Work::Add(delta), version),
-            Command::Task { set, keys, work } => batch.push(set, keys.into_iter().flatten(), work, version),
+            Command::Task { set, keys, work } => {
+                let keys = keys.into_iter().flatten().step_by(work.words_per_key());
+                batch.push(set, keys, work, version);
+            }
             Command::Plan(plan) => batch.push_plan(plan, version),
             Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
             Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::calendar::Calendar;
-use crate::types::ids::FormatLevel;
+use crate::types::ids::{FormatLevel, UnixSeconds};
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -35,6 +35,15 @@ pub trait Node {
     /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
     /// request anyway. This serves the commands that would be answered without one.
     fn may(&self, right: Right, set: Option<&str>) -> bool;
+}
+
+/// The start of the period that a time belongs to. `None` if the namespace has no periods.
+pub(super) fn period_start(node: &dyn Node, namespace: &Namespace, time: UnixSeconds) -> Option<UnixSeconds> {
+    let periods = namespace.periods?;
+    Some(
+        node.calendar(namespace)
+            .map_or_else(|| periods.start(periods.number(time)), |calendar| calendar.start(time, 0)),
+    )
 }
 
 /// The statistics of a node since its start.

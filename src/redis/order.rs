@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Writes of one kind to one key stay in one wave: they travel in one request, and a shard applies its keys in order.
-//! All conditional operations are of one kind. In a batch that has any, increments and deletes become operations, too.
+//! All operations on counters are of one kind. In a batch that has any, increments and deletes become operations, too.
 //!
 //! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an earlier
 //! one would show an older count. Two reads that cover one key share a request, or the later one waits.
@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::request::{Arguments, NUMBERED_MAX};
 use super::work::{SharedWrite, Work};
 use crate::mutant::mutant;
+use crate::types::ids::UnixSeconds;
 
 /// What a command locks. A table is named by its sorted set; `None` is the table of counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,8 +64,9 @@ const MODES: [Mode; 5] = [Mode::IntentRead, Mode::IntentWrite, Mode::Name, Mode:
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SharedRequest {
     Write(SharedWrite),
-    Get,
-    Size,
+    /// Reads with different times in `AT` may be about one period, but not share a request.
+    Get(Option<UnixSeconds>),
+    Size(Option<UnixSeconds>),
     /// The size of a set for `EXISTS`, which reads it in a later round than `ZCARD` does.
     SetExists,
 }
@@ -74,8 +76,8 @@ impl SharedRequest {
     fn of(work: &Work, arguments: &Arguments<'_>, lock: &(Resource<'_>, Mode)) -> Option<SharedRequest> {
         match (lock, work) {
             ((Resource::Key(..), Mode::Write), _) => work.shared_write().map(SharedRequest::Write),
-            ((Resource::Key(..), Mode::Read), _) => Some(SharedRequest::Get),
-            ((_, Mode::Read), Work::Size) => Some(SharedRequest::Size),
+            ((Resource::Key(..), Mode::Read), _) => Some(SharedRequest::Get(work.read_time())),
+            ((_, Mode::Read), Work::Size(at)) => Some(SharedRequest::Size(*at)),
             // With several keys, the round of each set depends on the other keys.
             ((_, Mode::Read), Work::Keyspace(_)) if arguments.keys.len() == 1 => Some(SharedRequest::SetExists),
             _ => None,
@@ -150,10 +152,14 @@ impl<'a> Waves<'a> {
     fn list_locks(&mut self, work: &Work, arguments: &Arguments<'a>) {
         let table = Resource::Table(arguments.set);
         let (intent, mode) = match work {
-            Work::Read(_) => (Mode::IntentRead, Mode::Read),
-            Work::Add(_) | Work::Bounded { .. } | Work::Remove | Work::Numbered { .. } | Work::Event(_) => {
-                (Mode::IntentWrite, Mode::Write)
-            }
+            Work::Read(..) => (Mode::IntentRead, Mode::Read),
+            Work::Add(_)
+            | Work::Bounded { .. }
+            | Work::Remove
+            | Work::Numbered { .. }
+            | Work::Event(_)
+            | Work::Throttle(_)
+            | Work::SetScores(_) => (Mode::IntentWrite, Mode::Write),
             Work::Plan(plan) => {
                 let sets = arguments.valid_keys().filter(|_| plan.applies_to_sets());
                 self.locks.extend(sets.map(|name| (Resource::Table(Some(name)), Mode::Name)));
@@ -166,7 +172,7 @@ impl<'a> Waves<'a> {
                 self.locks.extend(arguments.valid_keys().map(|name| (Resource::Table(Some(name)), modes.1)));
                 modes
             }
-            Work::Top { .. } | Work::Size | Work::Range(_) | Work::Rank(_) => {
+            Work::Top { .. } | Work::Size(_) | Work::Range(_) | Work::Rank(_) => {
                 return self.locks.push((table, Mode::Read));
             }
             Work::Info(info) if info.lacks_keys => return self.locks.push((table, Mode::Read)),

@@ -207,6 +207,21 @@ impl Preparer<'_> {
         self.shared.operations.script(&call, self.steps).map_err(Rejection::Unsupported)
     }
 
+    /// Refuses work that the format level lacks. Otherwise it would share a request with other commands, and fail them too.
+    #[inline]
+    pub(super) fn check_level_of(&self, work: &Work) -> Result<(), Refusal> {
+        let (name, level) = match work {
+            Work::Throttle(_) => ("CL.THROTTLE", FormatLevel::THROTTLES),
+            Work::SetScores(_) => ("ZADD", FormatLevel::DEADLINES),
+            _ => return Ok(()),
+        };
+        if self.node.level() >= level {
+            return Ok(());
+        }
+        Err(format!("UNSUPPORTED {name} needs a newer format level; upgrade all nodes, and run `dkc cluster finalize`")
+            .into())
+    }
+
     fn check_level(&self) -> Result<(), Refusal> {
         if self.node.level() < FormatLevel::DEADLINES { Err(LEVEL_TOO_LOW.into()) } else { Ok(()) }
     }

@@ -104,6 +104,15 @@ impl Failure {
         })
     }
 
+    /// What has happened. It does not say whether anything was applied.
+    pub(super) fn cause(&self) -> &str {
+        match self {
+            Failure::Refused(why) | Failure::Forbidden(why) => why,
+            Failure::Code(code) => self.passing_cause().unwrap_or(code.cause()),
+            _ => self.passing_cause().unwrap_or_default(),
+        }
+    }
+
     /// The error. Libraries send a command again after some errors that they know, so only numbered increments get these.
     pub(super) fn text(&self, effect: Effect) -> Cow<'static, str> {
         let is_unknown = matches!(self, Failure::Code(ErrorCode::Unknown));
@@ -169,12 +178,7 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
 
 /// The error of a delete that may have been applied in part.
 pub(super) fn partly_deleted(failure: &Failure) -> Cow<'static, str> {
-    let cause = match failure {
-        Failure::Refused(why) | Failure::Forbidden(why) => why,
-        Failure::Code(code) => failure.passing_cause().unwrap_or(code.cause()),
-        _ => failure.passing_cause().unwrap_or_default(),
-    };
-    format!("UNKNOWN some keys may have been deleted: {cause}").into()
+    format!("UNKNOWN some keys may have been deleted: {}", failure.cause()).into()
 }
 
 /// The number of keys that existed. Shards decide one by one, so the error of one says nothing about the keys of others.

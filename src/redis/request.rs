@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::scores::MEMBER_CASES;
 use super::words::{Refusal, is_valid_key};
 use crate::types::consistency::ReadConsistency::Linearizable;
 use crate::types::ids::{NamespaceId, Sequence, UnixSeconds};
@@ -88,6 +89,12 @@ impl Size {
         }
     }
 
+    /// For the members of a `ZADD`.
+    pub(super) fn of_members<'a>(members: impl Iterator<Item = &'a [u8]>) -> Size {
+        let of_member = |member: &[u8]| Size { keys: 1, bytes: Operations::bytes_of(member.len(), MEMBER_CASES) };
+        members.map(of_member).fold(Size::default(), Size::plus)
+    }
+
     pub(super) fn plus(self, other: Size) -> Size {
         Size { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
     }
@@ -110,10 +117,11 @@ pub(super) fn checked_keys(words: WordsOf<'_>) -> Result<Option<WordsOf<'_>>, Re
 /// A request without its keys. Commands with equal calls can share a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Call {
-    Read(NamespaceId),
+    /// With the start of a period, it reads that period.
+    Read(NamespaceId, Option<UnixSeconds>),
     Write(NamespaceId, Update),
-    /// Conditional operations on counters.
-    Operate,
+    /// Conditional operations.
+    Operate(NamespaceId),
     Numbered(Credentials, u64),
     Events {
         namespace: NamespaceId,
@@ -124,6 +132,8 @@ pub(super) enum Call {
     },
     Top {
         namespace: NamespaceId,
+        /// The start of the period; `None` for the present one.
+        at: Option<UnixSeconds>,
         k: u32,
         last_seconds: Option<u32>,
         /// Whether the totals may include due keys. Then the call waits only for due keys that would be in its answer.
@@ -142,12 +152,13 @@ pub(super) enum Call {
 impl Call {
     /// The call for the number of keys in a namespace. It is exact for a sorted set. For `DBSIZE` and `INFO` it may include
     /// due keys, so that monitors get replies while many keys expire.
-    pub(super) fn size_of(namespace: NamespaceId) -> Call {
-        Call::Top { namespace, k: u32::from(namespace != NamespaceId::DEFAULT), last_seconds: None, keys_only: false }
+    pub(super) fn size_of(namespace: NamespaceId, at: Option<UnixSeconds>) -> Call {
+        let k = u32::from(namespace != NamespaceId::DEFAULT);
+        Call::Top { namespace, at, k, last_seconds: None, keys_only: false }
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        matches!(self, Call::Read(_) | Call::Write(..) | Call::Operate | Call::Numbered(..) | Call::Events { .. })
+        matches!(self, Call::Read(..) | Call::Write(..) | Call::Operate(_) | Call::Numbered(..) | Call::Events { .. })
     }
 
     /// Whether one request can serve several commands.
@@ -215,33 +226,36 @@ impl RequestScratch {
 
     /// The request for a call, with the keys or operations that were gathered.
     pub(super) fn encode(&mut self, id: u64, call: &Call) -> Next<'_> {
-        let namespace = match *call {
-            Call::Read(namespace) | Call::Write(namespace, _) | Call::Top { namespace, .. } => namespace,
-            _ => NamespaceId::DEFAULT,
+        let scope = match *call {
+            Call::Read(namespace, at) | Call::Top { namespace, at, .. } | Call::Events { namespace, at, .. } => {
+                Scope { namespace, at }
+            }
+            Call::Write(namespace, _) | Call::Operate(namespace) => Scope { namespace, at: None },
+            _ => Scope::default(),
         };
         let deltas = || -> Vec<i64> { self.deltas.iter().copied().map(i64::from_le_bytes).collect() };
         let stamp = |credentials, number: u64, unacknowledged| {
             let acked_up_to = Sequence(number.saturating_sub(unacknowledged));
             SessionStamp { credentials, sequence: Sequence(number), acked_up_to }
         };
-        let (encoder, frame) = (self.encoder.within(Scope { namespace, at: None }), &mut self.frame);
+        let encoder = self.encoder.within(scope);
+        let frame = &mut self.frame;
         match *call {
-            Call::Write(_, Update::Add) => return self.increments(id, namespace),
+            Call::Write(namespace, Update::Add) => return self.increments(id, namespace),
             Call::Lookup => return Next::Namespaces(id, NamespacesRequest::List),
             Call::Drop(namespace) => return Next::Namespaces(id, NamespacesRequest::DropPlain(namespace)),
             Call::Create(ref name) => {
                 let namespace = Namespace { name: name.clone(), ..Namespace::default() };
                 return Next::Namespaces(id, NamespacesRequest::Create(namespace));
             }
-            Call::Read(_) => encoder.get(frame, id, &self.keys, Linearizable),
+            Call::Read(..) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
-            Call::Operate => encoder.operate(frame, id, &self.operations, OperateOptions::default()),
+            Call::Operate(_) => encoder.operate(frame, id, &self.operations, OperateOptions::default()),
             Call::Numbered(credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }
-            Call::Events { namespace, at, update, ttl_seconds } => {
-                encoder.within(Scope { namespace, at });
+            Call::Events { update, ttl_seconds, .. } => {
                 encoder.events(frame, id, (&self.keys, &deltas()), (&self.ids, ttl_seconds), update, None);
             }
             Call::Top { k, last_seconds, keys_only, .. } => {

@@ -7,7 +7,7 @@
 use super::reply::{Effect, Failure, KeyResult, NO_TOTALS, Outcome};
 use super::request::Call;
 use crate::types::error::ErrorCode;
-use crate::types::ids::NamespaceId;
+use crate::types::ids::{NamespaceId, UnixSeconds};
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::wire::client::{Reply, TopKReply};
 use crate::wire::resp::Replies;
@@ -27,6 +27,8 @@ pub(super) struct RankRange {
     start: i64,
     stop: i64,
     pub(super) with_scores: bool,
+    /// The option `AT`.
+    pub(super) at: Option<UnixSeconds>,
     /// How many of the highest counts to fetch.
     rows: u32,
 }
@@ -46,11 +48,16 @@ impl RankRange {
     pub(super) fn new(start: i64, stop: i64, with_scores: bool) -> RankRange {
         let last = usize::try_from(stop).ok().filter(|last| start >= 0 && *last < TOP_KEYS_MAX);
         let rows = last.map_or(OPEN_RANGE_ROWS, rows_up_to);
-        RankRange { start, stop, with_scores, rows }
+        RankRange { start, stop, with_scores, at: None, rows }
     }
 
-    pub(super) fn call(self, namespace: NamespaceId) -> Call {
-        top_call(namespace, self.rows, self.start < 0 || !(0..TOP_KEYS_MAX as i64).contains(&self.stop))
+    /// The same range in the period of a time.
+    pub(super) fn at(self, at: Option<UnixSeconds>) -> RankRange {
+        RankRange { at, ..self }
+    }
+
+    pub(super) fn call(self, namespace: NamespaceId, period: Option<UnixSeconds>) -> Call {
+        top_call(namespace, period, self.rows, self.start < 0 || !(0..TOP_KEYS_MAX as i64).contains(&self.stop))
     }
 
     /// The part of the highest counts that it is about.
@@ -99,17 +106,19 @@ impl RankRange {
 #[derive(Debug)]
 pub(super) struct MemberRank {
     with_score: bool,
+    /// The option `AT`.
+    pub(super) at: Option<UnixSeconds>,
     /// How many of the highest counts to fetch. `None` until the member is known to exist.
     rows: Option<u32>,
 }
 
 impl MemberRank {
-    pub(super) fn new(with_score: bool) -> MemberRank {
-        MemberRank { with_score, rows: None }
+    pub(super) fn new(with_score: bool, at: Option<UnixSeconds>) -> MemberRank {
+        MemberRank { with_score, at, rows: None }
     }
 
-    pub(super) fn call(&self, namespace: NamespaceId) -> Call {
-        self.rows.map_or(Call::Read(namespace), |rows| top_call(namespace, rows, false))
+    pub(super) fn call(&self, namespace: NamespaceId, period: Option<UnixSeconds>) -> Call {
+        self.rows.map_or(Call::Read(namespace, period), |rows| top_call(namespace, period, rows, false))
     }
 
     /// Takes the outcome of its call. Breaks if it has written its reply.
@@ -163,8 +172,9 @@ impl MemberRank {
 
 /// The call for this many rows. Without exact totals it need not wait for due keys below them. At the limit of rows,
 /// only the totals tell whether the set has more members.
-fn top_call(namespace: NamespaceId, rows: u32, needs_size: bool) -> Call {
-    Call::Top { namespace, k: rows, last_seconds: None, keys_only: !needs_size && (rows as usize) < TOP_KEYS_MAX }
+fn top_call(namespace: NamespaceId, at: Option<UnixSeconds>, rows: u32, needs_size: bool) -> Call {
+    let keys_only = !needs_size && (rows as usize) < TOP_KEYS_MAX;
+    Call::Top { namespace, at, k: rows, last_seconds: None, keys_only }
 }
 
 /// Whether the reply to a request for this many rows has the whole set.
@@ -204,7 +214,7 @@ mod tests {
     #[test]
     fn only_a_range_that_depends_on_the_size_of_its_set_waits_for_all_due_keys() {
         let waits = |(start, stop)| {
-            matches!(RankRange::new(start, stop, false).call(NamespaceId(1)), Call::Top { keys_only: false, .. })
+            matches!(RankRange::new(start, stop, false).call(NamespaceId(1), None), Call::Top { keys_only: false, .. })
         };
         assert_eq!([(0, 9), (5, 900), (0, -1), (-3, 9), (0, 9_999)].map(waits), [false, false, true, true, true]);
     }

@@ -1,22 +1,22 @@
 //! A task: one command that needs the gateway. It makes one call after another, until it can write its reply.
 //!
 //! A command names a sorted set, and requests name a namespace by its number. If this node knows no namespace with that
-//! name, another node may have created it a moment ago, so the namespaces are looked up first. `ZINCRBY` then creates the
-//! namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing was applied, and the
+//! name, another node may have created it a moment ago, so the namespaces are looked up first. `ZINCRBY` and `ZADD` then
+//! create the namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing was applied, and the
 //! task starts again with a lookup.
 
 use std::ops::ControlFlow;
 
 use super::event::NO_NAMESPACE;
-use super::node::Context;
+use super::node::{Context, period_start};
 use super::reply::{self, Effect, Failure, KeyResult, Outcome};
 use super::request::{Arguments, Call};
 use super::sorted_set::Ranked;
+use super::throttle;
 use super::words::session_word;
 use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
-use crate::types::operation::Case;
 use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::client::Reply;
@@ -24,6 +24,9 @@ use crate::wire::resp::Replies;
 
 /// How often a command starts again because its set was dropped or created meanwhile.
 const RESTARTS_MAX: u8 = 3;
+
+/// The error for `AT` without periods. An empty reply would look like a period without counts.
+const NO_PERIODS: &str = "ERR AT needs a sorted set with periods; `dkc namespace create NAME --every day` creates one";
 
 /// A command that needs the gateway.
 #[derive(Debug)]
@@ -56,12 +59,13 @@ impl Task {
             Some(_) if self.is_stale => return Some(Call::Lookup),
             Some((_, Some(namespace))) => Some(namespace),
             Some((_, None)) if !context.has_looked_up => return Some(Call::Lookup),
-            Some((name, None)) if matches!(self.work, Work::Add(_)) => {
+            Some((name, None)) if matches!(self.work, Work::Add(_) | Work::SetScores(_)) && self.work.creates() => {
                 return Some(Call::Create(String::from_utf8_lossy(name).into_owned()));
             }
             Some((_, None)) => {
                 match self.work {
-                    Work::Read(kind) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
+                    _ if self.work.read_time().is_some() => replies.error(NO_PERIODS),
+                    Work::Read(kind, _) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
                     Work::Range(_) => replies.array(0),
                     Work::Rank(ref rank) => rank.reply(None, replies),
                     Work::Event(_) => replies.error(NO_NAMESPACE),
@@ -71,6 +75,15 @@ impl Task {
             }
         };
         let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
+
+        // A call has the start of its period, so that the reads of one period share a request.
+        let time = self.work.read_time();
+        let period = set.zip(time).and_then(|(set, time)| period_start(context.node, set, time));
+        if time.is_some() && period.is_none() {
+            replies.error(NO_PERIODS);
+            return None;
+        }
+
         Some(match &mut self.work {
             Work::Add(_) => Call::Write(namespace, Update::Add),
             Work::Plan(plan) => {
@@ -80,20 +93,21 @@ impl Task {
                 };
                 // No lookup: a rate limiter would then need the meta shard for each missing key.
                 plan.names_set = plan.applies_to_sets() && context.set(key).is_some();
-                if plan.writes { Call::Operate } else { Call::Read(namespace) }
+                if plan.writes { Call::Operate(namespace) } else { Call::Read(namespace, None) }
             }
+            Work::Throttle(_) | Work::SetScores(_) => Call::Operate(namespace),
             Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
             Work::Numbered { number, credentials, .. } => Call::Numbered(**credentials, *number),
             Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
-            Work::Read(_) => Call::Read(namespace),
+            Work::Read(..) => Call::Read(namespace, period),
             Work::Keyspace(keyspace) => return keyspace.call(arguments, context, replies),
             Work::Top { k, last_seconds } => {
-                Call::Top { namespace, k: *k, last_seconds: *last_seconds, keys_only: true }
+                Call::Top { namespace, at: None, k: *k, last_seconds: *last_seconds, keys_only: true }
             }
-            Work::Size => Call::size_of(namespace),
-            Work::Range(range) => range.call(namespace),
-            Work::Rank(rank) => rank.call(namespace),
+            Work::Size(_) => Call::size_of(namespace, period),
+            Work::Range(range) => range.call(namespace, period),
+            Work::Rank(rank) => rank.call(namespace, period),
             Work::OpenSession => Call::OpenSession,
             Work::Resolve { number, credentials } => Call::Resolve(**credentials, *number),
             Work::Info(info) => info.call(context.node),
@@ -113,7 +127,7 @@ impl Task {
         arguments: &Arguments<'_>,
         replies: &mut Replies<'_>,
     ) -> ControlFlow<()> {
-        if *call == Call::Operate && self.retries_without_room(outcome) {
+        if matches!(call, Call::Operate(_)) && self.retries_without_room(outcome) {
             return ControlFlow::Continue(());
         }
         if let Work::Keyspace(keyspace) = &mut self.work {
@@ -159,13 +173,14 @@ impl Task {
     /// A full shard refuses all its operations of a request if any needs room. Those that create no key are sent once more,
     /// without the others. Otherwise a pipeline could neither free memory nor let a key expire.
     fn retries_without_room(&mut self, outcome: Outcome<'_>) -> bool {
-        let code = match outcome {
-            Outcome::Failed(Failure::Code(code)) | Outcome::Keys([KeyResult { code, .. }, ..], _) => *code,
-            _ => return false,
+        let is_full = |code| matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull);
+        // A command that was applied in part cannot be sent again: its reply would miss the first changes.
+        let lacks_room = match outcome {
+            Outcome::Failed(Failure::Code(code)) => is_full(*code),
+            Outcome::Keys(results, _) => !results.is_empty() && results.iter().all(|result| is_full(result.code)),
+            _ => false,
         };
-        let retries = matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull)
-            && self.restarts == 0
-            && !matches!(&self.work, Work::Plan(plan) if plan.operations().flatten().any(Case::creates));
+        let retries = lacks_room && self.restarts == 0 && !self.work.creates();
         self.restarts += u8::from(retries);
         retries
     }
@@ -200,13 +215,15 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
             reply::bounded(*delta, *update, result, replies);
         }
         (Work::Plan(plan), Outcome::Keys(results, _)) => plan.reply(results, replies),
-        (Work::Read(kind), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
+        (Work::Throttle(throttle), Outcome::Keys(&[result], _)) => throttle::reply(*throttle, result, replies),
+        (Work::SetScores(scores), Outcome::Keys(results, limit)) => scores.reply(results, limit, replies),
+        (Work::Read(kind, _), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),
         (Work::Remove, Outcome::Keys(results, _)) => match reply::deleted(results) {
             Ok(count) => replies.integer(count),
             Err(text) => replies.error(&text),
         },
         (Work::Top { .. }, Outcome::Reply(Reply::TopK(top))) => reply::top(top, replies),
-        (Work::Size, Outcome::Reply(Reply::TopK(top))) => match top.totals {
+        (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => match top.totals {
             Some(totals) => replies.integer(totals.keys.try_into().unwrap_or(i64::MAX)),
             None => replies.error(reply::NO_TOTALS),
         },

@@ -39,13 +39,14 @@ const FAMILIES: &[Family] = &[
         "hincrby hincrbyfloat hget hmget hgetall hset hmset hsetnx hdel hexists hkeys hvals hlen hscan hstrlen \
          hrandfield hgetdel hgetex hsetex hexpire hexpireat hexpiretime hpexpire hpexpireat hpexpiretime hpersist httl \
          hpttl",
-        "there are no hashes; use INCRBY key:field, or ZINCRBY key increment field to read the highest fields together",
+        "there are no hashes; use INCRBY key:field. ZINCRBY key increment field also ranks the fields, but a cluster has \
+         at most 1,024 sorted sets",
     ),
     data(
-        "zadd zrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
+        "zrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
          zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan zrandmember \
          zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
-        "sorted sets have ZINCRBY, ZSCORE, ZMSCORE, ZREVRANGE, ZREVRANK, ZCARD and ZREM",
+        "sorted sets have ZINCRBY, ZADD, ZSCORE, ZMSCORE, ZREVRANGE, ZREVRANK, ZCARD and ZREM",
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
     data("wait waitaof", "what is answered is durable on a majority already"),
@@ -57,7 +58,8 @@ const FAMILIES: &[Family] = &[
     data(
         "topk.reserve topk.add topk.incrby topk.query topk.count topk.list topk.info cms.initbydim cms.initbyprob \
          cms.incrby cms.query cms.merge cms.info",
-        "the highest counts are exact here; use ZINCRBY and ZREVRANGE, or INCRBY and DKC.TOP",
+        "the highest counts are exact here; use INCRBY and DKC.TOP, or ZINCRBY and ZREVRANGE with at most 1,024 sorted \
+         sets",
     ),
     data("flushdb flushall", "delete keys with DEL, or with `dkc delete --prefix`"),
     data(
@@ -67,7 +69,7 @@ const FAMILIES: &[Family] = &[
     data(
         "sadd srem scard sismember smismember smembers smove spop srandmember sscan sdiff sdiffstore sinter sintercard \
          sinterstore sunion sunionstore pfadd pfcount pfmerge",
-        "there are only counters and sorted sets; ZINCRBY and ZCARD count distinct members exactly",
+        "`DKC.INCR page 1 ID visitor` counts different visitors exactly, if IDTTL covers the time that you count",
     ),
     data(
         "lpush rpush lpushx rpushx lpop rpop blpop brpop lmpop blmpop lmove blmove rpoplpush brpoplpush llen lrange ltrim \
@@ -126,7 +128,18 @@ pub(super) fn is_config_subscription(name: &[u8], mut channels: WordsOf<'_>) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::PROBES;
+    use super::{FAMILIES, PROBES};
+    use crate::types::limits::NAMESPACES_MAX;
+
+    /// A sorted set for each page or user would soon use up the namespaces.
+    #[test]
+    fn advice_to_use_a_sorted_set_names_their_limit() {
+        assert_eq!(NAMESPACES_MAX, 1_024);
+        for family in FAMILIES.iter().filter(|family| !family.names.starts_with('z')) {
+            assert_eq!(family.advice.contains("ZINCRBY"), family.advice.contains("at most 1,024"), "{}", family.advice);
+        }
+        assert!(super::advice("pfadd").is_some_and(|advice| advice.contains("DKC.INCR page 1 ID visitor")));
+    }
 
     #[test]
     fn the_alert_leaves_out_exactly_the_probes() {

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::types::ids::{SessionEpoch, SessionId, SessionToken};
+use crate::types::ids::{SessionEpoch, SessionId, SessionToken, UnixSeconds};
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::session::Credentials;
-use crate::wire::resp::WordsOf;
+use crate::wire::resp::{WordsOf, number};
 
 /// The longest name of a command or an option.
 pub(super) const NAME_BYTES_MAX: usize = 24;
@@ -48,6 +48,12 @@ pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], Refusal> {
         [] => Err("ERR the key is empty".into()),
         key => Err(format!("ERR the key has {} bytes, at most {KEY_BYTES_MAX} are allowed", key.len()).into()),
     }
+}
+
+/// The value of the option `AT`.
+pub(super) fn unix_time(word: &[u8]) -> Result<UnixSeconds, Refusal> {
+    let seconds = number(word).and_then(|seconds| seconds.try_into().ok());
+    seconds.map(UnixSeconds).ok_or("ERR AT takes whole seconds since 1970".into())
 }
 
 /// The token of a session.

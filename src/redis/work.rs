@@ -7,9 +7,13 @@ use super::event::Event;
 use super::facts::{ConfigQuery, InfoQuery};
 use super::keyspace::Keyspace;
 use super::reply::{Effect, ReadKind};
+use super::scores::NewScores;
 use super::sorted_set::{MemberRank, RankRange};
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
+use crate::mutant::mutant;
+use crate::types::ids::UnixSeconds;
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::session::Credentials;
+use crate::types::throttle::Throttle;
 use crate::types::update::Update;
 
 /// The work of a command on its keys, or on their table.
@@ -32,7 +36,12 @@ pub(super) enum Work {
     },
     /// Adds to a count, once for each id.
     Event(Box<Event>),
-    Read(ReadKind),
+    /// `CL.THROTTLE`.
+    Throttle(Throttle),
+    /// `ZADD`.
+    SetScores(NewScores),
+    /// Reads counts, perhaps in the period of a time.
+    Read(ReadKind, Option<UnixSeconds>),
     /// `ZREM`.
     Remove,
     /// `DEL` and `EXISTS`.
@@ -42,8 +51,8 @@ pub(super) enum Work {
         k: u32,
         last_seconds: Option<u32>,
     },
-    /// Reads the number of keys.
-    Size,
+    /// Reads the number of keys, perhaps in the period of a time.
+    Size(Option<UnixSeconds>),
     /// Reads the highest scores from one position to another.
     Range(RankRange),
     Rank(MemberRank),
@@ -64,6 +73,10 @@ pub(super) enum Work {
 pub(super) enum SharedWrite {
     Update(Update),
     Operation,
+    /// `ZADD`. With `XX` it does not wait for a missing set to be created, so that is another kind.
+    Scores {
+        creates: bool,
+    },
     /// Events with these bounds and this TTL. Each period has its own request.
     Events(Update, u32),
 }
@@ -81,6 +94,32 @@ impl Work {
         if let Work::Event(event) = self { Some(&event.id) } else { None }
     }
 
+    /// The time of its option `AT`, if it reads a sorted set.
+    pub(super) fn read_time(&self) -> Option<UnixSeconds> {
+        match self {
+            Work::Read(_, at) | Work::Size(at) => *at,
+            Work::Range(range) => range.at,
+            Work::Rank(rank) => rank.at,
+            _ => None,
+        }
+    }
+
+    /// The distance from one of its keys to the next, in words. `ZADD` has scores between them.
+    pub(super) fn words_per_key(&self) -> usize {
+        if matches!(self, Work::SetScores(_)) { 2 } else { 1 }
+    }
+
+    /// Whether it can create a key.
+    pub(super) fn creates(&self) -> bool {
+        match self {
+            Work::Add(_) | Work::Bounded { .. } | Work::Numbered { .. } | Work::Event(_) => true,
+            Work::Plan(plan) => plan.operations().flatten().any(Case::creates),
+            Work::Throttle(throttle) => throttle.creates() && !mutant!("throttles-sent-again-without-room"),
+            Work::SetScores(scores) => scores.creates,
+            _ => false,
+        }
+    }
+
     /// The kind of write that its first request is, if other commands can share that request.
     pub(super) fn shared_write(&self) -> Option<SharedWrite> {
         match self {
@@ -89,6 +128,8 @@ impl Work {
             Work::Event(event) => Some(SharedWrite::Events(event.update, event.ttl_seconds)),
             Work::Remove => Some(SharedWrite::Update(Update::Delete)),
             Work::Plan(plan) if plan.writes => Some(SharedWrite::Operation),
+            Work::Throttle(_) => Some(SharedWrite::Operation),
+            Work::SetScores(scores) => Some(SharedWrite::Scores { creates: scores.creates }),
             Work::Keyspace(keyspace) if keyspace.is_operation => Some(SharedWrite::Operation),
             _ => None,
         }
@@ -97,7 +138,7 @@ impl Work {
     /// Whether both can be in one wave, whatever their keys are.
     pub(super) fn never_conflicts_with(&self, other: &Work) -> bool {
         match (self, other) {
-            (Work::Read(_), Work::Read(_)) => true,
+            (Work::Read(_, at), Work::Read(_, other_at)) => at == other_at,
             // It may go on to drop a set.
             (Work::Keyspace(_), _) | (_, Work::Keyspace(_)) => false,
             _ => self.shared_write().is_some_and(|write| other.shared_write() == Some(write)),
@@ -114,10 +155,13 @@ impl Work {
     }
 
     /// Adds its share of a `Call::Operate`.
-    pub(super) fn push_operations(&self, key: &[u8], operations: &mut Operations) {
+    pub(super) fn push_operations<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, operations: &mut Operations) {
+        let delete = [Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)];
         match self {
-            Work::Plan(plan) => plan.operations().for_each(|cases| operations.push(key, cases)),
-            _ => operations.push(key, &[Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)]),
+            Work::Plan(plan) => keys.for_each(|key| plan.operations().for_each(|cases| operations.push(key, cases))),
+            Work::Throttle(throttle) => keys.for_each(|key| operations.push_any(key, Operation::Throttle(*throttle))),
+            Work::SetScores(scores) => scores.push_operations(keys, operations),
+            _ => keys.for_each(|key| operations.push(key, &delete)),
         }
     }
 
@@ -144,6 +188,7 @@ impl Work {
             Work::Add(_) | Work::Bounded { .. } | Work::Event(_) => Effect::Counts,
             Work::Plan(plan) => plan.effect(),
             Work::Numbered { .. } => Effect::CountsOnce,
+            Work::Throttle(_) | Work::SetScores(_) => Effect::Writes,
             Work::Remove => Effect::Deletes,
             Work::Resolve { .. } => Effect::Resolves,
             _ => Effect::Reads,

@@ -129,7 +129,13 @@ impl WordsOf<'_> {
     /// Only the next word.
     #[must_use]
     pub fn first_only(&self) -> Self {
-        WordsOf { ranges: self.ranges.as_slice().get(..1).unwrap_or_default().iter(), bytes: self.bytes }
+        self.first(1)
+    }
+
+    /// Only the next `count` words, or none if there are fewer.
+    #[must_use]
+    pub fn first(&self, count: usize) -> Self {
+        WordsOf { ranges: self.ranges.as_slice().get(..count).unwrap_or_default().iter(), bytes: self.bytes }
     }
 }
 

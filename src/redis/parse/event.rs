@@ -2,9 +2,8 @@
 
 use crate::redis::command::Command;
 use crate::redis::event::Event;
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, unix_time};
 use crate::redis::work::Work;
-use crate::types::ids::UnixSeconds;
 use crate::types::limits::{EVENT_ID_BYTES_MAX, EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use crate::types::update::Update;
 use crate::wire::resp::{WordsOf, number};
@@ -34,7 +33,7 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
         Some(Ok(seconds @ 1..=EVENT_TTL_SECONDS_MAX)) => seconds,
         Some(_) => return Err(format!("ERR IDTTL takes seconds from 1 to {EVENT_TTL_SECONDS_MAX}").into()),
     };
-    let at = at.map(|word| time(word).ok_or("ERR AT takes whole seconds since 1970")).transpose()?;
+    let at = at.map(unix_time).transpose()?;
     let update = Update::adding(optional(minimum)?, optional(maximum)?);
     if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
         return Err("ERR LBOUND is above UBOUND".into());
@@ -45,8 +44,4 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 
 fn optional(word: Option<&[u8]>) -> Result<Option<i64>, &'static str> {
     word.map(|word| number(word).ok_or(NOT_A_NUMBER)).transpose()
-}
-
-fn time(word: &[u8]) -> Option<UnixSeconds> {
-    number(word)?.try_into().ok().map(UnixSeconds)
 }

@@ -11,11 +11,11 @@ use super::keyspace::Keyspace;
 use super::login::Login;
 use super::reply::ReadKind;
 use super::request::checked_keys;
-use super::unsupported;
 use super::words::{
     NAME_BYTES_MAX, NOT_A_NUMBER, Refusal, SYNTAX, credentials, is, is_valid_key, key, readable, wrong_arity,
 };
 use super::work::Work;
+use super::{throttle, unsupported};
 use crate::types::limits::{NUMBER_MAX, TOP_KEYS_MAX, TOP_RECENT_SECONDS_MAX};
 use crate::types::session::Credentials;
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
@@ -108,12 +108,13 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
             let (credentials, number) = numbered(&mut rest)?;
             task(Some(keys), Work::Numbered { delta, number, credentials })
         }
-        (b"GET", 1) => task(checked_keys(rest)?, Work::Read(ReadKind::Get)),
-        (b"MGET", 1..) => task(checked_keys(rest)?, Work::Read(ReadKind::MGet)),
+        (b"GET", 1) => task(checked_keys(rest)?, Work::Read(ReadKind::Get, None)),
+        (b"MGET", 1..) => task(checked_keys(rest)?, Work::Read(ReadKind::MGet, None)),
         (b"EXISTS", 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::exists())),
         (b"DEL" | b"UNLINK", count @ 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::delete(count))),
-        (b"DBSIZE", 0) => task(None, Work::Size),
+        (b"DBSIZE", 0) => task(None, Work::Size(None)),
         (b"DKC.INCR", 4..) => event::parse(rest),
+        (b"CL.THROTTLE", 4 | 5) => throttle::parse(rest),
         (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
         (b"DKC.SESSION", 0) => task(None, Work::OpenSession),
         (b"DKC.RESOLVE", 2) => {

@@ -2,34 +2,116 @@
 
 use crate::redis::command::Command;
 use crate::redis::reply::ReadKind;
-use crate::redis::request::checked_keys;
+use crate::redis::request::{Size, checked_keys};
+use crate::redis::scores::{NewScores, Replaces};
 use crate::redis::sorted_set::{MemberRank, RankRange};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, readable};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, readable, unix_time};
 use crate::redis::work::Work;
+use crate::types::ids::UnixSeconds;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
 use crate::wire::resp::{WordsOf, number};
 
+/// The members of a command, and its work.
+type Parsed<'a> = Result<(Option<WordsOf<'a>>, Work), Refusal>;
+
 /// Parses a sorted-set command. Its name is in capitals. `None` for other commands, and for a wrong number of arguments.
 pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Command<'a>, Refusal>> {
-    let (words, set) = (rest.len(), rest.next().unwrap_or_default());
-    let parsed = match (name, words) {
-        (b"ZINCRBY", 3) => increment(set, rest),
-        (b"ZSCORE", 2) => checked_keys(rest).map(|keys| (keys, Work::Read(ReadKind::Score))),
-        (b"ZMSCORE", 2..) => checked_keys(rest).map(|keys| (keys, Work::Read(ReadKind::Scores))),
-        (b"ZREM", 2..) => checked_keys(rest).map(|keys| (keys, Work::Remove)),
-        (b"ZCARD", 1) => Ok((None, Work::Size)),
-        (b"ZREVRANGE", 3..) => range(rest, true).map(|range| (None, Work::Range(range))),
-        (b"ZRANGE", 3..) => range(rest, false).map(|range| (None, Work::Range(range))),
-        (b"ZREVRANK", 2 | 3) => rank(rest),
+    let set = rest.next()?;
+    let (rest, at) = match split_off_time(name, rest) {
+        Ok(split) => split,
+        Err(refusal) => return Some(Err(refusal)),
+    };
+    let parsed = match (name, rest.len()) {
+        (b"ZINCRBY", 2) => increment(set, rest),
+        (b"ZADD", 2..) => new_scores(set, rest),
+        (b"ZSCORE", 1) => member(&rest, at).map(|keys| (keys, Work::Read(ReadKind::Score, at))),
+        (b"ZMSCORE", 1..) => checked_keys(rest).map(|keys| (keys, Work::Read(ReadKind::Scores, None))),
+        (b"ZREM", 1..) => checked_keys(rest).map(|keys| (keys, Work::Remove)),
+        (b"ZCARD", 0) => Ok((None, Work::Size(at))),
+        (b"ZREVRANGE", 2..) => range(rest, true).map(|range| (None, Work::Range(range.at(at)))),
+        (b"ZRANGE", 2..) => range(rest, false).map(|range| (None, Work::Range(range.at(at)))),
+        (b"ZREVRANK", 1 | 2) => rank(rest, at),
         _ => return None,
     };
     Some(parsed.map(|(keys, work)| Command::Task { set: Some(set), keys, work }))
 }
 
-/// `increment member`. The set is created if need be, so its name has to be one that a namespace can have.
-fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Result<(Option<WordsOf<'a>>, Work), Refusal> {
+/// Takes `AT unix-seconds` from the end of a read. A member may be called `AT`, so the option comes behind the arguments.
+fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Option<UnixSeconds>), Refusal> {
+    let arguments = match name {
+        b"ZCARD" => 0,
+        b"ZSCORE" | b"ZREVRANK" => 1,
+        b"ZREVRANGE" | b"ZRANGE" => 2,
+        _ => return Ok((rest, None)),
+    };
+    let Some(before) = rest.len().checked_sub(2).filter(|before| *before >= arguments) else { return Ok((rest, None)) };
+    let mut option = rest.clone().skip(before);
+    match (option.next(), option.next()) {
+        (Some(word), Some(time)) if is(word, "AT") => Ok((rest.first(before), Some(unix_time(time)?))),
+        _ => Ok((rest, None)),
+    }
+}
+
+/// The member of a read. One that cannot exist is missing without a request, but only a request checks the period of `AT`.
+fn member<'a>(rest: &WordsOf<'a>, at: Option<UnixSeconds>) -> Result<Option<WordsOf<'a>>, Refusal> {
+    if at.is_some() {
+        key(&mut rest.clone())?;
+    }
+    checked_keys(rest.first_only())
+}
+
+/// `increment member`.
+fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     let delta = score(&mut rest)?;
     key(&mut rest.clone())?;
+    check_name(set)?;
+    Ok((Some(rest), Work::Add(delta)))
+}
+
+/// `[NX | XX] [GT | LT] [CH] score member ...`. Its words begin with the first member, and have the scores between them.
+fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
+    // The options come in any order, and may repeat. The errors are those of Redis, in its order.
+    const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
+    let mut given = [false; OPTIONS.len()];
+    while let Some(option) = rest.clone().next().and_then(|word| OPTIONS.iter().position(|name| is(word, name))) {
+        given[option] = true;
+        rest.next();
+    }
+    let [only_new, only_existing, greater, less, counts_changes, increments] = given;
+    if rest.len() == 0 || !rest.len().is_multiple_of(2) {
+        return Err(SYNTAX.into());
+    }
+    if only_new && only_existing {
+        return Err("ERR XX and NX options at the same time are not compatible".into());
+    }
+    let replaces = match (only_new, greater, less) {
+        (false, false, false) => Replaces::All,
+        (true, false, false) => Replaces::None,
+        (false, true, false) => Replaces::Lower,
+        (false, false, true) => Replaces::Higher,
+        _ => return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into()),
+    };
+    if increments {
+        return Err("UNSUPPORTED ZADD with INCR is not supported: use ZINCRBY".into());
+    }
+
+    // All pairs are checked first, so that a bad pair changes nothing.
+    let mut members = rest.clone();
+    members.next();
+    let mut scores = Vec::with_capacity(rest.len() / 2);
+    while rest.len() > 0 {
+        scores.push(score(&mut rest)?);
+        key(&mut rest)?;
+    }
+    check_name(set)?;
+    if !Size::of_members(members.clone().step_by(2)).fits() {
+        return Err("ERR too many members for one ZADD: send at most 5,000 at once, and fewer if they are long".into());
+    }
+    Ok((Some(members), Work::SetScores(NewScores { scores, creates: !only_existing, replaces, counts_changes })))
+}
+
+/// A write creates its set if need be, so the name has to be one that a namespace can have.
+fn check_name(set: &[u8]) -> Result<(), Refusal> {
     if !(1..=NAMESPACE_NAME_BYTES_MAX).contains(&set.len()) {
         let bytes = set.len();
         return Err(format!(
@@ -38,15 +120,15 @@ fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Result<(Option<WordsOf<'a
         .into());
     }
     std::str::from_utf8(set).map_err(|_| "ERR the name of a sorted set has to be UTF-8")?;
-    Ok((Some(rest), Work::Add(delta)))
+    Ok(())
 }
 
 /// `member [WITHSCORE]`.
-fn rank(mut rest: WordsOf<'_>) -> Result<(Option<WordsOf<'_>>, Work), Refusal> {
-    let member = checked_keys(rest.first_only())?;
+fn rank(mut rest: WordsOf<'_>, at: Option<UnixSeconds>) -> Parsed<'_> {
+    let member = member(&rest, at)?;
     match rest.nth(1) {
         Some(option) if !is(option, "WITHSCORE") => Err(SYNTAX.into()),
-        option => Ok((member, Work::Rank(MemberRank::new(option.is_some())))),
+        option => Ok((member, Work::Rank(MemberRank::new(option.is_some(), at)))),
     }
 }
 

@@ -6,7 +6,9 @@ mod events;
 mod expiry;
 mod failures;
 mod pipelines;
+mod scores;
 mod scripts;
+mod throttle;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +22,7 @@ use crate::types::ids::{
 };
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::Namespace;
-use crate::types::operation::{Case, KeyState, Operations, evaluate};
+use crate::types::operation::{KeyState, Operations};
 use crate::types::session::{Credentials, Opened};
 use crate::types::totals::Totals;
 use crate::types::update::{Bounds, Update};
@@ -205,8 +207,15 @@ impl Subject {
                 self.batches.push(request.keys.len());
                 encoder.increment_reply(&mut out, id, &write(table, &request, self.failing_key));
             }
-            (Request::Operate(request), _) if self.is_full && request.cases().any(Case::creates) => {
+            (Request::Operate(request), _)
+                if self.is_full && request.operations.all().any(|(_, one)| one.creates()) =>
+            {
                 encoder.error(&mut out, id, ErrorCode::MemoryFull, "");
+            }
+            (Request::Operate(request), Some(table)) if request.scope.namespace != NamespaceId::DEFAULT => {
+                self.batches.push(request.keys.len());
+                let reply = operate_on_set(table, &request.operations, self.failing_key);
+                return self.session.incremented(self.now, id, &reply, &mut self.out);
             }
             (Request::Operate(request), _) => {
                 let reply = self.operate(&request.operations);
@@ -257,7 +266,7 @@ impl Subject {
     fn operate(&mut self, operations: &Operations) -> IncrementReply {
         self.batches.push(operations.len());
         let mut reply = IncrementReply::default();
-        for (key, cases) in operations.iter() {
+        for (key, operation) in operations.all() {
             if let Some((_, code)) = self.failing_key.filter(|(failing, _)| *failing == key) {
                 reply.outcomes.push(code as u8);
                 reply.operations.push(None);
@@ -265,9 +274,9 @@ impl Subject {
             }
             let stored = self.counts.remove(key).map(|count| KeyState { count, deadline: self.deadlines.remove(key) });
             // A shard may apply an operation without the time, if neither its cases nor its key need it.
-            let needs_time = cases.iter().any(Case::needs_time) || stored.is_some_and(|key| key.deadline.is_some());
+            let needs_time = operation.needs_time() || stored.is_some_and(|key| key.deadline.is_some());
             let time = if needs_time { self.time } else { UnixMillis(0) };
-            let (outcome, after) = evaluate(cases.iter().copied(), stored, time, Bounds::NONE);
+            let (outcome, after) = operation.evaluate(stored, time, Bounds::NONE);
             self.counts.extend(after.map(|after| (key.to_vec(), after.count)));
             self.deadlines.extend(after.and_then(|after| after.deadline).map(|deadline| (key.to_vec(), deadline)));
             reply.outcomes.push(ErrorCode::Ok as u8);
@@ -301,6 +310,20 @@ impl Subject {
     fn take(&mut self) -> String {
         String::from_utf8(std::mem::take(&mut self.out)).expect("text")
     }
+}
+
+fn operate_on_set(table: &mut Table, operations: &Operations, failing: Option<(&[u8], ErrorCode)>) -> IncrementReply {
+    let mut reply = IncrementReply::default();
+    for (key, operation) in operations.all() {
+        let failure = failing.filter(|(failing, _)| *failing == key);
+        reply.outcomes.push(failure.map_or(ErrorCode::Ok, |(_, code)| code) as u8);
+        reply.operations.push(failure.is_none().then(|| {
+            let (outcome, after) = operation.evaluate(table.remove(key).map(KeyState::from), START, Bounds::NONE);
+            table.extend(after.map(|after| (key.to_vec(), after.count)));
+            outcome
+        }));
+    }
+    reply
 }
 
 fn write(table: &mut Table, request: &IncrementRequest<'_>, failing: Option<(&[u8], ErrorCode)>) -> IncrementReply {

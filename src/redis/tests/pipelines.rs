@@ -184,6 +184,8 @@ fn commands_on_different_keys_share_log_writes() {
         (&["INCREX k# UBOUND 5"], 1),
         (&["INCREX k# UBOUND #"], 1),
         (&["INCRBY k 2", "EXPIRE k 60"], 1),
+        (&["CL.THROTTLE k 4 # 1", "INCR k#", "DEL k"], 1),
+        (&["ZADD s GT # m"], 2),
         (&["INCRBY k# 1 IDMP a-1-5 #"], 32),
         (&["INCR k#", "ZINCRBY s# 1 m", "ZCARD s#", "DEL s#"], 14),
     ] {
@@ -199,7 +201,7 @@ fn all_commands_in_turns_take_one_log_write_for_ten() {
         COMMAND COUNT,PING,ECHO #,RESET,SELECT 0,HELLO 3,AUTH default x,CLIENT ID,READONLY,READWRITE,ASKING,MULTI,\
         DISCARD,EXEC,SET g# 1,SETNX g# 2,SETEX g# 9 3,PSETEX g# 9 4,GETSET g# 5,GETEX g# EX 9,EXPIRE g# 9,PEXPIRE g# 9,\
         EXPIREAT h# 9,PEXPIREAT h# 9,PERSIST g#,TTL g#,PTTL g#,EXPIRETIME g#,PEXPIRETIME g#,GETDEL g#,EVAL return 0,\
-        EVALSHA # 0,SCRIPT FLUSH,ZREVRANK s m#,DKC.INCR i# 1 ID x";
+        EVALSHA # 0,SCRIPT FLUSH,ZREVRANK s m#,DKC.INCR i# 1 ID x,ZADD s 1 o#,CL.THROTTLE j# 4 10 1";
     let names: BTreeSet<String> = offered.split(',').map(|one| one.split(' ').next().unwrap().to_lowercase()).collect();
     assert!(command_table::COMMANDS.iter().all(|entry| names.contains(entry.name) || entry.name == "quit"));
     let commands: Vec<&str> = offered.split(',').flat_map(|command| [command, "EXPIRE a# 60"]).collect();
