@@ -6,6 +6,7 @@ mod event;
 mod expiry;
 mod nodes;
 mod scope;
+mod throttle;
 mod users;
 mod watch;
 
@@ -15,6 +16,7 @@ pub use event::EventArgs;
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
+pub use throttle::{Rate, ThrottleArgs};
 pub use users::UserCommand;
 pub use watch::WatchArgs;
 
@@ -269,6 +271,11 @@ pub enum Command {
     ///
     /// JSON has the count, and "ttl_millis", which is null if the key has no TTL.
     Ttl(TtlArgs),
+    /// Take tokens from the token bucket KEY, and print how many are left
+    ///
+    /// If the bucket lacks them, nothing changes, the exit code is 4, and the message says how long to wait. JSON has
+    /// "allowed", "remaining", "retry_after_millis" (null for never) and "reset_after_millis". CSV output: key, remaining.
+    Throttle(ThrottleArgs),
     /// Delete keys, and print what each had counted; 0 for a key that does not exist (JSON: "found" is false)
     ///
     /// A deleted key that is counted again starts at 0.

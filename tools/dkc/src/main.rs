@@ -25,7 +25,9 @@ use args::{Args, Command, ExpireArgs, Format, ScopeUse, SessionCommand, TtlArgs,
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
-use commands::{change, cluster, event, expiry, namespace, operator, programs, read, resolve, session, status, user};
+use commands::{
+    change, cluster, event, expiry, namespace, operator, programs, read, resolve, session, status, throttle, user,
+};
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
 use dkc::types::error::ErrorCode;
@@ -74,7 +76,7 @@ fn start() -> anyhow::Result<u8> {
         ScopeUse::Unrelated => scope.refuse_period()?,
     }
     match command {
-        Command::Incr { .. } => Ok(incr(&mut client, output, &command)),
+        Command::Incr { .. } | Command::Throttle(_) => Ok(incr(&mut client, output, &command)),
         _ => run(&mut client, output, &command),
     }
 }
@@ -100,7 +102,7 @@ fn read_arguments() -> (Args, ArgMatches) {
     read.unwrap_or_else(|error| usage::explain(error, &arguments).exit())
 }
 
-/// Runs `incr`. After a signal, it first reports whether the increment may have been applied.
+/// Runs `incr` or `throttle`. After a signal, it first reports whether the request may have been applied.
 fn incr(client: &mut Client, format: Format, command: &Command) -> u8 {
     // If signals cannot be caught, they end the program.
     let interrupt = Interrupt::listen().ok();
@@ -159,6 +161,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             let key = keys::from_argument(key, *escaped)?;
             expiry::write_ttl(&mut out, format, &key, client.ttl(&key)?)?;
         }
+        Command::Throttle(args) => return throttle::run(client, &mut out, format, args),
         Command::Delete { prefix: Some(prefix), escaped, all_periods, .. } => {
             change::delete_prefix(client, &keys::from_argument(prefix, *escaped)?, *all_periods)?;
         }

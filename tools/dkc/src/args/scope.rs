@@ -156,6 +156,7 @@ impl Command {
             | Command::Set { .. }
             | Command::Expire(_)
             | Command::Ttl(_)
+            | Command::Throttle(_)
             | Command::Delete { .. }
             | Command::List { .. }
             | Command::Count(_)

@@ -16,5 +16,6 @@ mod rotation;
 pub(crate) mod session;
 pub(crate) mod status;
 mod status_shards;
+pub(crate) mod throttle;
 pub(crate) mod user;
 pub(crate) mod watch;

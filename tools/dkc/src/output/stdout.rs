@@ -51,6 +51,7 @@ pub(crate) fn explain(error: anyhow::Error, command: &Command) -> anyhow::Error 
 fn change_of(command: &Command) -> Option<&'static str> {
     Some(match command {
         Command::Incr { .. } => "the increment was counted, so do not repeat it",
+        Command::Throttle(_) => "the tokens were taken, so do not repeat it",
         Command::Set { .. } => "the count was set",
         Command::Expire(_) => "the TTL was changed",
         Command::Delete { .. } => "the keys were deleted",

@@ -148,3 +148,47 @@ fn an_export_of_all_namespaces_and_a_backup_keep_deadlines() {
 fn the_help_of_set_says_once_what_removes_a_ttl() {
     assert_eq!(Site::start().printed("set --help").matches("libraries").count(), 1);
 }
+
+#[test]
+fn a_bucket_says_how_long_to_wait_and_no_restore_refills_it() {
+    let site = Site::start();
+    let take = |cost: i64| format!("throttle user --rate 1/1h --burst 5 --cost {cost}");
+    assert_eq!(site.printed("throttle user --rate 1/1h --burst 5"), "4\n");
+    site.printed("backup early.dkc");
+    assert_eq!(site.printed(&format!("-o csv {}", take(4))), "user,0\n");
+    site.assert_says(4, &take(2), "the bucket has 0 of the 2 tokens needed; try again in ");
+    site.assert_says(4, &take(6), "it never will");
+    let refused = site.json(4, &take(6));
+    assert_eq!((&refused["allowed"], &refused["retry_after_millis"]), (&json!(false), &Value::Null));
+    site.printed("backup empty.dkc");
+
+    // Only the time fills a restored bucket.
+    let later = Site::later();
+    later.printed(&format!("restore {}", site.folder.path().join("empty.dkc").display()));
+    later.server.set_time(UnixSeconds(START + 2 * HOUR + HOUR / 2));
+    assert_eq!(later.printed(&take(0)), "2\n");
+    assert_eq!(later.printed(&format!("{} --force", take(9))), "0\n");
+    assert_eq!(later.printed(&take(-8)), "1\n");
+
+    // A backup from when the bucket was fuller does not replace it.
+    site.printed("restore --missing early.dkc");
+    assert_eq!(site.printed(&take(0)), "0\n");
+}
+
+#[test]
+fn a_wrong_throttle_says_why_and_changes_nothing() {
+    let site = Site::start();
+    site.run_all(&["incr counter 7", "namespace create daily --every 1d"]);
+    for (code, line, message) in [
+        (2, "throttle a --rate 0/1s --burst 5", "the rate of a token bucket"),
+        (2, "throttle a --rate 10 --burst 5", "such as 10/1s"),
+        (2, "throttle a --rate 10/0s --burst 5", "from 1ms"),
+        (2, "throttle a --rate 1/1s --burst 0", "the burst of a token bucket"),
+        (2, "throttle a --rate 1/1s --burst 9223372036854775807", "4,000 years"),
+        (4, "throttle counter --rate 1/1s --burst 5", "not a token bucket"),
+        (4, "-n daily throttle a --rate 1/1s --burst 5", "use a namespace without periods"),
+    ] {
+        site.assert_says(code, line, message);
+    }
+    assert_eq!([site.printed("-o csv list"), site.printed("ttl counter")], ["counter,7\n", "never\n"]);
+}
