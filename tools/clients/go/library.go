@@ -8,23 +8,25 @@ package dkc
 enum {
     GO_INCREMENT, GO_GET, GO_DELETE, GO_SET, GO_EXPIRE, GO_TOP, GO_RESOLVE, GO_CREATE_NAMESPACE,
     GO_SERIES, GO_TOP_OF_PERIODS, GO_RANK, GO_LIST, GO_LIST_NAMESPACES, GO_SET_NAMESPACE, GO_CLEAR_NAMESPACE, GO_DROP_NAMESPACE,
-    GO_INCREMENT_ONCE
+    GO_INCREMENT_ONCE, GO_THROTTLE
 };
 
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
 // The library keeps none of them.
-static int32_t go_submit(dkc_client *client, int operation, dkc_request request, const char *namespace_name,
+static int32_t go_submit(dkc_client *client, int operation, dkc_request request, dkc_bucket bucket, const char *namespace_name,
                          uint32_t count, const uint8_t *keys, const uint32_t *ends, const int64_t *deltas,
                          const uint8_t *ids, const uint32_t *id_ends, uint32_t id_ttl_seconds, uint32_t unit, const char *zone,
                          uint32_t k, uint32_t periods, uint32_t period_seconds, int64_t periods_kept, const char *id, uint64_t tag) {
     // An empty key has no address in Go.
     dkc_batch batch = {.size = sizeof batch, .count = count, .keys = keys ? keys : (const uint8_t *)"", .ends = ends, .deltas = deltas};
     dkc_event_ids event_ids = {.size = sizeof event_ids, .ttl_seconds = id_ttl_seconds, .ids = ids, .ends = id_ends};
+    bucket.size = sizeof bucket;
     request.size = sizeof request;
     request.namespace_name = namespace_name;
     switch (operation) {
     case GO_INCREMENT: return dkc_increment(client, &batch, &request, tag);
     case GO_INCREMENT_ONCE: return dkc_increment_once(client, &batch, &event_ids, &request, tag);
+    case GO_THROTTLE: return dkc_throttle(client, &batch, &bucket, &request, tag);
     case GO_GET: return dkc_get(client, &batch, &request, tag);
     case GO_DELETE: return dkc_delete(client, &batch, &request, tag);
     case GO_SET: return dkc_set(client, &batch, &request, tag);
@@ -119,6 +121,7 @@ type operation int
 const (
 	opIncrement       operation = C.GO_INCREMENT
 	opIncrementOnce   operation = C.GO_INCREMENT_ONCE
+	opThrottle        operation = C.GO_THROTTLE
 	opGet             operation = C.GO_GET
 	opDelete          operation = C.GO_DELETE
 	opSet             operation = C.GO_SET
@@ -209,8 +212,16 @@ func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
 		ttl_ms:       C.uint64_t(r.ttlMillis),
 		last_seconds: C.uint64_t(r.lastSeconds),
 	}
+	bucket := C.dkc_bucket{
+		rate:      C.uint64_t(r.bucket.Rate),
+		period_ms: C.uint64_t(roundUp(r.bucket.Per, time.Millisecond)),
+		burst:     C.uint64_t(r.bucket.Burst),
+	}
+	if r.bucket.Force {
+		bucket.force = 1
+	}
 	b := r.batch
-	status := C.go_submit(l.client, C.int(r.operation), options, cString(r.scope.namespace),
+	status := C.go_submit(l.client, C.int(r.operation), options, bucket, cString(r.scope.namespace),
 		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
 		(*C.uint8_t)(address(r.ids.keys)), (*C.uint32_t)(address(r.ids.ends)), C.uint32_t(r.idTTLSeconds), C.uint32_t(r.unit), cString(r.zone),
 		C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept), cString(r.id), C.uint64_t(tag))
@@ -280,6 +291,9 @@ func (r *reply) copyColumns(result *C.dkc_result) {
 	}
 	for _, duplicate := range column(result.duplicates, count) {
 		r.duplicates = append(r.duplicates, duplicate != 0)
+	}
+	for _, millis := range column(result.waits_ms, count) {
+		r.waits = append(r.waits, durationOf(millis, time.Millisecond))
 	}
 	r.keys = unpack(result.keys, column(result.ends, count))
 	for i, start := range column(result.starts, count) {

@@ -23,6 +23,7 @@ type request struct {
 	batch                     batch
 	ids                       batch // Its keys are the event ids.
 	idTTLSeconds              uint32
+	bucket                    Bucket
 	unit                      CalendarUnit
 	zone                      string
 	flags                     uint32
@@ -88,6 +89,7 @@ type reply struct {
 	results    []Result // One for each key, or none if the failure is about the whole request.
 	keys       []string
 	duplicates []bool
+	waits      []time.Duration
 	maxErrors  []uint64
 	since      time.Time
 	age        time.Duration

@@ -72,6 +72,16 @@ pub(crate) struct DkcEventIds {
 
 #[derive(Clone, Copy, Default)]
 #[repr(C)]
+pub(crate) struct DkcBucket {
+    pub(crate) size: u32,
+    pub(crate) force: u32,
+    pub(crate) rate: u64,
+    pub(crate) period_ms: u64,
+    pub(crate) burst: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+#[repr(C)]
 pub(crate) struct DkcRequest {
     pub(crate) size: u32,
     pub(crate) flags: u32,
@@ -120,6 +130,7 @@ pub(crate) struct DkcResult {
     pub(crate) zone_ends: *const u32,
     pub(crate) utc_offsets: *const i32,
     pub(crate) duplicates: *const u8,
+    pub(crate) waits_ms: *const u64,
 }
 
 impl DkcResult {
@@ -158,5 +169,6 @@ impl DkcResult {
         zone_ends: std::ptr::null(),
         utc_offsets: std::ptr::null(),
         duplicates: std::ptr::null(),
+        waits_ms: std::ptr::null(),
     };
 }

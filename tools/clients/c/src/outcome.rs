@@ -7,7 +7,7 @@ use dkc::client::report::{Page, Rank, Series, TopOfPeriods};
 use dkc::client::request_id::RequestId;
 use dkc::client::{
     BoundedCount, Calendar, CalendarUnit, ClientError, EventOptions, IncrementOptions, Limit, NamespaceInfo, Periods,
-    resolved,
+    Throttle, ThrottleError, resolved,
 };
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
@@ -38,6 +38,8 @@ pub(crate) enum Kind {
     Replacing,
     /// Increments with ids.
     Events { options: EventOptions },
+    /// Throttles that differ only in their costs.
+    Throttles { throttle: Throttle, costs: Vec<i64> },
     /// The creation of a namespace. If it is refused, an existing one with the periods `or_find` will do.
     Creating { name: String, or_find: Option<PeriodLength> },
     /// Another change of a namespace.
@@ -140,6 +142,7 @@ pub(crate) struct Outcome {
     zones: PackedKeys,
     utc_offsets: Vec<i32>,
     duplicates: Vec<u8>,
+    waits_ms: Vec<u64>,
 }
 
 impl From<Failure> for Outcome {
@@ -204,6 +207,9 @@ impl Outcome {
             Ok(Answer::Incremented(reply)) if let Kind::Events { options } = kind => {
                 Outcome::of_events(*options, &reply)
             }
+            Ok(Answer::Incremented(reply)) if let Kind::Throttles { throttle, costs } = kind => {
+                Outcome::of_throttles(*throttle, costs, &reply)
+            }
             Ok(Answer::Incremented(reply)) => Outcome::of_write(kind, reply),
             Ok(Answer::Counts(reply)) => Outcome::of_counts(reply),
             Ok(Answer::Top(reply)) => Outcome::of_top(reply),
@@ -254,6 +260,7 @@ impl Outcome {
             zone_ends: column(&self.zones.ends),
             utc_offsets: column(&self.utc_offsets),
             duplicates: column(&self.duplicates),
+            waits_ms: column(&self.waits_ms),
             ..DkcResult::EMPTY
         }
     }
@@ -336,7 +343,12 @@ impl Outcome {
                 });
                 options.limit(limit)
             }
-            Kind::Replacing | Kind::Creating { .. } | Kind::Events { .. } | Kind::Changing | Kind::Read => {
+            Kind::Replacing
+            | Kind::Creating { .. }
+            | Kind::Events { .. }
+            | Kind::Throttles { .. }
+            | Kind::Changing
+            | Kind::Read => {
                 outcome.read_operations(&operations, |_, operation| read_replaced(operation));
                 IncrementOptions::default().limit(limit)
             }
@@ -361,6 +373,25 @@ impl Outcome {
             limit = limit.or(event.ok().and_then(|event| event.limit));
         }
         outcome.summarize(limit.unwrap_or(NO_LIMIT), |position, _| reply.outcome(position));
+        outcome
+    }
+
+    /// A key with an error waits for ever. So a caller that reads only the waits lets nothing pass.
+    fn of_throttles(throttle: Throttle, costs: &[i64], reply: &IncrementReply) -> Outcome {
+        let mut outcome = Outcome { count: costs.len(), ..Outcome::default() };
+        for (position, cost) in costs.iter().enumerate() {
+            let (code, decision) = match reply.operation(position).map(|found| throttle.cost(*cost).decision(found)) {
+                Some(Ok(decision)) => (ErrorCode::Ok, Some(decision)),
+                Some(Err(_)) => (ErrorCode::Refused, None),
+                None => (reply.outcome(position), None),
+            };
+            let wait = decision.and_then(|decision| decision.retry_after);
+            outcome.codes.push(code as u8);
+            outcome.counts.push(decision.map_or(0, |decision| decision.remaining.cast_signed()));
+            outcome.ttls_ms.push(decision.map_or(0, |decision| decision.reset_after.as_millis() as u64));
+            outcome.waits_ms.push(wait.map_or(u64::MAX, |wait| wait.as_millis() as u64));
+        }
+        outcome.summarize(NO_LIMIT, |_, code| code);
         outcome
     }
 
@@ -406,6 +437,7 @@ impl Outcome {
         }
         let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => limit.explain(*count),
+            (ErrorCode::Refused, _) if !self.waits_ms.is_empty() => ThrottleError::NotABucket.to_string(),
             (code, _) => code.advice().to_owned(),
         };
         self.text = c_string(&match self.count {

@@ -11,7 +11,7 @@ use dkc::client::core::{AnyOp, Delivery, Op};
 use dkc::client::expiry::{expire_case, set_case};
 use dkc::client::{
     CalendarUnit, CreateCalendar, EventBatch, EventError, EventOptions, IncrementOptions, Namespace, NamespaceChange,
-    Periods,
+    Periods, Throttle,
 };
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
@@ -130,6 +130,15 @@ impl<'a> Parameters<'a> {
         }
         let bytes = columns.keys.len() + ids.keys.len() + events.len() * EVENT_OVERHEAD_BYTES;
         Ok(Request { bytes, ..self.write(events.into(), Kind::Events { options }, true) })
+    }
+
+    pub(crate) fn throttle(&self, columns: &Columns<'_>, throttle: Throttle) -> Result<Request<'a>, Failure> {
+        self.allow(0, false)?;
+        let costs: Vec<i64> = (0..columns.ends.len()).map(|position| columns.delta(position)).collect();
+        let push =
+            |batch: &mut Batch, key: &[u8], position: usize| batch.push_throttle(key, throttle.cost(costs[position]));
+        let batch = columns.fill(Update::Add, push)?;
+        Ok(self.write(batch, Kind::Throttles { throttle, costs }, true))
     }
 
     fn increment_options(&self) -> IncrementOptions {

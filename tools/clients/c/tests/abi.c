@@ -89,6 +89,11 @@ FIELD(dkc_event_ids, size, 0, uint32_t)
 FIELD(dkc_event_ids, ttl_seconds, 4, uint32_t)
 FIELD(dkc_event_ids, ids, 8, const void*)
 FIELD(dkc_event_ids, ends, 16, const uint32_t*)
+FIELD(dkc_bucket, size, 0, uint32_t)
+FIELD(dkc_bucket, force, 4, uint32_t)
+FIELD(dkc_bucket, rate, 8, uint64_t)
+FIELD(dkc_bucket, period_ms, 16, uint64_t)
+FIELD(dkc_bucket, burst, 24, uint64_t)
 
 FIELD(dkc_request, size, 0, uint32_t)
 FIELD(dkc_request, flags, 4, uint32_t)
@@ -133,6 +138,7 @@ FIELD(dkc_result, zones, 208, const uint8_t*)
 FIELD(dkc_result, zone_ends, 216, const uint32_t*)
 FIELD(dkc_result, utc_offsets, 224, const int32_t*)
 FIELD(dkc_result, duplicates, 232, const uint8_t*)
+FIELD(dkc_result, waits_ms, 240, const uint64_t*)
 
 FUNCTION(dkc_version, uint32_t, void)
 FUNCTION(dkc_code_text, const char*, uint32_t)
@@ -163,9 +169,11 @@ FUNCTION(dkc_clear_namespace, int32_t, dkc_client*, const dkc_request*, uint64_t
 FUNCTION(dkc_drop_namespace, int32_t, dkc_client*, const dkc_request*, uint64_t)
 FUNCTION(dkc_increment_once, int32_t, dkc_client*, const dkc_batch*, const dkc_event_ids*, const dkc_request*, uint64_t)
 FUNCTION(dkc_create_calendar_namespace, int32_t, dkc_client*, uint32_t, const char*, uint32_t, const dkc_request*, uint64_t)
+FUNCTION(dkc_throttle, int32_t, dkc_client*, const dkc_batch*, const dkc_bucket*, const dkc_request*, uint64_t)
 
 _Static_assert(sizeof(dkc_options) == OPTIONS_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_batch) == BATCH_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_event_ids) == IDS_BYTES, "the header has other fields than the library");
+_Static_assert(sizeof(dkc_bucket) == BUCKET_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_request) == REQUEST_BYTES, "the header has other fields than the library");
 _Static_assert(sizeof(dkc_result) == RESULT_BYTES, "the header has other fields than the library");

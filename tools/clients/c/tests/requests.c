@@ -209,6 +209,27 @@ static void each_event_of_a_batch_counts_once(void) {
     CHECK(count_of(client, "c") == 0);
 }
 
+static void each_key_of_a_batch_has_its_own_bucket(void) {
+    const uint64_t day = 86400000;
+    dkc_bucket bucket = {.size = sizeof bucket, .rate = 1, .period_ms = day, .burst = 5};
+    CALL(DKC_OK, dkc_increment(client, keys("c", NULL), NULL, 0));
+    const dkc_result *result = CALL(DKC_PARTIAL, dkc_throttle(client, keys("aaaabc", NUMBERS(4, 3, 6, -1, 0, 1)), &bucket, NULL, 0));
+    CHECK(HAS(result->counts, int64_t, 1, 1, 1, 2, 5, 0) && HAS(result->codes, uint8_t, 0, 0, 0, 0, 0, DKC_CODE_REFUSED));
+    CHECK(HAS(result->waits_ms, uint64_t, 0, 2 * day, UINT64_MAX, 0, 0, UINT64_MAX));
+    CHECK(HAS(result->ttls_ms, uint64_t, 4 * day, 4 * day, 4 * day, 3 * day, 0, 0));
+    CHECK(strstr(result->text, "not a token bucket") != NULL);
+
+    bucket.force = 1;
+    result = CALL(DKC_OK, dkc_throttle(client, keys("b", NUMBERS(9)), &bucket, NULL, 0));
+    CHECK(result->waits_ms[0] == 0 && result->counts[0] == 0 && result->ttls_ms[0] == 9 * day);
+
+    CALL(DKC_USAGE, dkc_throttle(client, keys("d", NULL), NULL, NULL, 0));
+    CALL(DKC_USAGE, dkc_throttle(client, keys("d", NULL), &bucket, REQUEST(.ttl_ms = 1), 0));
+    bucket.burst = UINT64_MAX;
+    CALL(DKC_USAGE, dkc_throttle(client, keys("d", NULL), &bucket, NULL, 0));
+    CHECK(count_of(client, "c") == 1 && count_of(client, "d") == 0);
+}
+
 static void a_date_is_local_to_the_zone_of_a_calendar(void) {
     const dkc_request *in = REQUEST(.namespace_name = test_name());
     CALL(DKC_USAGE, dkc_create_calendar_namespace(client, 0, NULL, 5, in, 0));
@@ -230,6 +251,7 @@ void test_requests(void) {
     RUN(a_namespace_has_its_own_counts_bounds_and_top);
     RUN(a_dropped_namespace_is_looked_up_again);
     RUN(each_event_of_a_batch_counts_once);
+    RUN(each_key_of_a_batch_has_its_own_bucket);
     RUN(a_date_is_local_to_the_zone_of_a_calendar);
     RUN(invalid_arguments_are_errors);
     RUN(a_report_has_one_result_and_checks_its_arguments);

@@ -29,6 +29,7 @@ macro_rules! c_types {
 c_types!(() => "void", c_void => "void", i32 => "int32_t", Status => "int32_t", i64 => "int64_t", u32 => "uint32_t");
 c_types!(u64 => "uint64_t", usize => "size_t", Client => "dkc_client", DkcOptions => "dkc_options");
 c_types!(DkcBatch => "dkc_batch", DkcEventIds => "dkc_event_ids", DkcRequest => "dkc_request", DkcResult => "dkc_result");
+c_types!(DkcBucket => "dkc_bucket");
 // `c_char` is one of these two, depending on the architecture.
 c_types!(i8 => "byte", u8 => "byte");
 
@@ -111,11 +112,12 @@ fn render() -> Vec<String> {
             timeout_us),
         fields!(DkcBatch = DkcBatch::default(); size count keys ends deltas),
         fields!(DkcEventIds = DkcEventIds::default(); size ttl_seconds ids ends),
+        fields!(DkcBucket = DkcBucket::default(); size force rate period_ms burst),
         fields!(DkcRequest = DkcRequest::default(); size flags namespace_name at minimum maximum ttl_ms last_seconds
             timeout_us),
         fields!(DkcResult = DkcResult::EMPTY; size status tag code count counts codes ttls_ms added keys ends errors age_us
             since resets_at fate refused text request_id minimum maximum rank cursor starts period_seconds periods_kept
-            minimums maximums units zones zone_ends utc_offsets duplicates),
+            minimums maximums units zones zone_ends utc_offsets duplicates waits_ms),
     ];
     let functions = functions! {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
@@ -125,7 +127,7 @@ fn render() -> Vec<String> {
         dkc_series(_, _, _, _, _, _) dkc_top_of_periods(_, _, _, _, _) dkc_rank(_, _, _, _, _)
         dkc_list(_, _, _, _, _, _) dkc_list_namespaces(_, _, _) dkc_set_namespace(_, _, _, _)
         dkc_clear_namespace(_, _, _) dkc_drop_namespace(_, _, _)
-        dkc_increment_once(_, _, _, _, _) dkc_create_calendar_namespace(_, _, _, _, _, _)
+        dkc_increment_once(_, _, _, _, _) dkc_create_calendar_namespace(_, _, _, _, _, _) dkc_throttle(_, _, _, _, _)
     };
     [constants.to_vec(), fields.concat(), functions.to_vec()].concat()
 }
@@ -148,6 +150,7 @@ fn the_header_declares_what_the_library_has() {
         ("OPTIONS", size_of::<DkcOptions>()),
         ("BATCH", size_of::<DkcBatch>()),
         ("IDS", size_of::<DkcEventIds>()),
+        ("BUCKET", size_of::<DkcBucket>()),
         ("REQUEST", size_of::<DkcRequest>()),
         ("RESULT", size_of::<DkcResult>()),
     ];

@@ -3,10 +3,11 @@
 //! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length during
 //! the call.
 
-use crate::abi::{AT_DATE, DkcBatch, DkcEventIds, DkcOptions, DkcRequest};
+use crate::abi::{AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest};
 use crate::options::Settings;
 use crate::outcome::Failure;
 use crate::request::{At, Columns, Parameters};
+use dkc::client::Throttle;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
 use std::ffi::{CStr, OsStr, c_char, c_void};
@@ -38,6 +39,11 @@ impl Versioned for DkcBatch {
 impl Versioned for DkcEventIds {
     const NAME: &str = "dkc_event_ids";
     const FIRST_SIZE: usize = offset_of!(DkcEventIds, ends) + size_of::<*const u32>();
+}
+
+impl Versioned for DkcBucket {
+    const NAME: &str = "dkc_bucket";
+    const FIRST_SIZE: usize = offset_of!(DkcBucket, burst) + size_of::<u64>();
 }
 
 impl Versioned for DkcRequest {
@@ -154,6 +160,17 @@ pub(super) unsafe fn event_ids<'a>(
         let ids = read_struct(ids)?;
         Ok((packed("ids", ids.ids, ids.ends, count)?, positive(ids.ttl_seconds.into()).map(Duration::from_secs)))
     }
+}
+
+/// The throttle that takes one token from a bucket.
+pub(super) unsafe fn throttle_of(bucket: *const DkcBucket) -> Result<Throttle, Failure> {
+    // SAFETY: the caller passes the struct.
+    let DkcBucket { force, rate, period_ms, burst, .. } = unsafe { read_struct(bucket) }?;
+    if force > 1 {
+        return Err(Failure::usage(format!("`force` is {force}; set it to 0 or 1")));
+    }
+    let throttle = Throttle::new(rate, Duration::from_millis(period_ms), burst);
+    Ok(throttle.map_err(|error| Failure::usage(error.to_string()))?.force(force == 1))
 }
 
 /// Keys or ids, without deltas.

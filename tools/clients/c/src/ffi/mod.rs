@@ -7,12 +7,12 @@
 mod abi_tests;
 mod arguments;
 
-use crate::abi::{DkcBatch, DkcEventIds, DkcOptions, DkcRequest, DkcResult, Status};
+use crate::abi::{DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, DkcResult, Status};
 use crate::client::{Client, describe_panic};
 use crate::outcome::{Failure, Outcome};
 use crate::request::{Columns, Parameters, Request};
 use crate::work::Work;
-use arguments::{columns, event_ids, key_of, parameters, settings, slice, text};
+use arguments::{columns, event_ids, key_of, parameters, settings, slice, text, throttle_of};
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::KEY_BYTES_MAX;
 use std::ffi::{c_char, c_int, c_void};
@@ -166,6 +166,20 @@ unsafe extern "C" fn dkc_increment_once(
             let (ids, id_ttl) = event_ids(ids, columns.ends.len())?;
             parameters.increment_once(&columns, &ids, id_ttl)
         })
+    }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_throttle(
+    client: *mut Client,
+    batch: *const DkcBatch,
+    bucket: *const DkcBucket,
+    request: *const DkcRequest,
+    tag: u64,
+) -> Status {
+    // SAFETY: the caller passes a client, a batch, a bucket and a request.
+    unsafe {
+        submit(client, request, tag, |parameters| parameters.throttle(&columns(batch, true)?, throttle_of(bucket)?))
     }
 }
 

@@ -8,7 +8,7 @@
 
 from dkc._client import Client, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, Fate, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Decision, Duration, Event, Fate, Key, Resolved, Settings, Trend
 
 __all__ = [
     "CalendarUnit",
@@ -16,6 +16,7 @@ __all__ = [
     "Client",
     "Code",
     "Counted",
+    "Decision",
     "Duration",
     "Error",
     "Event",

@@ -10,7 +10,7 @@ from dkc import _operations as operations
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
 from dkc._threads import Driver
-from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, K, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Decision, Duration, Event, K, Key, Resolved, Settings, Trend
 
 
 class Namespace:
@@ -80,7 +80,8 @@ class Namespace:
     ) -> Capped:
         """Adds as much of `delta` as the bounds allow. Returns the new count, and what was added.
 
-        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`.
+        Without bounds, it uses the namespace's. `inherit_bounds` is as in `increment`. A missing key counts 0. So a
+        delta of 0 with `minimum=score` keeps the highest score, but with `maximum=lap` it stores 0.
         """
         flags = lib.DKC_SATURATE | (lib.DKC_INHERIT_BOUNDS if inherit_bounds else 0)
         request = self._scope.request(lib.dkc_increment, timeout, minimum, maximum, flags=flags)
@@ -157,6 +158,34 @@ class Namespace:
         """
         request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
         return self._driver.run(_events.increment_events(request, events, id_ttl))
+
+    def throttle(
+        self,
+        key: Key,
+        *,
+        rate: int,
+        per: Duration = 1,
+        burst: int,
+        cost: int = 1,
+        force: bool = False,
+        timeout: Duration | None = None,
+    ) -> Decision:
+        """Takes tokens from a token bucket, if it has them by the cluster's clock. A refusal raises nothing.
+
+        Args:
+            key: The bucket. It exists only while it is not full.
+            rate: The tokens that it gains in each `per`, evenly.
+            per: The period of the rate.
+            burst: The tokens of a full bucket.
+            cost: The tokens to take. 0 only looks, and a negative cost is a refund.
+            force: Whether to take the tokens even if the bucket lacks them. Later calls wait until that debt is paid.
+            timeout: How long to retry. Full memory or a full disk ends the call at once.
+
+        Raises:
+            Refused: The key is a counter without a TTL, or the namespace has periods.
+        """
+        request = self._scope.request(lib.dkc_throttle, timeout)
+        return self._driver.run(operations.throttle(request, key, rate, per, burst, cost, force))
 
     def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
         """Returns a count, or None if the key does not exist.

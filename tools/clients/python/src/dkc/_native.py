@@ -123,6 +123,7 @@ class Reply:
     utc_offsets: Sequence[int] = ()
     settings: Sequence[tuple[Any, ...]] = ()
     duplicates: bytes = b""
+    waits_ms: Sequence[int] = ()
 
 
 CLOSED = Reply(lib.DKC_FAILED, "the client is closed")
@@ -144,6 +145,7 @@ def copy_result(result: CData) -> Reply:
             reply.duplicates = ffi.buffer(result.duplicates, count)[:]
         if result.ttls_ms:
             reply.ttls_ms = ffi.unpack(result.ttls_ms, count)
+            reply.waits_ms = ffi.unpack(result.waits_ms, count) if result.waits_ms else ()
         if result.added:
             reply.added = ffi.unpack(result.added, count)
         if result.keys:

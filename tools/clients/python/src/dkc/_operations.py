@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
 from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
-from dkc._types import CalendarUnit, Capped, Duration, Fate, K, Key, Resolved, Settings, T, Trend
+from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
 
@@ -25,6 +25,9 @@ REQUEST_TYPE = ffi.typeof("dkc_request *")
 REQUEST_SIZE = ffi.sizeof("dkc_request")
 BATCH_TYPE = ffi.typeof("dkc_batch *")
 BATCH_SIZE = ffi.sizeof("dkc_batch")
+BUCKET_TYPE = ffi.typeof("dkc_bucket *")
+BUCKET_SIZE = ffi.sizeof("dkc_bucket")
+NEVER = 2**64 - 1
 CODES = {code.value: code for code in Code}
 UNITS: dict[CalendarUnit, int] = {"day": lib.DKC_DAY, "week": lib.DKC_WEEK, "month": lib.DKC_MONTH}
 UNIT_NAMES = {number: name for name, number in UNITS.items()}
@@ -287,6 +290,23 @@ def increment_many(request: Request, deltas: Mapping[K, int]) -> Operation[dict[
     if not isinstance(deltas, Mapping):
         raise TypeError(f"expected a mapping of keys to deltas, such as a Counter, not {type(deltas).__name__}")
     return each_key(request, list(deltas), array("q", list(deltas.values())))
+
+
+def throttle(
+    request: Request, key: Key, rate: int, per: Duration, burst: int, cost: int, force: bool
+) -> Operation[Decision]:
+    """Returns whether the tokens were taken, and the state of the bucket."""
+    # Rounding to microseconds comes first, because 1.1 * 1000 is a little above 1100.
+    period_ms = round((per.total_seconds() if isinstance(per, timedelta) else per) * 1000, 3)
+    if not all(0 < number <= COUNT_MAX for number in (rate, period_ms, burst)):
+        raise ValueError(f"rate, per and burst must be positive and fit into 63 bits, not {rate}, {per} and {burst}")
+    with_key(request, key, cost)
+    request.arguments += (ffi.new(BUCKET_TYPE, (BUCKET_SIZE, bool(force), rate, math.ceil(period_ms), burst)),)
+
+    reply = checked((yield request))
+    wait_ms = reply.waits_ms[0]
+    retry_after = math.inf if wait_ms == NEVER else wait_ms / 1000
+    return Decision(wait_ms == 0, reply.counts[0], retry_after, reply.ttls_ms[0] / 1000)
 
 
 def one_key(request: Request, key: Key, value: int = 0) -> Operation[int | None]:

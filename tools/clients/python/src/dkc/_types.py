@@ -40,6 +40,27 @@ class Counted(NamedTuple):
     is_new: bool
 
 
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The result of `throttle`. It is true if the tokens were taken.
+
+    Attributes:
+        allowed: Whether the tokens were taken. Otherwise nothing has changed.
+        remaining: The whole tokens that are left.
+        retry_after: The seconds until the bucket has the tokens: 0 if they were taken, and `math.inf` if the cost is
+            above the burst.
+        reset_after: The seconds until the bucket is full.
+    """
+
+    allowed: bool
+    remaining: int
+    retry_after: float
+    reset_after: float
+
+    def __bool__(self) -> bool:
+        return self.allowed
+
+
 class Trend(NamedTuple):
     """A trending key. Its count grew by at least `increase`, and by at most `increase + error`."""
 

@@ -14,7 +14,7 @@ from dkc import _operations as operations
 from dkc._event_loop import Driver
 from dkc._native import Handle, Options, client_timeout, lib
 from dkc._operations import Scope
-from dkc._types import CalendarUnit, Capped, Counted, Duration, Event, K, Key, Resolved, Settings, Trend
+from dkc._types import CalendarUnit, Capped, Counted, Decision, Duration, Event, K, Key, Resolved, Settings, Trend
 
 __all__ = ["Client", "Namespace"]
 
@@ -121,6 +121,24 @@ class Namespace:
         """
         request = self._scope.request(lib.dkc_increment_once, timeout, minimum, maximum)
         return await self._driver.run(_events.increment_events(request, events, id_ttl))
+
+    async def throttle(
+        self,
+        key: Key,
+        *,
+        rate: int,
+        per: Duration = 1,
+        burst: int,
+        cost: int = 1,
+        force: bool = False,
+        timeout: Duration | None = None,
+    ) -> Decision:
+        """Takes tokens from a token bucket, if it has them by the cluster's clock. A refusal raises nothing.
+
+        See `dkc.Namespace.throttle`.
+        """
+        request = self._scope.request(lib.dkc_throttle, timeout)
+        return await self._driver.run(operations.throttle(request, key, rate, per, burst, cost, force))
 
     async def get(self, key: Key, *, local: bool = False, timeout: Duration | None = None) -> int | None:
         """Returns a count, or None if the key does not exist.
