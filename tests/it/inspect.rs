@@ -356,10 +356,12 @@ fn the_keys_and_cases_of_conditional_operations_are_printed() {
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(folder.path(), &["--stores", "1", "--shards", "1"]);
     stdout(&run_dkc(&server, &["incr", "login", "--max", "5", "--ttl", "1h"]));
+    stdout(&run_dkc(&server, &["throttle", "api", "--rate", "10/1m", "--burst", "5", "--cost", "2"]));
     server.kill();
     let printed = |format| text(&inspect(&["wal", "--keys", "-o", format], folder.path()));
     let cases =
         "if missing: add 1, expire in 3600000 ms; if the count is in [..4] without a deadline: add 1, expire in";
     assert!(printed("text").contains(&format!("    login\t{cases}")), "{}", printed("text"));
     assert!(printed("json").contains(cases) && printed("csv").contains(",login,\n"));
+    assert!(printed("text").contains("    api\tthrottle: cost 2, rate 10 in 60000 ms, burst 5\n"));
 }

@@ -14,9 +14,11 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
+use dkc::client::batch::Batch;
 use dkc::client::blocking::Client;
-use dkc::client::{ClientError, EventBatch, EventOptions, Namespace, Periods, Scope};
+use dkc::client::{ClientError, EventBatch, EventOptions, Namespace, Periods, Scope, Throttle};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::FormatLevel;
 use dkc::types::update::Bounds;
@@ -142,6 +144,21 @@ fn assert_events_are_unsupported(cluster: &Cluster) {
     assert_eq!(cluster.client(TEST_TIMEOUT).get(&["event"]), Ok(vec![None]));
 }
 
+/// Old nodes and new nodes refuse a throttle.
+fn assert_throttles_are_unsupported(cluster: &Cluster) {
+    let mut batch = Batch::new();
+    batch.push_throttle(b"bucket", daily_bucket()).expect("it fits");
+    for mut connection in (0..cluster.len()).map(|node| cluster.connect(node)) {
+        connection.send_increment(&batch, true).expect("queued");
+        let reply = connection.receive();
+        assert!(matches!(reply, Ok((_, Reply::Error { code: ErrorCode::Unsupported, .. }))), "{reply:?}");
+    }
+}
+
+fn daily_bucket() -> Throttle {
+    Throttle::new(1, Duration::from_secs(86_400), 5).expect("valid")
+}
+
 /// Delivers the same event as each earlier call.
 fn assert_event_counts_once(cluster: &Cluster) {
     let mut events = EventBatch::new(EventOptions::default()).expect("valid");
@@ -190,6 +207,9 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     } else {
         assert_events_are_unsupported(&cluster);
     }
+    if level < FormatLevel::THROTTLES {
+        assert_throttles_are_unsupported(&cluster);
+    }
     if level_rises {
         let refused = finalize(&cluster, "5");
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -221,6 +241,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.change_program(1, false);
     cluster.await_progress();
     grow(&mut cluster);
+    assert_eq!(cluster.client(TEST_TIMEOUT).throttle("bucket", daily_bucket()).map(|taken| taken.remaining), Ok(4));
     assert_event_counts_once(&cluster);
     let counted = load.finish(&cluster);
     cluster.await_agreement();

@@ -2,6 +2,7 @@
 
 pub(crate) mod bench;
 pub(crate) mod bounds;
+pub(crate) mod buckets;
 pub(crate) mod calendars;
 pub(crate) mod copies;
 pub(crate) mod count;

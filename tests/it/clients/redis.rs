@@ -1,12 +1,13 @@
 //! The Redis protocol on real servers: log writes of pipelines, ends of connections, metrics, and partitions.
 
+use dkc::client::blocking::Client;
 use dkc::types::ids::ShardId;
 
 use crate::admin::get;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
 use crate::harness::redis_client::{RedisClient, array};
-use crate::harness::server::{ReservedAddress, Server, await_that, run_dkc, stdout};
+use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
 
 /// The sum of all samples of a metric that begin like this.
 fn metric(admin: &str, start: &str) -> u64 {
@@ -140,4 +141,43 @@ fn a_node_that_is_cut_off_lets_its_clients_go() {
     assert!((1..4).all(|node| connect(node).ask("PING") == "+PONG"));
     cluster.network.heal();
     await_that("it serves again", || connect(0).ask("GET a") == "$-1");
+}
+
+#[test]
+fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    let mut native = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).expect("connected");
+    let [last_month, last_week] = [("usage", "month"), ("best", "week")].map(|(name, unit)| {
+        let create = format!("namespace create {name} --every {unit} --zone Asia/Kathmandu --keep 2 --max 700");
+        stdout(&run_dkc(&server, &create.split(' ').collect::<Vec<_>>()));
+        let scope = native.namespace(name).expect("it exists").scope();
+        native.select(scope);
+        native.top_k(1).expect("read").period.expect("it has periods").0 - 1
+    });
+
+    let over = "-ERR the count would leave its bounds: the count is 90, and may not go above 700";
+    let steps = [
+        (format!("DKC.INCR acme 650 ID e1 IN usage AT {last_month}"), "*2 :650 :1"),
+        (format!("DKC.INCR bolt 25 ID e2 IN usage AT {last_month}"), "*2 :25 :1"),
+        ("ZSCORE usage acme".to_owned(), "$-1"),
+        (format!("ZSCORE usage acme AT {last_month}"), "$3 650"),
+        (format!("ZCARD usage AT {}", last_month - 20 * 86_400), ":2"),
+        (format!("ZREVRANGE usage 0 -1 WITHSCORES AT {last_month}"), "*4 $4 acme $3 650 $4 bolt $2 25"),
+        (format!("DKC.INCR ann 70 ID g1 IN best AT {last_week}"), "*2 :70 :1"),
+        (format!("DKC.INCR bob 80 ID g2 IN best AT {last_week}"), "*2 :80 :1"),
+        ("ZADD best GT CH 90 ann 85 ann".to_owned(), ":1"),
+        ("ZADD best GT 701 ann".to_owned(), over),
+        ("ZADD best 701 ann 5 bob".to_owned(), "-UNKNOWN some scores may have been set: the count would leave"),
+        (format!("ZREVRANGE best 0 9 WITHSCORES AT {last_week}"), "*4 $3 bob $2 80 $3 ann $2 70"),
+        (format!("ZREVRANK best ann AT {last_week}"), ":1"),
+        (format!("ZSCORE best ann AT {}", last_week + 1), "$2 90"),
+        (format!("ZCARD best AT {}", last_week - 14 * 86_400), "-ERR the period is not kept"),
+        ("ZSCORE usage acme AT 0".to_owned(), "-ERR the period is not kept"),
+        (format!("ZREVRANGE usage 0 9 AT {}", i64::MAX), "-ERR the period is not kept"),
+    ];
+    let commands = steps.each_ref().map(|(command, _)| array(command.split(' ')));
+    for (reply, (command, expected)) in RedisClient::connect(&server.address).pipeline(&commands).iter().zip(&steps) {
+        assert!(reply.starts_with(expected), "{command}: {reply}");
+    }
 }

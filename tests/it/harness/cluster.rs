@@ -16,6 +16,7 @@ use dkc::runtime::config::RequestedShape;
 use dkc::runtime::data_dir::cluster_file::ClusterFile;
 use dkc::runtime::data_dir::node::Node;
 use dkc::runtime::disk::segment_dir::LogDirectory;
+use dkc::types::cluster::ClusterChange;
 use dkc::types::ids::{Index, NodeId, ReplicaId, ShardId, StoreId, Term};
 use dkc::types::operator::OperatorKey;
 use dkc::wal::{Record, WalConfig, WalIdentity, recover};
@@ -23,7 +24,9 @@ use dkc::wire::client::Status;
 
 use crate::harness::faulty_disk::FaultyDisk;
 use crate::harness::proxy::{LinkFault, Network};
-use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, bare_command, bare_command_of, older_server};
+use crate::harness::server::{
+    ReservedAddress, Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, older_server,
+};
 use crate::harness::slow_link::LinkSpeed;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -623,6 +626,14 @@ impl Cluster {
             await_that(&|| is_done() || self.replica_lag(leader) < 1_000);
         }
         kills
+    }
+
+    /// Lets the counting shards split until there are this many, and waits for that.
+    pub(crate) fn split_into(&self, shards: u32) {
+        let mut client = self.client(TEST_TIMEOUT);
+        client.change_cluster(self.operator_key(), ClusterChange::SetMinShards(shards)).expect("it is possible");
+        // The status counts the meta shard too.
+        await_that("the shards are split", || client.cluster_status().is_ok_and(|status| status.shards > shards));
     }
 
     /// Whether a running node reports a full disk.

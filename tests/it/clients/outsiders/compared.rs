@@ -3,6 +3,7 @@
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dkc::types::prng::Prng;
 
@@ -68,14 +69,14 @@ fn is_alike(ours: &str, theirs: &str) -> bool {
 
 /// Sends each pipeline to the next address, so that it meets a store that has not seen the last changes of sets. Redis
 /// does not get what is refused, so later replies differ if a refusal has changed anything. Returns the first reply that says
-/// that a shard did not answer.
-fn compare(addresses: &[String], total: usize, seed: u64) -> Result<(), String> {
+/// that a shard did not answer. Goes on until it has sent `total` commands and `may_end`.
+fn compare(addresses: &[String], total: usize, seed: u64, may_end: impl Fn() -> bool) -> Result<(), String> {
     let redis = Redis::start();
     let has_increx = !redis.connect().ask("INCREX").starts_with("-ERR unknown command");
     let mut generator = Generator::new(seed, has_increx);
     let (mut sent, mut refused) = (0, 0);
     for address in addresses.iter().cycle() {
-        if sent >= total {
+        if sent >= total && may_end() {
             break;
         }
         generator.has_sets = sent > total / 5;
@@ -120,7 +121,25 @@ fn deep_pipelines_get_the_replies_of_redis() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
     let total = variable("DKC_COMMANDS", 100_000) as usize;
-    compare(std::slice::from_ref(&server.address), total, variable("DKC_SEED", 1)).expect("a single server answers");
+    compare(std::slice::from_ref(&server.address), total, variable("DKC_SEED", 1), || true)
+        .expect("a single server answers");
+}
+
+#[test]
+#[ignore = "it needs redis-server: cargo xtask outsiders"]
+fn deep_pipelines_get_the_replies_of_redis_across_a_split() {
+    let single = Cluster::start_single(1);
+    let addresses = single.endpoints();
+    let is_split = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let may_end = || is_split.load(Ordering::Relaxed);
+        let comparing = scope.spawn(move || compare(&addresses, 10_000, variable("DKC_SEED", 4), may_end));
+        let mut client = single.client(TEST_TIMEOUT);
+        await_that("there are sorted sets", || client.namespaces().is_ok_and(|sets| !sets.is_empty()));
+        single.split_into(4);
+        is_split.store(true, Ordering::Relaxed);
+        comparing.join().expect("the replies are alike").expect("a single server answers");
+    });
 }
 
 /// A leader may change on a busy machine, and leave commands without a result. Only then the test starts again.
@@ -135,7 +154,7 @@ fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
         };
         cluster.client(TEST_TIMEOUT).namespaces().expect("the cluster serves");
         let before = terms();
-        let Err(error) = compare(&cluster.endpoints(), 10_000, variable("DKC_SEED", 2)) else { return };
+        let Err(error) = compare(&cluster.endpoints(), 10_000, variable("DKC_SEED", 2), || true) else { return };
         assert_ne!(terms(), before, "without an election: {error}");
         println!("after an election: {error}");
     }

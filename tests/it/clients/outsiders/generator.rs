@@ -61,7 +61,19 @@ impl Generator {
             93..96 => vec!["CLIENT", "SETNAME", &member],
             96..98 => vec!["CLIENT", "GETNAME"],
             80..100 => vec![self.pick(&["PING", "ECHO"]), &key],
-            100..150 => vec!["ZINCRBY", &set, &number, &member],
+            100..130 => vec!["ZINCRBY", &set, &number, &member],
+            130..150 => {
+                let mut words = vec!["ZADD", &set];
+                words.extend((0..self.prng.below(4)).map(|_| self.pick(&["NX", "XX", "xx", "GT", "LT", "CH", "CH"])));
+                words.extend([number.as_str(), &member]);
+                match self.prng.below(8) {
+                    0 => words.extend([second.as_str(), &member]),
+                    1 | 2 => words.extend([second.as_str(), "m0", &number, "m1"]),
+                    3 => words.extend(&[self.pick(&["x", "2.0", "1e2"]), "m2"][..1 + self.prng.below(2) as usize]),
+                    _ => {}
+                }
+                words
+            }
             150..155 => vec!["ZREVRANK", &set, &member],
             155..160 => vec!["ZSCORE", &set, &member],
             160..168 => vec!["ZMSCORE", &set, "m1", "", &member],
