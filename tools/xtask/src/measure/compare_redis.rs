@@ -28,10 +28,23 @@ const SET: &str = "-r 100000 SET ttl:__rand_int__ 1 EX 60";
 /// A rate limiter with a fixed window.
 const LIMITER: &str = "-r 100000 EVAL 'local c=redis.call(\"incrby\",KEYS[1],1) if c==1 then \
                        redis.call(\"expire\",KEYS[1],ARGV[1]) end return c' 1 l:__rand_int__ 60";
+/// A token bucket that gains 10 tokens a minute, and holds 5. The peers run [`GCRA_SCRIPT`] instead.
+const BUCKET: &str = "-r 100000 CL.THROTTLE b:__rand_int__ 4 10 60";
+/// The same bucket, with the same arguments and replies. Its key has the time at which it is full, in microseconds.
+const GCRA_SCRIPT: &str = r#"
+local clock = redis.call("TIME")
+local now = clock[1] * 1000000 + clock[2]
+local burst, interval = ARGV[1] + 1, ARGV[3] * 1000000 / ARGV[2]
+local debt = math.max((redis.call("GET", KEYS[1]) or 0) - now, 0)
+local wait = debt + interval - burst * interval
+if wait > 0 then return {1, burst, 0, math.ceil(wait / 1000000), math.ceil(debt / 1000000)} end
+debt = debt + interval
+redis.call("SET", KEYS[1], now + debt, "PX", math.ceil(debt / 1000))
+return {0, burst, math.floor(-wait / interval), -1, math.ceil(debt / 1000000)}"#;
 /// Puts 100 members ahead. Otherwise chance would decide how many members tie for rank ten, and so the cost of a reply.
 const INCREMENT_LEADER: &str = "-r 100 ZINCRBY set 1 member:__rand_int__";
 /// The sorted set comes last: a peer that rewrites its log would write it too, and count more slowly.
-const LOADS: [Load; 10] = [
+const LOADS: [Load; 12] = [
     Load { command: INCREMENT, pipeline: 1, multiple: 1, fill: Some((INCREMENT, 400_000)) },
     Load { command: INCREMENT, pipeline: 16, multiple: 6, fill: None },
     Load { command: INCREMENT, pipeline: 128, multiple: 16, fill: None },
@@ -39,6 +52,8 @@ const LOADS: [Load; 10] = [
     Load { command: GET, pipeline: 64, multiple: 16, fill: None },
     Load { command: LIMITER, pipeline: 1, multiple: 1, fill: Some((LIMITER, 400_000)) },
     Load { command: LIMITER, pipeline: 16, multiple: 6, fill: None },
+    Load { command: BUCKET, pipeline: 1, multiple: 1, fill: Some((BUCKET, 400_000)) },
+    Load { command: BUCKET, pipeline: 16, multiple: 6, fill: None },
     Load { command: SET, pipeline: 16, multiple: 6, fill: Some((SET, 400_000)) },
     Load { command: INCREMENT_MEMBER, pipeline: 128, multiple: 8, fill: Some((INCREMENT_MEMBER, 2_000_000)) },
     Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: Some((INCREMENT_LEADER, 100_000)) },
@@ -54,8 +69,9 @@ pub(crate) struct Flags {
     /// Requests in a turn without a pipeline. With one there are 6 to 16 times as many.
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1_000..100_000_000))]
     requests: u64,
-    /// Measures only the loads with these commands. EVAL is the script of a rate limiter.
-    #[arg(long, value_name = "COMMAND,...", value_delimiter = ',', value_parser = ["INCRBY", "GET", "EVAL", "SET", "ZINCRBY"])]
+    /// Measures only the loads with these commands. EVAL is the script of a rate limiter. For CL.THROTTLE, the peers run a
+    /// script.
+    #[arg(long, value_name = "COMMAND,...", value_delimiter = ',', value_parser = ["INCRBY", "GET", "EVAL", "CL.THROTTLE", "SET", "ZINCRBY"])]
     only: Vec<String>,
     /// Uses the `dkc-server` in this folder instead of building it.
     #[arg(long, value_name = "DIR")]
@@ -98,15 +114,20 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
 /// Measures one load, and prints the results. The first contestant is dkc.
 fn measure(flags: &Flags, contestants: &[Contestant], load: &Load) -> Result<()> {
     let Load { command, pipeline, multiple, fill } = *load;
+    let run = |which: usize, command: &str, pipeline, requests| {
+        let server = &contestants[which].server;
+        let command = if command == BUCKET && which > 0 { bucket_script(server)? } else { command.to_owned() };
+        turn(server, &command, pipeline, requests)
+    };
     if let Some((command, requests)) = fill {
         let requests = requests.min(100 * flags.requests);
-        contestants.iter().try_for_each(|who| turn(&who.server, command, 128, requests).map(drop))?;
+        (0..contestants.len()).try_for_each(|which| run(which, command, 128, requests).map(drop))?;
     }
     println!("redis-benchmark -c 50 -P {pipeline} {command}: median (range) of {} rounds", flags.rounds);
     let mut rounds = vec![vec![Turn::default(); contestants.len()]; flags.rounds as usize];
     for (number, round) in rounds.iter_mut().enumerate() {
         for which in (0..contestants.len()).map(|turn| (number + turn) % contestants.len()) {
-            round[which] = turn(&contestants[which].server, command, pipeline, multiple * flags.requests)?;
+            round[which] = run(which, command, pipeline, multiple * flags.requests)?;
         }
     }
     for (which, Contestant { name, .. }) in contestants.iter().enumerate() {
@@ -120,6 +141,14 @@ fn measure(flags: &Flags, contestants: &[Contestant], load: &Load) -> Result<()>
         println!("  dkc / {name:<14} rate {rate}, p99 {p99}");
     }
     Ok(())
+}
+
+/// Loads [`GCRA_SCRIPT`] into a peer. Returns the command that stands for [`BUCKET`] there: the script's hash, as libraries
+/// send it.
+fn bucket_script(peer: &Server) -> Result<String> {
+    let port = peer.address.port().to_string();
+    let hash = output("redis-cli", &["-h", "127.0.0.1", "-p", &port, "SCRIPT", "LOAD", GCRA_SCRIPT])?;
+    Ok(BUCKET.replace("CL.THROTTLE", &format!("EVALSHA {} 1", hash.trim())))
 }
 
 /// Starts the `dkc-server` of `programs` with one store, and its data in `folder`.
