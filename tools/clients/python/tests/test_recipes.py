@@ -1,14 +1,20 @@
 """Runs the programs and the commands of docs/recipes.md."""
 
+import importlib.util
+import io
 import re
 import shlex
+import socket
 import subprocess
 import sys
 from collections import Counter
-from datetime import date, datetime, timedelta, timezone
+from datetime import date, datetime, time, timedelta, timezone
 from pathlib import Path
+from types import ModuleType
+from zoneinfo import ZoneInfo
 
 import broker
+import pytest
 from broker import GROUP, PARTITIONS, RECIPES
 from cluster import PATIENCE
 
@@ -32,20 +38,74 @@ def test_the_page_has_the_text_of_each_recipe() -> None:
 
 
 def test_the_commands_print_what_the_page_shows() -> None:
-    # The page's dates would expire. Each is replaced by a recent date at the same place in its month or week.
-    recent = date.today() - timedelta(days=3)
-    first, monday = recent.replace(day=1), recent - timedelta(days=recent.weekday())
-    dates = {"11-30": first - timedelta(days=1), "12-01": first}
-    dates |= {f"12-{21 + days}": monday + timedelta(days=days) for days in (-1, 0, 1)}
     blocks = "".join(re.findall(r"```console\n(.*?)```", PAGE, re.DOTALL))
-    blocks = re.sub(r"2026-(\d\d-\d\d)", lambda found: str(dates[found[1]]), blocks)
-    commands = re.findall(r"\$ python (.*<<END\n[^$]*?END\n|.*\n)([^$]*)", blocks)
-    assert 0 < len(commands) == blocks.count("$ ")
-    for arguments, shown in commands:
-        last_day = max(re.findall(r"\d{4}-\d\d-\d\d", arguments))
-        now = datetime.fromisoformat(f"{last_day}T12:00+00:00")
-        command = f"{shlex.join(AT_TIME)} {now.timestamp()} {arguments}"
-        assert subprocess.check_output(command, shell=True, cwd=RECIPES, text=True, timeout=PATIENCE) == shown
+    command = re.compile(r"^\$ (.*<<END\n(?:.*\n)*?END\n|.*\n)", re.MULTILINE)
+    script = f'python() {{ {shlex.quote(sys.executable)} "$@"; }}\n' + "".join(command.findall(blocks))
+    printed = subprocess.check_output(["sh", "-e", "-c", script], cwd=RECIPES, text=True, timeout=PATIENCE)
+    assert printed == command.sub("", blocks)
+
+
+def test_months_and_weeks_begin_at_local_midnight(key: str) -> None:
+    recent = date.today() - timedelta(days=3)
+    first = recent.replace(day=1)
+    midnight = datetime(first.year, first.month, 1, tzinfo=ZoneInfo("Europe/Berlin"))
+    events = f"e1,{(midnight - timedelta(seconds=1)).isoformat()},{key},650\ne2,{midnight.isoformat()},{key},60"
+    assert run_at(midnight, "meter.py", lines=events) == (0, "e1 counted 650\ne2 counted 60\n")
+    assert f"{key}: 650 units" in run_at(midnight, "invoices.py", str(first - timedelta(days=1)))[1]
+
+    monday = recent - timedelta(days=recent.weekday())
+    plays = f"p1,{monday - timedelta(days=1)},{key}\np2,{monday},{key}"
+    assert f"{key}: 1\n" in run_at(datetime.combine(monday, time(12)), "top_ten.py", str(monday), lines=plays)[1]
+
+
+def load(name: str) -> ModuleType:
+    """Imports a recipe."""
+    spec = importlib.util.spec_from_file_location(name, RECIPES / f"{name}.py")
+    assert spec
+    assert spec.loader
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def test_the_limiter_refuses_the_sixth_request_and_lets_it_pass_after_an_error(
+    client: dkc.Client, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    errors = io.StringIO()
+    replies: list[tuple[str, list[tuple[str, str]]]] = []
+
+    def request() -> None:
+        limiter.app({"REMOTE_ADDR": key, "wsgi.errors": errors}, lambda *reply: replies.append(reply))
+
+    # This server never replies.
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        monkeypatch.setenv("DKC_ENDPOINTS", f"127.0.0.1:{silent.getsockname()[1]}")
+        limiter = load("limiter")
+        request()
+    assert (replies.pop(), errors.getvalue()[:12]) == (("200 OK", []), "not limited:")
+
+    # The recipe's own timeout is too short for a loaded machine.
+    monkeypatch.setattr(limiter, "client", client)
+    for _ in range(6):
+        request()
+    assert [status[:3] for status, _ in replies] == ["200"] * 5 + ["429"]
+    assert 1 <= int(dict(replies[-1][1])["Retry-After"]) <= 36
+
+
+def test_a_refused_call_takes_from_no_limit_and_a_late_refund_leaves_no_key(
+    client: dkc.Client, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    limits = load("limits")
+    monkeypatch.setattr(limits, "client", client)
+    ann = f"{key}:ann"
+    bob = f"{key}:bob"
+    calls = [(ann, 900), (ann, 200), (bob, 700), (bob, 1), (bob, 1), (bob, 1), (bob, 1)]
+    assert [limits.admit(user, key, units) for user, units in calls] == [True, False, False, True, True, True, False]
+    assert client.get_many([ann, bob, key]) == {ann: 900, bob: 3, key: 903}
+
+    client.delete(ann)
+    limits.refund(ann, 400)
+    assert client.get(ann) is None
 
 
 def test_the_consumer_counts_pending_and_repeated_entries_once(client: dkc.Client) -> None:
