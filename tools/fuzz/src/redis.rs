@@ -132,6 +132,8 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         seed("events", b"dkc.incr a 5 id x idttl 60 ubound 700\r\ndkc.incr a -1 in views lbound 0 id y\r\ndkc.incr a 1 id z at 9\r\n"),
         seed("transaction", b"multi\r\nexec\r\nselect 1\r\nreset\r\ndkc.top 3\r\ndbsize\r\n"),
         seed("sorted-sets", b"zincrby views 2 a\r\nzincrby new 1 a\r\nzscore views a\r\nzmscore new a b\r\nzrevrange views 0 -1 withscores\r\nzcard new\r\nzrem views a\r\n"),
+        seed("scores", b"zadd views gt ch 5 a 7 b\r\nzadd new xx 1 a\r\nzscore views a at 5\r\nzrevrange views 0 9 at 5\r\n"),
+        seed("throttle", b"cl.throttle a 4 10 1\r\nincr a\r\ncl.throttle a 4 10 1 -1\r\n"),
         seed("escapes", b"ping\nincr \"a\\x41\\n\"\nincr 'it\\'s'\nincrby \"q\"5\nconfig get m[a-z]?m*\nexpire a 1\n"),
         seed("oversized", b"incr a\n*200000\r\n$4\r\nMGET\r\n$1\r\na\r\n$2000000\r\nabc"),
         seed("http", b"POST / HTTP/1.1\r\nHost: a\r\n\r\nincr a\r\n"),

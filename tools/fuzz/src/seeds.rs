@@ -20,15 +20,17 @@ use dkc::types::event::EventRecord;
 use dkc::types::ids::{
     AppendNumber, ClusterId, EntryId, FormatLevel, Index, KeyHash, Lsn, NamespaceId, NodeId, NodeNumber, OpeningId,
     ReadNumber, ReplicaId, Revision, Round, SegmentEpoch, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
-    StoreId, Term, UnixSeconds,
+    StoreId, Term, UnixMillis, UnixSeconds,
 };
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::FRAME_HEADER_BYTES;
 use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
 use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods};
+use dkc::types::operation::{Operation, Operations};
 use dkc::types::operator::{ClusterPlan, Invitation, PlannedNode};
 use dkc::types::session::{Credentials, Opened};
 use dkc::types::status::{ShardStatus, StoreStatus};
+use dkc::types::throttle::Throttle;
 use dkc::types::totals::Totals;
 use dkc::types::update::{Bounds, Update};
 use dkc::types::user::{NamespaceFilter, Right, Rights, User};
@@ -38,8 +40,8 @@ use dkc::wal::segment::{SegmentEnd, SegmentHeader};
 use dkc::wire::calls::event_ids::{ReadEventIds, RestoreEventIds};
 use dkc::wire::calls::users::CreateUser;
 use dkc::wire::client::{
-    AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, Part, Resolution, ResolveReply,
-    ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
+    AttachReply, Encoder, GetReply, Hello, IncrementReply, NamespacesRequest, OperateOptions, Part, Resolution,
+    ResolveReply, ResolvedPart, ScanReply, ScanRequest, SessionStamp, Status, TopKReply, Welcome,
 };
 use dkc::wire::frame::Decoder;
 use std::rc::Rc;
@@ -157,6 +159,31 @@ fn stamp() -> SessionStamp {
     SessionStamp { credentials: credentials(), sequence: Sequence(9), acked_up_to: Sequence(3) }
 }
 
+/// A read, a throttle, and the refund of its token.
+fn throttles() -> Operations {
+    let throttle = Throttle::of_numbers([7, 1_000, 5, 1]).expect("valid");
+    let mut operations = Operations::default();
+    operations.push(b"a", &[]);
+    operations.push_any(b"bucket", Operation::Throttle(throttle));
+    operations.push_any(b"bucket", Operation::Throttle(throttle.cost(-1)));
+    operations
+}
+
+/// A log entry with these operations.
+fn throttle_batch() -> Vec<u8> {
+    let operations = throttles();
+    let mut lists = command::CaseListsWriter::for_operations(&operations);
+    let mut pairs = Vec::new();
+    operations.all().for_each(|(key, operation)| command::push_increment(&mut pairs, key, lists.add_any(operation)));
+
+    let mut batch = Vec::new();
+    command::begin_batch_at(&mut batch, ShardEpoch(1), UnixMillis(86_400_000));
+    lists.lists().push_to(&mut batch);
+    command::begin_part(&mut batch, Update::Add, operations.len() as u32, None);
+    batch.extend(pairs);
+    batch
+}
+
 fn requests() -> Vec<Message> {
     let hello = |cluster_id| Hello { protocol_min: 1, protocol_max: 3, cluster_id, client_name: "seed" };
     let (few, many) = (keys(&["a", "bb", "a"]), keys(&["k1", "k2", "k3", "k4", "k5", "k6", "k7", "k8"]));
@@ -167,6 +194,7 @@ fn requests() -> Vec<Message> {
         message("increment", |e, out| e.increment(out, 2, &few, &deltas, true, None)),
         message("increment-stamp", |e, out| e.increment(out, 2, &few, &deltas, false, Some(&stamp()))),
         message("increment-many", |e, out| e.increment(out, 2, &many, &[1; 8], true, None)),
+        message("throttle", |e, out| e.operate(out, 2, &throttles(), OperateOptions::default())),
         message("get", |e, out| e.get(out, 3, &few, ReadConsistency::Local)),
         message("get-many", |e, out| e.get(out, 3, &many, ReadConsistency::Linearizable)),
         message("top-k", |e, out| e.top_k(out, 4, 5, ReadConsistency::Linearizable)),
@@ -403,6 +431,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     batch.extend(command::attach_part(SessionId(300), SessionEpoch(2)));
     batch.extend(command::resolve_part(&stamp));
     seed("batch", ENTRY, &batch);
+    seed("throttles", ENTRY, &throttle_batch());
     seed("namespace-batch", ENTRY, &namespace_batch());
     crate::wal_record::event_entries().iter().for_each(|(name, entry)| seed(name, ENTRY, entry));
     let periods = vec![(NamespaceId(1), 300)];

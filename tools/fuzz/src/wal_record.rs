@@ -18,10 +18,11 @@ use dkc::store::command::{
     self, Batch, Command, CommandError, CommandPart, ExpiredPeriods, MetaBatch, MetaPart, Original, Stamped,
 };
 use dkc::types::event::EventDigest;
-use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixSeconds};
+use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
 use dkc::types::namespace::{NamespaceList, PartScope};
+use dkc::types::operation::Operation;
 use dkc::types::session::RequestSeq;
-use dkc::types::update::Update;
+use dkc::types::update::{Bounds, Update};
 use dkc::wal::record::{Chain, RECORD_HEADER_BYTES, RecordKind};
 use dkc::wal::segment::SegmentHeader;
 
@@ -191,9 +192,13 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
             None => None,
         };
         let mut skipping = batch;
+        let mut reader = cases.map(command::CaseLists::reader);
         let mut increments = Vec::new();
         for _ in 0..count {
             let increment = batch.next_increment(ROUTING_SEED)?;
+            if let Some(Ok(operation)) = reader.as_mut().map(|reader| reader.read(increment.delta)) {
+                check_operation(operation, batch.millis.unwrap_or_default());
+            }
             increments.push((increment.key, increment.delta));
         }
         assert_eq!(skipping.skip_increments(count), Ok(()), "what can be read can be passed over");
@@ -201,6 +206,14 @@ fn read_batch(mut batch: Batch<'_>) -> Result<Vec<DecodedPart<'_>>, CommandError
         said.push(DecodedPart::Increments(cases, events, scope, update, bounds_from, request, increments));
     }
     Ok(said)
+}
+
+/// An operation that can be decoded applies to any key, and creates a key only if it says so.
+fn check_operation(operation: Operation<'_>, time: UnixMillis) {
+    let (_, created) = operation.evaluate(None, time, Bounds::NONE);
+    assert!(created.is_none() || operation.creates(), "{operation:?}");
+    let (_, after) = operation.evaluate(created, time, Bounds::NONE);
+    assert!(after.is_none_or(|state| !state.is_due(time)), "{operation:?}");
 }
 
 /// A batch that can be decoded must be the same after encoding and decoding it again.
