@@ -6,6 +6,7 @@ use std::rc::Rc;
 use super::{Counts, SavedKey};
 use crate::cluster::FoundingMap;
 use crate::raft::configuration::SPLIT;
+use crate::sim::deadlines::ModelBuckets;
 use crate::sim::events::ModelIds;
 use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
@@ -210,6 +211,7 @@ fn compare_counts(
 fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &'a [u8]), SavedKey> {
     let mut counts = BTreeMap::<(TableKey, &[u8]), KeyState>::new();
     let mut ids = BTreeMap::<TableKey, ModelIds<'_>>::new();
+    let mut buckets = BTreeMap::<TableKey, ModelBuckets<'_>>::new();
     for change in replay.entries.iter().flat_map(|(_, changes)| changes) {
         match change {
             LoggedChange::Emptied(emptied) => {
@@ -221,7 +223,15 @@ fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &
             LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.0, key)),
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
-                let (after, _) = ids.entry(item.table).or_default().apply(item, item.unless_due(counts.remove(&key)));
+                let before = item.unless_due(counts.remove(&key));
+                let table_ids = ids.entry(item.table).or_default();
+                let (after, _) = match item.throttle {
+                    Some(throttle) => {
+                        let table_buckets = buckets.entry(item.table).or_default();
+                        table_buckets.apply(&item.key, throttle, before, item.millis.unwrap_or_default())
+                    }
+                    None => table_ids.apply(item, before),
+                };
                 counts.extend(after.map(|state| (key, state)));
             }
         }
