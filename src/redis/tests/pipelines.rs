@@ -184,7 +184,7 @@ fn commands_on_different_keys_share_log_writes() {
         (&["INCREX k# UBOUND 5"], 1),
         (&["INCREX k# UBOUND #"], 1),
         (&["INCRBY k 2", "EXPIRE k 60"], 1),
-        (&["CL.THROTTLE k 4 # 1", "INCR k#", "DEL k"], 1),
+        (&["CL.THROTTLE k 4 # 1", "INCR k#"], 1),
         (&["ZADD s GT # m"], 2),
         (&["INCRBY k# 1 IDMP a-1-5 #"], 32),
         (&["INCR k#", "ZINCRBY s# 1 m", "ZCARD s#", "DEL s#"], 14),

@@ -32,8 +32,9 @@ def test_a_period_in_seconds_is_exact(client: dkc.Client, key: str) -> None:
 def test_a_wrong_throttle_changes_nothing(client: dkc.Client, key: str) -> None:
     wrong: list[dict[str, Any]] = [{"rate": 0}, {"rate": 2**64}, {"per": math.nan}, {"burst": -1}, {"burst": 2**62}]
     for numbers in wrong:
+        arguments: dict[str, Any] = {"rate": 1, "burst": 1, **numbers}
         with pytest.raises(ValueError, match=r"rate|burst"):
-            client.throttle(key, **({"rate": 1, "burst": 1} | numbers))
+            client.throttle(key, **arguments)
     with pytest.raises(OverflowError):
         client.throttle(key, rate=1, burst=1, cost=2**63)
 
