@@ -1,4 +1,4 @@
-//! Keys that expire, token buckets, and conditional operations: the requests and results that all clients share.
+//! Keys that expire, and conditional operations: the requests and results that all clients share.
 
 use std::time::Duration;
 
@@ -6,7 +6,6 @@ use super::batch::Batch;
 use super::{BoundedCount, ClientError, unexpected_reply};
 use crate::types::error::ErrorCode;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, DeadlineGuard, Guard, Outcome, Verdict};
-use crate::types::throttle::{Decision, Throttle, ThrottleError};
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{GetReply, IncrementReply};
 
@@ -119,25 +118,6 @@ pub(super) fn single_operation(key: &[u8], cases: &[Case]) -> Result<Batch, Clie
     Ok(batch)
 }
 
-/// A batch with one throttle. Fails if the key breaks a limit.
-pub(super) fn single_throttle(key: &[u8], throttle: Throttle) -> Result<Batch, ClientError> {
-    let mut batch = Batch::new();
-    batch.push_throttle(key, throttle)?;
-    Ok(batch)
-}
-
-/// The result of a request with one throttle.
-pub(super) fn single_decision(throttle: Throttle, reply: &IncrementReply) -> Result<Decision, ClientError> {
-    Ok(throttle.decision(single_outcome(reply)?)?)
-}
-
-impl From<ThrottleError> for ClientError {
-    fn from(error: ThrottleError) -> ClientError {
-        let code = if error == ThrottleError::NotABucket { ErrorCode::Refused } else { ErrorCode::Malformed };
-        ClientError::Refused { code, text: error.to_string() }
-    }
-}
-
 /// The outcome of a request with one operation.
 pub(super) fn single_outcome(reply: &IncrementReply) -> Result<Outcome, ClientError> {
     reply.operation(0).ok_or_else(|| refusal(reply.outcome(0)))
@@ -213,34 +193,6 @@ mod tests {
         assert_eq!((client.set("a", 3, None), client.set("b", 4, Some(HOUR))), (Ok(Some(10)), Ok(None)));
         assert_eq!(client.ttl("a"), Ok(Some(TimeToLive { count: 3, time_left: None })));
         assert_eq!((client.expire("b", Some(Duration::ZERO)), client.expire("b", None)), (Ok(Some(4)), Ok(None)));
-    }
-
-    #[test]
-    fn a_throttle_takes_its_tokens_once_although_connections_break() {
-        let server = Server::start_breaking(5);
-        let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("connected");
-        let throttle = Throttle::new(1, 24 * HOUR, 20).expect("valid").cost(2);
-        for attempt in 1..=12u64 {
-            let decision = client.throttle("bucket", throttle).expect("answered");
-            assert_eq!((decision.allowed, decision.remaining), (attempt <= 10, 20u64.saturating_sub(2 * attempt)));
-        }
-
-        assert_eq!(client.increment("counter", 7), Ok(7));
-        assert_eq!(client.throttle("counter", throttle), Err(ThrottleError::NotABucket.into()));
-        assert_eq!(client.ttl("counter"), Ok(Some(TimeToLive { count: 7, time_left: None })));
-    }
-
-    /// Memory stays full, so a call that retries never ends.
-    #[test]
-    fn full_memory_ends_a_throttle_at_once_and_the_session_goes_on() {
-        let server = Server::start();
-        let mut client = Client::connect(&[server.endpoint()], HOUR).expect("connected");
-        let throttle = Throttle::new(1, 24 * HOUR, 5).expect("valid");
-        server.fill_memory_after(Some(0));
-        let refused = client.throttle("bucket", throttle);
-        assert!(matches!(refused, Err(ClientError::Refused { code: ErrorCode::MemoryFull, .. })), "{refused:?}");
-        server.fill_memory_after(None);
-        assert_eq!(client.throttle("bucket", throttle).map(|decision| decision.remaining), Ok(4));
     }
 
     #[test]

@@ -55,6 +55,7 @@ mod process;
 pub mod report;
 pub mod request_id;
 pub mod resolved;
+mod throttle;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 mod transport;
@@ -64,7 +65,7 @@ mod socket_tests;
 
 pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
-pub use crate::types::throttle::{Decision, Throttle, ThrottleError};
+pub use crate::types::throttle::{Throttle, ThrottleError};
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
@@ -72,6 +73,7 @@ pub use events::{EventBatch, EventError, EventOptions, EventOutcome};
 pub use expiry::{ExpiringCount, TimeToLive};
 pub use increment::{IncrementOptions, Incremented};
 pub use options::{Options, parse_endpoint};
+pub use throttle::Decision;
 pub use transport::Transport;
 
 use crate::types::error::ErrorCode;

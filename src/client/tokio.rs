@@ -35,7 +35,9 @@ use super::process::{self, Process};
 use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
-use super::{BoundedCount, ClientError, IncrementOptions, Incremented, Options, SaturatedCount, first_address};
+use super::{
+    BoundedCount, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount, first_address,
+};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -43,7 +45,7 @@ use crate::types::ids::{KeyHash, Micros, NodeNumber, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
-use crate::types::throttle::{Decision, Throttle};
+use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
@@ -314,8 +316,8 @@ impl Client {
     /// # Errors
     /// As for [`blocking::Client::throttle`](super::blocking::Client::throttle).
     pub async fn throttle(&self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
-        let batch = expiry::single_throttle(key.as_ref(), throttle)?;
-        expiry::single_decision(throttle, &self.update(batch).await?)
+        let batch = throttle.batch(key.as_ref())?;
+        throttle.result(&self.update(batch).await?)
     }
 
     async fn update(&self, batch: Batch) -> Result<IncrementReply, ClientError> {

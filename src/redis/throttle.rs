@@ -1,7 +1,5 @@
 //! `CL.THROTTLE key max_burst count period [quantity]`: a token bucket, with the arguments and the reply of redis-cell.
 
-use std::time::Duration;
-
 use super::command::Command;
 use super::reply::{Effect, Failure, KeyResult};
 use super::words::{NOT_A_NUMBER, Refusal, key};
@@ -43,7 +41,7 @@ pub(super) fn reply(throttle: Throttle, result: KeyResult, replies: &mut Replies
     };
 
     // Seconds are rounded up, so that a client which waits for so long finds its tokens.
-    let seconds = |time: Duration| time.as_millis().div_ceil(1_000) as i64;
+    let seconds = |millis: u64| millis.div_ceil(1_000).cast_signed();
     let [_, _, burst, _] = throttle.numbers();
     replies.array(5);
     replies.integer((!decision.allowed).into());

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::Client;
 use crate::client::core::Op;
 use crate::client::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
-use crate::client::{ClientError, pack};
+use crate::client::{ClientError, Decision, pack};
 use crate::types::consistency::ReadConsistency;
 use crate::types::operation::{Case, Outcome};
-use crate::types::throttle::{Decision, Throttle};
+use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
 impl Client {
@@ -64,7 +64,7 @@ impl Client {
     /// As for [`Client::increment`], but full memory or a full disk ends the call at once. A key without a deadline is
     /// refused, and so is a namespace with periods.
     pub fn throttle(&mut self, key: impl AsRef<[u8]>, throttle: Throttle) -> Result<Decision, ClientError> {
-        expiry::single_decision(throttle, &self.update(expiry::single_throttle(key.as_ref(), throttle)?)?)
+        throttle.result(&self.update(throttle.batch(key.as_ref())?)?)
     }
 
     /// Sets the count of a key, exactly once. The key expires after `ttl`, or never. Returns the count before.

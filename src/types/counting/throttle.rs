@@ -13,13 +13,11 @@
 //! then      count += cost, deadline = time + ⌈after / rate⌉
 //! ```
 
-use std::time::Duration;
-
 use thiserror::Error;
 
 use crate::types::ids::UnixMillis;
 use crate::types::limits::{BUCKET_REFILL_MILLIS_MAX, DEADLINE_MILLIS_MAX};
-use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState, Outcome};
+use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, KeyState};
 
 /// A request for tokens, with the rate and the size of their bucket. Servers store neither, so each request names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,34 +50,16 @@ pub enum ThrottleError {
     NotABucket,
 }
 
-/// The result of a throttle.
+/// A decision about a throttle, with times in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[must_use = "a refusal is no error: check `allowed`"]
-pub struct Decision {
-    /// Whether the tokens were taken. Otherwise nothing has changed.
-    pub allowed: bool,
-    /// The whole tokens that are left.
-    pub remaining: u64,
-    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the burst.
-    pub retry_after: Option<Duration>,
-    /// The time until the bucket is full.
-    pub reset_after: Duration,
+pub(crate) struct DecisionMillis {
+    pub(crate) allowed: bool,
+    pub(crate) remaining: u64,
+    pub(crate) retry_after: Option<u64>,
+    pub(crate) reset_after: u64,
 }
 
 impl Throttle {
-    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The period
-    /// is rounded up to milliseconds.
-    ///
-    /// # Errors
-    /// A number is 0 or too large.
-    pub fn new(rate: u64, period: Duration, burst: u64) -> Result<Throttle, ThrottleError> {
-        let rate = rate.try_into().map_err(|_| ThrottleError::Rate)?;
-        let period_millis = period.as_nanos().div_ceil(1_000_000).try_into().map_err(|_| ThrottleError::Period)?;
-        let burst = burst.try_into().map_err(|_| ThrottleError::Burst)?;
-        Throttle::of_numbers([rate, period_millis, burst, 1])
-    }
-
     /// Takes this many tokens. 0 only looks at the bucket. A negative cost is a refund, which fills the bucket at most.
     #[must_use]
     pub fn cost(self, cost: i64) -> Throttle {
@@ -146,27 +126,23 @@ impl Throttle {
         Some(Case::new(Guard::Always, count_effect, DeadlineEffect::In(ttl_millis)))
     }
 
-    /// What the outcome of its operation means.
-    ///
-    /// # Errors
-    /// [`ThrottleError::NotABucket`].
-    pub fn decision(self, outcome: Outcome) -> Result<Decision, ThrottleError> {
-        self.decision_at(outcome.before, outcome.time)
-    }
-
     /// The decision about a key that is not due at `time`.
-    pub(crate) fn decision_at(self, before: Option<KeyState>, time: UnixMillis) -> Result<Decision, ThrottleError> {
+    pub(crate) fn decision_at(
+        self,
+        before: Option<KeyState>,
+        time: UnixMillis,
+    ) -> Result<DecisionMillis, ThrottleError> {
         let debt = self.debt(before, time)?;
         let shortfall = self.shortfall(debt);
         let allowed = shortfall == 0;
         let debt_after = if allowed { debt + self.debt_of(self.cost) } else { debt };
         let tokens = (self.debt_of(self.burst) - debt_after) / i128::from(self.period_millis);
         let can_pass = self.cost <= self.burst_in_effect();
-        Ok(Decision {
+        Ok(DecisionMillis {
             allowed,
             remaining: tokens.clamp(0, self.burst.into()) as u64,
-            retry_after: can_pass.then(|| Duration::from_millis(self.millis_to_pay(shortfall))),
-            reset_after: Duration::from_millis(self.millis_to_pay(debt_after)),
+            retry_after: can_pass.then(|| self.millis_to_pay(shortfall)),
+            reset_after: self.millis_to_pay(debt_after),
         })
     }
 
@@ -212,26 +188,28 @@ mod tests {
     use crate::types::update::Bounds;
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
-    const SECOND: Duration = Duration::from_secs(1);
 
     /// Applies a throttle to a key, in a namespace whose bounds allow nothing.
-    fn apply(throttle: Throttle, key: &mut Option<KeyState>, time: UnixMillis) -> Result<Decision, ThrottleError> {
+    fn apply(
+        throttle: Throttle,
+        key: &mut Option<KeyState>,
+        time: UnixMillis,
+    ) -> Result<DecisionMillis, ThrottleError> {
         let on_the_wire = Throttle::of_numbers(throttle.numbers()).expect("its numbers are valid");
         let (outcome, after) = Operation::Throttle(on_the_wire).evaluate(*key, time, Bounds::from(0..=0));
         *key = after;
-        throttle.decision(outcome)
+        throttle.decision_at(outcome.before, outcome.time)
     }
 
-    /// The four fields, with times in milliseconds.
-    fn fields(throttle: Throttle, key: &mut Option<KeyState>, millis: u64) -> (bool, u64, Option<u128>, u128) {
+    /// The four fields of the decision, this long after `NOW`.
+    fn fields(throttle: Throttle, key: &mut Option<KeyState>, millis: u64) -> (bool, u64, Option<u64>, u64) {
         let decision = apply(throttle, key, UnixMillis(NOW.0 + millis)).expect("it is a bucket");
-        let retry_after = decision.retry_after.map(|wait| wait.as_millis());
-        (decision.allowed, decision.remaining, retry_after, decision.reset_after.as_millis())
+        (decision.allowed, decision.remaining, decision.retry_after, decision.reset_after)
     }
 
     #[test]
     fn a_bucket_gives_its_burst_and_then_its_rate() {
-        let throttle = Throttle::new(3, SECOND, 2).expect("valid");
+        let throttle = Throttle::of_numbers([3, 1_000, 2, 1]).expect("valid");
         let key = &mut None;
         assert_eq!(fields(throttle, key, 0), (true, 1, Some(0), 334));
         assert_eq!(fields(throttle, key, 0), (true, 0, Some(0), 667));
@@ -244,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_look_and_a_refund_create_no_key_and_force_makes_debt() {
-        let throttle = Throttle::new(1, SECOND, 5).expect("valid");
+        let throttle = Throttle::of_numbers([1, 1_000, 5, 1]).expect("valid");
         let key = &mut None;
         for cost in [0, -1, i64::MIN] {
             assert_eq!((fields(throttle.cost(cost), key, 0), *key), ((true, 5, Some(0), 0), None));
@@ -261,7 +239,7 @@ mod tests {
     fn a_count_without_a_deadline_is_no_bucket_and_stays() {
         for cost in [-1, 0, 1, 9] {
             let mut key = Some(KeyState::from(7));
-            let throttle = Throttle::new(1, SECOND, 5).expect("valid").cost(cost);
+            let throttle = Throttle::of_numbers([1, 1_000, 5, 1]).expect("valid").cost(cost);
             assert_eq!((apply(throttle, &mut key, NOW), key), (Err(ThrottleError::NotABucket), Some(7.into())));
         }
     }
@@ -275,20 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_refused_or_never_overflow() {
-        for (rate, period, burst, error) in [
-            (0, SECOND, 1, ThrottleError::Rate),
-            (1 << 63, SECOND, 1, ThrottleError::Rate),
-            (1, Duration::ZERO, 1, ThrottleError::Period),
-            (1 << 62, Duration::from_millis(DEADLINE_MILLIS_MAX + 1), 1, ThrottleError::Period),
-            (1, Duration::MAX, 1, ThrottleError::Period),
-            (1, SECOND, 0, ThrottleError::Burst),
-            (1, SECOND, 1 << 63, ThrottleError::Burst),
-            (1, SECOND, 1 << 40, ThrottleError::Refill),
-        ] {
-            assert_eq!(Throttle::new(rate, period, burst), Err(error));
-        }
-
+    fn valid_numbers_never_overflow() {
         // Each combination of the ends of all ranges, also of keys that only a faulty server reports.
         let ends = [i64::MIN, -1, 0, 1, DEADLINE_MILLIS_MAX.cast_signed(), i64::MAX];
         for combination in 0..6usize.pow(6) {

@@ -5,7 +5,7 @@ use super::*;
 use crate::types::ids::FormatLevel;
 use crate::types::limits::{MEMORY_BYTES_MIN, PAGE_KEYS_MAX};
 use crate::types::operation::Operation;
-use crate::types::throttle::{Decision, Throttle};
+use crate::types::throttle::{DecisionMillis, Throttle};
 
 const CALLERS: usize = 64;
 
@@ -19,10 +19,14 @@ fn one_throttle(key: &str, throttle: Throttle) -> Operations {
     operations
 }
 
+fn decide(throttle: Throttle, outcome: Outcome) -> DecisionMillis {
+    throttle.decision_at(outcome.before, outcome.time).expect("it is a bucket")
+}
+
 impl Rig {
-    fn throttle(&mut self, key: &str, throttle: Throttle) -> Result<Decision, ErrorCode> {
+    fn throttle(&mut self, key: &str, throttle: Throttle) -> Result<DecisionMillis, ErrorCode> {
         let reply = self.operate(&one_throttle(key, throttle), OperateOptions::default())?;
-        Ok(throttle.decision(reply.operation(0).expect("its part was applied")).expect("it is a bucket"))
+        Ok(decide(throttle, reply.operation(0).expect("its part was applied")))
     }
 
     /// All callers send one request at the same time, spread over these nodes. Returns how many may pass.
@@ -42,7 +46,7 @@ impl Rig {
             // The gateways announce the map of a split.
             self.cluster.frames.retain(|(_, bytes)| bytes[5] != FrameKind::MapChanged as u8);
             let outcome = incremented(self.reply(id)).ok().and_then(|reply| reply.operation(0));
-            allowed += i64::from(outcome.is_some_and(|outcome| throttle.decision(outcome).expect("a bucket").allowed));
+            allowed += i64::from(outcome.is_some_and(|outcome| decide(throttle, outcome).allowed));
         }
         allowed
     }

@@ -1,0 +1,127 @@
+//! Token buckets: the request and the result that all clients share.
+
+use std::time::Duration;
+
+use super::ClientError;
+use super::batch::Batch;
+use super::expiry::single_outcome;
+use crate::types::error::ErrorCode;
+use crate::types::operation::Outcome;
+use crate::types::throttle::{Throttle, ThrottleError};
+use crate::wire::client::IncrementReply;
+
+/// The result of a throttle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[must_use = "a refusal is no error: check `allowed`"]
+pub struct Decision {
+    /// Whether the tokens were taken. Otherwise nothing has changed.
+    pub allowed: bool,
+    /// The whole tokens that are left.
+    pub remaining: u64,
+    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the burst.
+    pub retry_after: Option<Duration>,
+    /// The time until the bucket is full.
+    pub reset_after: Duration,
+}
+
+impl Throttle {
+    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The period
+    /// is rounded up to milliseconds.
+    ///
+    /// # Errors
+    /// A number is 0 or too large.
+    pub fn new(rate: u64, period: Duration, burst: u64) -> Result<Throttle, ThrottleError> {
+        let rate = rate.try_into().map_err(|_| ThrottleError::Rate)?;
+        let period_millis = period.as_nanos().div_ceil(1_000_000).try_into().map_err(|_| ThrottleError::Period)?;
+        let burst = burst.try_into().map_err(|_| ThrottleError::Burst)?;
+        Throttle::of_numbers([rate, period_millis, burst, 1])
+    }
+
+    /// What the outcome of its operation means.
+    ///
+    /// # Errors
+    /// [`ThrottleError::NotABucket`].
+    pub fn decision(self, outcome: Outcome) -> Result<Decision, ThrottleError> {
+        let decision = self.decision_at(outcome.before, outcome.time)?;
+        Ok(Decision {
+            allowed: decision.allowed,
+            remaining: decision.remaining,
+            retry_after: decision.retry_after.map(Duration::from_millis),
+            reset_after: Duration::from_millis(decision.reset_after),
+        })
+    }
+
+    pub(super) fn batch(self, key: &[u8]) -> Result<Batch, ClientError> {
+        let mut batch = Batch::new();
+        batch.push_throttle(key, self)?;
+        Ok(batch)
+    }
+
+    pub(super) fn result(self, reply: &IncrementReply) -> Result<Decision, ClientError> {
+        Ok(self.decision(single_outcome(reply)?)?)
+    }
+}
+
+impl From<ThrottleError> for ClientError {
+    fn from(error: ThrottleError) -> ClientError {
+        let code = if error == ThrottleError::NotABucket { ErrorCode::Refused } else { ErrorCode::Malformed };
+        ClientError::Refused { code, text: error.to_string() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::TimeToLive;
+    use crate::client::blocking::Client;
+    use crate::sim::host::Server;
+    use crate::types::limits::DEADLINE_MILLIS_MAX;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    #[test]
+    fn numbers_out_of_range_are_refused() {
+        for (rate, period, burst, error) in [
+            (0, SECOND, 1, ThrottleError::Rate),
+            (1 << 63, SECOND, 1, ThrottleError::Rate),
+            (1, Duration::ZERO, 1, ThrottleError::Period),
+            (1 << 62, Duration::from_millis(DEADLINE_MILLIS_MAX + 1), 1, ThrottleError::Period),
+            (1, Duration::MAX, 1, ThrottleError::Period),
+            (1, SECOND, 0, ThrottleError::Burst),
+            (1, SECOND, 1 << 63, ThrottleError::Burst),
+            (1, SECOND, 1 << 40, ThrottleError::Refill),
+        ] {
+            assert_eq!(Throttle::new(rate, period, burst), Err(error));
+        }
+    }
+
+    #[test]
+    fn a_throttle_takes_its_tokens_once_although_connections_break() {
+        let server = Server::start_breaking(5);
+        let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("connected");
+        let throttle = Throttle::new(1, 24 * HOUR, 20).expect("valid").cost(2);
+        for attempt in 1..=12u64 {
+            let decision = client.throttle("bucket", throttle).expect("answered");
+            assert_eq!((decision.allowed, decision.remaining), (attempt <= 10, 20u64.saturating_sub(2 * attempt)));
+        }
+
+        assert_eq!(client.increment("counter", 7), Ok(7));
+        assert_eq!(client.throttle("counter", throttle), Err(ThrottleError::NotABucket.into()));
+        assert_eq!(client.ttl("counter"), Ok(Some(TimeToLive { count: 7, time_left: None })));
+    }
+
+    /// Memory stays full, so a call that retries never ends.
+    #[test]
+    fn full_memory_ends_a_throttle_at_once_and_the_session_goes_on() {
+        let server = Server::start();
+        let mut client = Client::connect(&[server.endpoint()], HOUR).expect("connected");
+        let throttle = Throttle::new(1, 24 * HOUR, 5).expect("valid");
+        server.fill_memory_after(Some(0));
+        let refused = client.throttle("bucket", throttle);
+        assert!(matches!(refused, Err(ClientError::Refused { code: ErrorCode::MemoryFull, .. })), "{refused:?}");
+        server.fill_memory_after(None);
+        assert_eq!(client.throttle("bucket", throttle).map(|decision| decision.remaining), Ok(4));
+    }
+}
