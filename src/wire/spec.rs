@@ -269,7 +269,7 @@ fn level_of(scope: Scope) -> FormatLevel {
 fn needs_of(operations: &Operations) -> (Right, FormatLevel) {
     let only_reads = operations.all().all(|(_, operation)| match operation {
         Operation::Throttle(_) if mutant!("throttles-need-only-the-right-to-read") => true,
-        operation => operation.is_read(),
+        Operation::Cases(_) | Operation::Throttle(_) => operation.is_read(),
     });
     let has_throttles = operations.first_throttle().is_some() && !mutant!("throttles-below-their-level");
     let right = if only_reads { Read } else { Count };
