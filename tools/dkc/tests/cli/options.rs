@@ -53,6 +53,7 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("set", "k 7", Changes, Results),
     ("expire", "k 9d", Changes, Results),
     ("ttl", "k", Reads, Results),
+    ("throttle", "k --rate 1/1d --burst 5", Changes, Results),
     ("delete", "k", Changes, Results),
     ("delete", "--prefix k", Changes, Nothing),
     ("list", "", Reads, Results),
@@ -186,6 +187,7 @@ impl Site {
         match name {
             "restore" | "inspect backup" => drop(self.printed("", "backup night.dkc")),
             "session list" | "session forget" => drop(self.printed(options, "count --session job lines")),
+            "throttle" => drop(self.printed("-n plain", "delete k")),
             "node cancel" => {
                 self.server.stop_timers(true);
                 self.printed("", "node decommission 4 --no-wait");
@@ -227,7 +229,7 @@ fn walk(mode: Mode, table: usize, format: &str) {
             (Unrelated, YESTERDAY) if mode == Mode::Arguments => Some((2, "--at")),
             (LimitsRights, _) => Some((2, "can be limited to namespaces")),
             (_, PLAIN) if arguments.contains("--periods") => Some((2, "has no periods")),
-            (_, YESTERDAY) if name == "expire" => Some((4, "resets")),
+            (_, YESTERDAY) if matches!(name, "expire" | "throttle") => Some((4, "resets")),
             _ => None,
         };
         if let Some((code, reason)) = refusal {
