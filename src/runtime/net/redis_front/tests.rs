@@ -119,12 +119,12 @@ const OF_COUNTERS: [(Right, &str); 2] = [
         Right::Count,
         "INCR k,INCRBY k 2,DECR k,DECRBY k 2,INCREX k,DEL k,UNLINK k,SET k 1,SETNX k 1,SETEX k 9 1,\
          PSETEX k 9000 1,GETSET k 1,GETEX k EX 9,EXPIRE k 9,PEXPIRE k 9000,EXPIREAT k 9,PEXPIREAT k 9,PERSIST k,GETDEL k,\
-         SCRIPT FLUSH,DKC.INCR k 1 ID x",
+         SCRIPT FLUSH,DKC.INCR k 1 ID x,CL.THROTTLE bucket 4 1 60",
     ),
 ];
 const OF_SETS: [(Right, &str); 2] = [
     (Right::Read, "ZSCORE # m,ZMSCORE # m,ZCARD #,ZREVRANGE # 0 1,ZRANGE # 0 1 REV,ZREVRANK # m"),
-    (Right::Count, "ZREM # x,DKC.INCR m 1 ID x IN #,ZINCRBY # 1 m"),
+    (Right::Count, "ZREM # x,DKC.INCR m 1 ID x IN #,ZINCRBY # 1 m,ZADD # 2 m"),
 ];
 const OF_SESSIONS: &str = "DKC.SESSION,DKC.RESOLVE 1-1-0 1";
 
@@ -169,7 +169,8 @@ fn each_command_needs_its_right_in_its_set() {
         for (set, (right, list)) in
             ["own", "owl", "foreign", "fox"].into_iter().flat_map(|set| OF_SETS.map(|one| (set, one)))
         {
-            let creates = |command: &str| set == "owl" && command.starts_with("ZINCRBY");
+            let creates =
+                |command: &str| set == "owl" && (command.starts_with("ZINCRBY") || command.starts_with("ZADD"));
             let is_allowed = |command: &str| held.includes(if creates(command) { Right::Manage } else { right });
             check(&list.replace('#', set), &|command| {
                 is_allowed(command) && (set.starts_with("ow") || held == Right::Admin)
