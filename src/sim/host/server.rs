@@ -184,9 +184,9 @@ impl Server {
 /// The faults that a test has asked for.
 #[derive(Default)]
 struct Faults {
-    /// Requests with increments so far.
+    /// Requests with increments or operations so far.
     increments: u64,
-    /// The keys of these requests.
+    /// The keys of the requests with increments.
     keys: usize,
     /// 0: never.
     break_every: u64,
@@ -209,9 +209,11 @@ enum Treatment {
 impl Faults {
     fn treat(&mut self, frame: Frame<'_>) -> Treatment {
         match decode_request(frame.kind, frame.payload) {
-            Ok(Request::Increment(request)) => {
+            Ok(request @ (Request::Increment(_) | Request::Operate(_))) => {
                 self.increments += 1;
-                self.keys += request.deltas().len();
+                if let Request::Increment(request) = request {
+                    self.keys += request.deltas().len();
+                }
                 if self.increments.is_multiple_of(self.break_every) {
                     Treatment::Break { is_applied: self.increments / self.break_every % 2 == 1 }
                 } else if self.full_after.is_some_and(|requests| self.increments > requests) {
