@@ -245,6 +245,12 @@ impl Group {
         (is_applied && self.leads_alone()).then_some(self.applied)
     }
 
+    /// Whether reads are confirmed, and wait until their index is applied.
+    #[must_use]
+    pub fn has_confirmed_reads(&self) -> bool {
+        !self.pending.confirmed.is_empty()
+    }
+
     /// Begins a round for the reads that have gathered, unless one has just begun.
     pub(super) fn begin_round(&mut self, now: Micros, effects: &mut Effects) {
         let Role::Leader(leader) = &mut self.role else { return };

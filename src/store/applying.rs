@@ -1,7 +1,8 @@
 //! Applying committed entries within the budget of a turn.
 //!
 //! Applying pauses between entries when the budget is spent, except in the meta shard. The replicas with committed
-//! entries left are the *backlog*. They take turns, a step each. What depends on a pause:
+//! entries left are the *backlog*. They take turns, a step each. Replicas that reads wait for get most turns.
+//! What depends on a pause:
 //!
 //! | concern | rule |
 //! |---|---|
@@ -21,12 +22,18 @@ use crate::types::ids::ShardId;
 
 /// The limit of the backlog, in the bytes of this many turns. That is 1 MiB.
 const BACKLOG_TURNS_MAX: usize = 2;
+/// Steps in a row for replicas that reads wait for. Then any replica gets one, so a hot key starves no shard.
+const AWAITED_STEPS_MAX: usize = 3;
 
 /// The replicas of a store that have committed entries to apply.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// Each shard once.
     queue: VecDeque<ShardId>,
+    /// The shards that reads wait for, each once. They keep their place in `queue`.
+    awaited: VecDeque<ShardId>,
+    /// Steps for `awaited` since the last step for `queue`.
+    awaited_steps: usize,
     bytes: usize,
 }
 
@@ -34,6 +41,7 @@ pub(super) struct Backlog {
 #[derive(Default)]
 pub(super) struct BacklogShare {
     is_queued: bool,
+    is_awaited: bool,
     bytes: usize,
 }
 
@@ -46,17 +54,29 @@ impl Backlog {
         if bytes > 0 && !std::mem::replace(&mut replica.backlog.is_queued, true) {
             self.queue.push_back(replica.shard);
         }
+        if bytes > 0 && replica.group.has_confirmed_reads() && !std::mem::replace(&mut replica.backlog.is_awaited, true)
+        {
+            self.awaited.push_back(replica.shard);
+        }
     }
 
     /// Whether the next step is a large step of upkeep.
     fn begins_with_large_step(&self, replicas: &[Replica]) -> bool {
-        let position = self.queue.front().and_then(|&shard| position_of(replicas, shard));
+        let awaited = self.awaited.front().filter(|_| self.awaited_steps < AWAITED_STEPS_MAX);
+        let position = awaited.or(self.queue.front()).and_then(|&shard| position_of(replicas, shard));
         let replica = position.map(|position| &replicas[position]).filter(|replica| replica.backlog.bytes > 0);
         replica.and_then(|replica| replica.machine.counting()).is_some_and(|shard| shard.tables.has_large_step())
     }
 
     /// Takes out the replica that runs the next step, and returns its position.
     fn pop(&mut self, replicas: &mut [Replica]) -> Option<usize> {
+        if self.awaited_steps < AWAITED_STEPS_MAX
+            && let Some(shard) = self.awaited.pop_front()
+        {
+            self.awaited_steps += 1;
+            return position_of(replicas, shard).inspect(|&position| replicas[position].backlog.is_awaited = false);
+        }
+        self.awaited_steps = 0;
         position_of(replicas, self.queue.pop_front()?).inspect(|&position| replicas[position].backlog.is_queued = false)
     }
 
@@ -64,6 +84,7 @@ impl Backlog {
     pub(super) fn forget(&mut self, replica: &Replica) {
         self.bytes -= replica.backlog.bytes;
         self.queue.retain(|shard| *shard != replica.shard);
+        self.awaited.retain(|shard| *shard != replica.shard);
     }
 
     pub(super) fn is_empty(&self) -> bool {
