@@ -1,5 +1,5 @@
-//! Unmodified Redis clients. `cargo xtask outsiders` installs them and runs this (the variable `DKC_OUTSIDERS` names
-//! the folder where they are).
+//! Unmodified Redis clients. `cargo xtask long outsiders::` installs them and runs this (the variable `DKC_OUTSIDERS`
+//! names the folder where they are).
 
 mod compared;
 mod generator;
@@ -37,7 +37,7 @@ fn port(server: &Server) -> &str {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn each_client_counts_with_ten_lines() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
@@ -58,7 +58,7 @@ fn each_client_counts_with_ten_lines() {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn redis_py_counts_what_it_should_and_nothing_else() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
@@ -71,7 +71,7 @@ fn redis_py_counts_what_it_should_and_nothing_else() {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn redis_cli_counts_nothing_in_another_database() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &[]);
@@ -90,7 +90,7 @@ fn python_in(page: &str) -> String {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn the_manual_is_right_about_python() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &[]);
@@ -100,7 +100,7 @@ fn the_manual_is_right_about_python() {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn numbered_increments_are_exact_while_leaders_are_killed() {
     let increments = variable("DKC_INCREMENTS", 10_000);
     let mut cluster = Cluster::start(Setup { shards: 6, checkpoints: true, ..Setup::default() });
@@ -122,7 +122,7 @@ fn numbered_increments_are_exact_while_leaders_are_killed() {
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn a_client_with_a_list_of_nodes_leaves_one_that_is_cut_off() {
     let cluster = Cluster::start(Setup { proxied: true, ..Setup::default() });
     let nodes =

@@ -1,6 +1,6 @@
 //! Three nodes with default settings on slow links and disks, with pauses, and under overload.
 //!
-//! The conditions depend on time, so only `cargo xtask network` and `long` run these cases. Each prints all its figures
+//! The conditions depend on time, so only `cargo xtask long network::` runs these cases. Each prints all its figures
 //! before it fails. The variable `DKC_NETWORK_PERCENT` scales durations and repetitions. The nodes' logs stay in
 //! `target/tmp/network`.
 
@@ -37,7 +37,7 @@ fn seconds(full: u64) -> Duration {
 macro_rules! cases {
     ($($name:ident: $run:expr,)*) => {$(
         #[test]
-        #[ignore = "it measures time: cargo xtask network"]
+        #[ignore = "it measures time: cargo xtask long network::"]
         fn $name() {
             Report::run(stringify!($name), $run);
         }

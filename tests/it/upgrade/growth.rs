@@ -1,8 +1,8 @@
 //! A single server of the latest release is upgraded, and grows to twelve nodes under load and random kills. Its shards
 //! split by themselves. Meanwhile `dkc` of every release counts, reads, resolves and exports.
 //!
-//! `cargo xtask upgrade --grow` runs it. The variable `DKC_RELEASED_TOOLS` lists the released `dkc` programs, separated by
-//! commas.
+//! `cargo xtask long upgrade::growth::` runs it. The variable `DKC_RELEASED_TOOLS` lists the released `dkc` programs,
+//! separated by commas.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -147,7 +147,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-#[ignore = "it needs the programs of all releases: cargo xtask upgrade --grow"]
+#[ignore = "it needs the programs of all releases: cargo xtask long upgrade::growth::"]
 fn a_released_single_server_grows_to_twelve_nodes_and_32_shards() {
     let programs = std::env::var("DKC_RELEASED_TOOLS").expect("DKC_RELEASED_TOOLS lists programs");
     let mut cluster = Cluster::start_single_of(4, true);

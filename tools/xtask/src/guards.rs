@@ -7,7 +7,7 @@ use crate::process::output;
 use anyhow::{Result, ensure};
 
 /// Crates that only the server may depend on, and those of other async runtimes.
-const SERVER_ONLY: &[&str] = &["glommio", "io-uring", "rcgen", "tokio"];
+const SERVER_ONLY: &[&str] = &["glommio", "glommio-ng", "io-uring", "rcgen", "tokio"];
 
 /// Crates that applications get only with a feature: those of the engine, and TLS.
 const OPTIONAL: &[&str] = &["lz4_flex", "rkyv", "rustls", "siphasher"];

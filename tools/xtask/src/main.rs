@@ -31,7 +31,7 @@ mod server;
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use long_tests::{chaos, fuzz, long, mutants, network, outsiders, upgrade};
+use long_tests::{chaos, fuzz, long, mutants, upgrade};
 use measure::{capacity, chart, compare_redis, instructions};
 use package::libdkc;
 use std::path::Path;
@@ -62,8 +62,6 @@ enum Command {
     Manual(manual::Flags),
     Monitoring(monitoring::Flags),
     Mutants(mutants::Flags),
-    Network(network::Flags),
-    Outsiders(outsiders::Flags),
     Package(package::Flags),
     Redelivery(clients::redelivery::Flags),
     Upgrade(upgrade::Flags),
@@ -98,8 +96,6 @@ fn run(command: Command) -> Result<()> {
         Command::Manual(flags) => manual::run(&flags),
         Command::Monitoring(flags) => monitoring::run(&flags),
         Command::Mutants(flags) => mutants::run(&flags),
-        Command::Network(flags) => network::run(&flags),
-        Command::Outsiders(flags) => outsiders::run(&flags),
         Command::Package(flags) => package::run(&flags),
         Command::Redelivery(flags) => clients::redelivery::run(&flags),
         Command::Upgrade(flags) => upgrade::run(&flags),

@@ -116,7 +116,7 @@ fn compare(addresses: &[String], total: usize, seed: u64, may_end: impl Fn() -> 
 }
 
 #[test]
-#[ignore = "it needs redis-server: cargo xtask outsiders"]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn deep_pipelines_get_the_replies_of_redis() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
@@ -126,7 +126,7 @@ fn deep_pipelines_get_the_replies_of_redis() {
 }
 
 #[test]
-#[ignore = "it needs redis-server: cargo xtask outsiders"]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn deep_pipelines_get_the_replies_of_redis_across_a_split() {
     let single = Cluster::start_single(1);
     let addresses = single.endpoints();
@@ -144,7 +144,7 @@ fn deep_pipelines_get_the_replies_of_redis_across_a_split() {
 
 /// A leader may change on a busy machine, and leave commands without a result. Only then the test starts again.
 #[test]
-#[ignore = "it needs redis-server: cargo xtask outsiders"]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
     for _ in 0..3 {
         let cluster = Cluster::start(Setup::default());
@@ -163,7 +163,7 @@ fn deep_pipelines_get_the_replies_of_redis_in_a_cluster() {
 
 /// Redis closes the connection after unbalanced quotes, so these lines are sent one at a time.
 #[test]
-#[ignore = "it needs redis-server: cargo xtask outsiders"]
+#[ignore = "it needs redis-server: cargo xtask long outsiders::"]
 fn random_lines_are_split_as_redis_splits_them() {
     const BYTES: &[u8] = b"\"\"\"''\\\\\\xx4fFanrtbg  \t\r\x0b\x0c\xc3";
     let (redis, data) = (Redis::start(), tempfile::tempdir().unwrap());

@@ -18,7 +18,7 @@ fn check(mut program: Command, source: &str, libraries: &[&str]) {
 }
 
 #[test]
-#[ignore = "it needs rate limiters: cargo xtask outsiders"]
+#[ignore = "it needs rate limiters: cargo xtask long outsiders::"]
 fn limiters_of_python_limit() {
     let libraries = [
         "limits",
@@ -36,7 +36,7 @@ fn limiters_of_python_limit() {
 }
 
 #[test]
-#[ignore = "it needs rate limiters: cargo xtask outsiders"]
+#[ignore = "it needs rate limiters: cargo xtask long outsiders::"]
 fn limiters_of_node_limit() {
     let libraries = [
         "rate-limiter-flexible on ioredis",
@@ -49,7 +49,7 @@ fn limiters_of_node_limit() {
 }
 
 #[test]
-#[ignore = "it needs rate limiters: cargo xtask outsiders"]
+#[ignore = "it needs rate limiters: cargo xtask long outsiders::"]
 fn limiters_of_ruby_and_php_limit() {
     check(
         Command::new("ruby"),
@@ -61,7 +61,7 @@ fn limiters_of_ruby_and_php_limit() {
 
 /// If its script is refused, django-redis reads and sets the count, and loses increments without an error.
 #[test]
-#[ignore = "it needs rate limiters: cargo xtask outsiders"]
+#[ignore = "it needs rate limiters: cargo xtask long outsiders::"]
 fn django_redis_counts_every_increment_of_eight_threads() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::start(data.path(), &["--stores", "2"]);
@@ -70,7 +70,7 @@ fn django_redis_counts_every_increment_of_eight_threads() {
 
 /// Each program uses up the limit of one key after another, through all nodes. A window lasts longer than the test.
 #[test]
-#[ignore = "it needs rate limiters: cargo xtask outsiders"]
+#[ignore = "it needs rate limiters: cargo xtask long outsiders::"]
 fn no_window_passes_more_than_its_limit_while_leaders_are_killed() {
     const LIMIT: u64 = 20;
     let seconds = variable("DKC_SECONDS", 30).to_string();

@@ -58,7 +58,7 @@ fn run_clients(host: &str, node: &Server, user: &Credentials, ca: &str) -> Vec<(
 }
 
 #[test]
-#[ignore = "it needs Redis clients: cargo xtask outsiders"]
+#[ignore = "it needs Redis clients: cargo xtask long outsiders::"]
 fn each_client_verifies_founders_and_joined_nodes_by_name_and_by_address() {
     let [clients, peers] = [(); 2].map(|()| ReservedAddress::new());
     let addresses = [(); 2].map(|()| ReservedAddress::new());

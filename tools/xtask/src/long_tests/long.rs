@@ -4,6 +4,7 @@
 //! instruction counts. Tests run one at a time, because many of them measure time.
 
 mod cases;
+mod outsiders;
 mod setup;
 
 use crate::check::{Outcome, summarize};

@@ -4,14 +4,10 @@
 //! - [`fuzz`]: runs the fuzzers.
 //! - [`long`]: runs every ignored test, the long forms of other tests, and the instruction counts.
 //! - [`mutants`]: checks that the simulator finds injected bugs.
-//! - [`network`]: checks that clusters stay up on slow links and disks, and under overload.
-//! - [`outsiders`]: counts with unmodified Redis clients.
 //! - [`upgrade`]: upgrades a cluster of an earlier version under load.
 
 pub(crate) mod chaos;
 pub(crate) mod fuzz;
 pub(crate) mod long;
 pub(crate) mod mutants;
-pub(crate) mod network;
-pub(crate) mod outsiders;
 pub(crate) mod upgrade;

@@ -17,6 +17,7 @@ pub(super) const RELEASES: [&str; 5] = [
     "bd21012972f3cc7240a863d3fb69943362968cd2",
 ];
 
+/// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
 pub(super) const GROWTH_TEST: &str = "upgrade::growth::";
 
 /// Upgrades a cluster of each release under load, downgrades one node in between, adds a node, and checks every count.
@@ -28,16 +29,9 @@ pub(crate) struct Flags {
     /// Tests only the `dkc-server` in this folder, and builds no release.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Instead, upgrades a single server of the latest release, and adds eleven nodes, so that its shards split. The `dkc`
-    /// of each release uses it meanwhile. Builds the releases, unless their folders are given, oldest first.
-    #[arg(long, value_name = "DIR", num_args = 0.., conflicts_with_all = ["latest", "programs"])]
-    grow: Option<Vec<PathBuf>>,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    if let Some(folders) = &flags.grow {
-        return grow(folders);
-    }
     let test = |programs: &Path| {
         let ignored = ["--ignored", "--skip", GROWTH_TEST];
         run_tests(&["--workspace"], "upgrade::", &ignored, &[("DKC_OLDER_PROGRAMS", &absolute(programs)?)])
@@ -47,18 +41,6 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     }
     let first = if flags.latest { RELEASES.len() - 1 } else { 0 };
     RELEASES[first..].iter().try_for_each(|commit| test(&build(commit, "dkc-server")?))
-}
-
-fn grow(given: &[PathBuf]) -> Result<()> {
-    let mut folders = given.to_vec();
-    if folders.is_empty() {
-        folders = RELEASES.iter().map(|commit| build(commit, "dkc")).collect::<Result<_>>()?;
-        build(RELEASES[RELEASES.len() - 1], "dkc-server")?;
-    }
-    let folders = folders.iter().map(|folder| absolute(folder)).collect::<Result<Vec<_>>>()?;
-    let tools = folders.iter().map(|folder| format!("{folder}/dkc")).collect::<Vec<_>>().join(",");
-    let variables = [("DKC_OLDER_PROGRAMS", &folders[folders.len() - 1][..]), ("DKC_RELEASED_TOOLS", &tools)];
-    run_tests(&["--workspace"], GROWTH_TEST, &["--ignored"], &variables)
 }
 
 /// The absolute path of the folder with the server of the first release. It is built unless a folder is given.

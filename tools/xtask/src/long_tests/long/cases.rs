@@ -31,7 +31,7 @@ const SIZES: [(&str, Sizes); 7] = [
 
 /// Each instruction count: its name, its arguments of `cargo xtask`, and its benchmarks.
 const INSTRUCTIONS: [(&str, &[&str], &[&str]); 4] = [
-    ("instructions::increments", &["instructions"], &["turn", "tls"]),
+    ("instructions::increments", &["instructions"], &["capacity", "tls"]),
     ("instructions::idle", &["instructions", "--idle"], &["groups"]),
     ("instructions::divide", &["instructions", "--divide"], &["divide"]),
     ("instructions::turns", &["instructions", "--turns"], &["longest_turn"]),

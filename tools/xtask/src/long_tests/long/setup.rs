@@ -1,8 +1,7 @@
 //! Builds or installs what tests need, when the first test needs it.
 
-use super::Flags;
+use super::{Flags, outsiders};
 use crate::executables;
-use crate::long_tests::outsiders;
 use crate::long_tests::upgrade::{self, RELEASES, absolute, short};
 use crate::process::install_packages;
 use anyhow::{Error, Result};

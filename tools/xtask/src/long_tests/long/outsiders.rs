@@ -1,11 +1,10 @@
-//! `cargo xtask outsiders`: counts with unmodified Redis clients.
+//! Installs unmodified Redis clients and rate limiters, for `cargo xtask long outsiders::`.
 //!
 //! What Debian has is installed with `apt-get`, the libraries for Python and JavaScript in `target/outsiders`. The
 //! programs in `tests/outsiders` are copied there, checked, compiled, and run by `tests/it/clients/outsiders.rs`.
 
-use crate::process::{install_packages, run as run_program, run_tests};
+use crate::process::{install_packages, run as run_program};
 use anyhow::{Context, Result};
-use clap::Args;
 use std::fs;
 use std::path::Path;
 
@@ -57,23 +56,6 @@ const NODE_PACKAGES: [&str; 11] = [
     "fastify@5.12.10",
     "@fastify/rate-limit@11.3.0",
 ];
-
-/// Counts with redis-cli, redis-benchmark, redis-py, ioredis, node-redis and redigo, also while leaders are killed.
-/// Runs rate limiters for Python, Node, Ruby and PHP. Compares random pipelines with redis-server. Checks that they,
-/// Java, curl and openssl verify a secure cluster. Installs these programs on Debian.
-#[derive(Args)]
-pub(crate) struct Flags {
-    /// Numbered increments while leaders are killed, and as many plain ones.
-    #[arg(long, default_value_t = 100_000)]
-    increments: u32,
-}
-
-pub(crate) fn run(flags: &Flags) -> Result<()> {
-    let folder = install()?;
-    let increments = flags.increments.to_string();
-    let environment = [("DKC_OUTSIDERS", folder.as_str()), ("DKC_INCREMENTS", &increments)];
-    run_tests(&["--workspace"], "outsiders::", &["--ignored", "--test-threads=1"], &environment)
-}
 
 /// Installs the clients, and compiles the programs that use them. Returns their folder.
 pub(super) fn install() -> Result<String> {
