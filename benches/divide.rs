@@ -3,6 +3,8 @@
 //! With the argument `0` it only fills a table of 10 million keys. With `1` it also divides it, so the difference of the two
 //! runs is the split alone. Without a number it divides a small table.
 
+mod filter;
+
 use std::hint::black_box;
 use std::mem;
 
@@ -13,6 +15,9 @@ use dkc::types::ids::{Index, KeyHash, UnixSeconds};
 const MINUTES: u64 = 100;
 
 fn main() {
+    if filter::matches_nothing(&["divide", "splits"]) {
+        return;
+    }
     let splits: Option<u64> = std::env::args().find_map(|word| word.parse().ok());
     let keys: u64 = if splits.is_some() { 10_000_000 } else { 10_000 };
     let config = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);

@@ -6,6 +6,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
 
+mod filter;
 mod mode;
 
 use std::time::Instant;
@@ -117,9 +118,13 @@ fn compare_idle_bytes(groups: u32) {
 
 fn main() {
     let mut words = std::env::args().skip(1).filter(|word| !word.starts_with('-'));
-    if let (Some(name), Some(seconds)) = (words.next(), words.next()) {
-        let load = IDLE_LOADS.into_iter().find(|(load, ..)| *load == name).expect("there is such a load");
-        return println!("{} bytes", idle_bytes(1_000, load, seconds.parse().expect("SECONDS is a number")));
+    let load = words.next().and_then(|name| IDLE_LOADS.into_iter().find(|(load, ..)| *load == name));
+    let seconds = words.next().and_then(|word| word.parse::<u64>().ok());
+    if let (Some(load), Some(seconds)) = (load, seconds) {
+        return println!("{} bytes", idle_bytes(1_000, load, seconds));
+    }
+    if filter::matches_nothing(&["groups"]) {
+        return;
     }
     compare_idle_bytes(if is_measuring() { 1_000 } else { 30 });
     let (seconds, increments) = if is_measuring() { (20, 300_000) } else { (1, 1_000) };

@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
 
+mod filter;
 mod mode;
 
 use std::hint::black_box;
@@ -90,6 +91,9 @@ impl ReplicaSet {
 }
 
 fn main() {
+    if filter::matches_nothing(&["raft"]) {
+        return;
+    }
     let entries = if is_measuring() { 2_000_000 } else { 1_024 };
     for (voters, at_a_time) in [(1, 1), (1, 64), (3, 1), (3, 64), (5, 64)] {
         let mut replicas = ReplicaSet::elected(voters);

@@ -17,6 +17,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark reads clocks")]
 
+mod filter;
 mod mode;
 
 use std::cmp::Reverse;
@@ -359,6 +360,9 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 fn main() {
+    if filter::matches_nothing(&["recent"]) {
+        return;
+    }
     let scale = if is_measuring() {
         Scale { keys: 2_000_000, minutes: [1_000_000, 100_000], large: 8_000_000, pairs: 3 }
     } else {

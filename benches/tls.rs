@@ -2,6 +2,8 @@
 //!
 //! `cargo bench --bench tls -- TIMES`. The client's work is the same for any TIMES, so a difference is the server's.
 
+mod filter;
+
 use std::hint::black_box;
 
 use dkc::tls::{Authority, Connector, NodeTls};
@@ -15,7 +17,13 @@ const REQUEST_BYTES: usize = 200;
 const REPLY_BYTES: usize = 100;
 
 fn main() {
-    let times = std::env::args().find_map(|word| word.parse().ok()).unwrap_or(3);
+    if filter::matches_nothing(&["tls"]) {
+        return;
+    }
+    let times: usize = std::env::args().find_map(|word| word.parse().ok()).unwrap_or(3);
+    if times > REQUESTS {
+        return println!("nothing to run: TIMES is at most {REQUESTS}");
+    }
     let node = NodeTls::new(ClusterId(1), &[0; 16], &[], &[]).expect("no names");
     let connector = Connector::new(&Authority::derive(ClusterId(1), &[0; 16]).certificate_pem()).expect("a CA");
     let (mut wire, mut queue) = (Vec::new(), Vec::new());

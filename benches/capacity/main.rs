@@ -109,9 +109,11 @@ fn main() {
     let run = words.next();
     // Cargo passes the filter of `cargo test FILTER` and `cargo bench FILTER` to this program, too.
     if let Some(filter) = run.as_deref().filter(|run| !RUNS.contains(run)) {
-        return println!("no run is named {filter:?}; the runs are {}", RUNS.join(", "));
+        return println!("nothing to run for {filter:?}; the runs are {}", RUNS.join(", "));
     }
-    let numbers: Vec<usize> = words.map(|word| word.parse().expect("sizes are numbers")).collect();
+    let Ok(numbers) = words.map(|word| word.parse::<usize>()).collect::<Result<Vec<_>, _>>() else {
+        return println!("nothing to run: sizes are numbers");
+    };
     match (run.as_deref(), &numbers[..]) {
         (Some("grown"), sizes) => grown(sizes),
         (Some("founded"), sizes) => sizes.iter().for_each(|nodes| measure_loads(&mut found(*nodes, 1, 4 * nodes))),
@@ -121,7 +123,7 @@ fn main() {
             sizes.iter().for_each(|shards| costs::measure(found(3, 1, *shards), *keys));
         }
         (Some("resize"), [nodes, stores]) => resize(*nodes, *stores as u16),
-        (Some(_), _) => panic!("the arguments of each run are listed in benches/capacity/main.rs"),
+        (Some(_), _) => println!("nothing to run: the arguments of each run are listed in benches/capacity/main.rs"),
         (None, _) => {
             grown(&[4]);
             parts(24);

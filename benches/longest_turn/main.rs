@@ -70,9 +70,14 @@ fn main() {
         let size = Size { keys: 2_000, shards: 2, namespaces: 3 };
         return SCENARIOS.iter().for_each(|(_, scenario)| print_candidates(&run(*scenario, size, BTreeSet::new())));
     };
-    let (_, scenario) = SCENARIOS.into_iter().find(|(known, _)| *known == name).expect("there is such a scenario");
-    let numbers: Vec<usize> = words.map(|word| word.parse().expect("sizes and turns are numbers")).collect();
-    let [keys, shards, namespaces, ref counted @ ..] = numbers[..] else { panic!("a scenario has three sizes") };
+    // Cargo passes the filter of `cargo bench FILTER` to this program, too.
+    let Some((_, scenario)) = SCENARIOS.into_iter().find(|(known, _)| *known == name) else {
+        return println!("nothing to run for {name:?}");
+    };
+    let numbers = words.map(|word| word.parse::<usize>()).collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    let [keys, shards, namespaces, ref counted @ ..] = numbers[..] else {
+        return println!("nothing to run: a scenario needs the numbers KEYS SHARDS NAMESPACES");
+    };
     let size = Size { keys, shards: shards as u32, namespaces };
 
     if counted.is_empty() {
