@@ -534,7 +534,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "flags-cleared-first", what: "a sliced compaction drops members before it raises certification" },
     Mutant {
         name: "log-kept-from-the-newer-checkpoint",
-        what: "the log that the older checkpoint needs is freed (C5)",
+        what: "the log that the older checkpoint needs is freed (C5 of the store)",
     },
     Mutant { name: "read-only-logs-write", what: "a log whose directory may be gone makes votes durable" },
     Mutant { name: "reserve-given-away", what: "increments use up the segment that is reserved for a full disk (W6)" },
@@ -560,15 +560,15 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant {
         name: "level-shown-is-enough",
-        what: "the cluster's format level rises although a node may go back to an older program (N15)",
+        what: "the cluster's format level rises although a node may go back to an older program",
     },
     Mutant {
         name: "positions-compared-as-they-are",
-        what: "an old copy of a store is accepted once its log has grown past the position that others remember (N13)",
+        what: "an old copy of a store is accepted once its log has grown past the position that others remember",
     },
     Mutant {
         name: "starts-remembered-at-once",
-        what: "the first start of an old copy overwrites what others remember, so the second is accepted (N14)",
+        what: "the first start of an old copy overwrites what others remember, so the second is accepted",
     },
     Mutant {
         name: "late-copies-forget-names",
@@ -725,7 +725,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "new-starts-not-probed", what: "a copy of a running store is accepted while that is quiet" },
     Mutant {
         name: "positions-told-too-early",
-        what: "a store announces a log position that a power failure can take back (N12)",
+        what: "a store announces a log position that a power failure can take back",
     },
     Mutant {
         name: "removed-without-reports",

@@ -1,4 +1,5 @@
-//! The runtime: everything in the server that does I/O. It decides nothing; that is the engine's work.
+//! The runtime: everything in the server that does I/O. Results are the engine's work. The runtime only schedules: which
+//! socket it reads next, and how much input a turn takes. The simulator does not run these rules.
 //!
 //! There is one thread per store, with one [`driver`] on it ([`os::executors`]). If there are enough stores, each
 //! thread is pinned to a core. Stores share nothing. Each has a [mailbox](reactor::mailbox), through which the other stores of the node
