@@ -9,6 +9,7 @@
 //! ```
 //!
 //! The children begin with table 0, and take the tables of namespaces in steps (`counting/tables/division.rs`).
+//! Requests wait meanwhile, about 0.2 ms for each large table.
 //!
 //! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
 //! [`PartResult::Split`].
