@@ -4,6 +4,7 @@
 //! each time down to the start of its calendar period, so only the first slot of a period gets a table.
 //!
 //! A calendar contains the UTC offsets of its zone. So all nodes and clients agree, whichever tz database they have.
+//! Otherwise two nodes could choose different tables, and a quota would pass twice.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

@@ -2,7 +2,7 @@
 //!
 //! **Only log entries delete keys.** Each increment and each operation first deletes its own key if that is due at the time
 //! of the entry. A *sweep* is a part of operations without cases, so it does only that. The leader looks for due keys and
-//! names them. A key that was renewed meanwhile stays.
+//! names them. A key that was renewed meanwhile stays, and replay over a fuzzy checkpoint needs no rule for expiry.
 //!
 //! **A linearizable read never hides a key.** An entry with an earlier time could still renew it, and the key would be back.
 //! Instead the read notes its time once, and is answered from a state in which no key that it covers is due at that time:
