@@ -70,7 +70,7 @@ pub struct NewCluster {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: u16,
 
-    /// Number of shards at first. They split when nodes join [default: one per store, and at least 12]
+    /// Number of shards at first. They split when nodes join [default: one per store; below 12 stores two, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -126,7 +126,7 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards at first. They split when nodes join [default: one per store, and at least 12]
+    /// Number of shards at first. They split when nodes join [default: one per store; below 12 stores two, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 

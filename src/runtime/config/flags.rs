@@ -106,7 +106,7 @@ pub(super) struct Flags {
     stores: Option<u16>,
 
     /// Number of shards that the data directory is formatted with. Splits add more, and do not change this setting
-    /// [default: one per store, and at least 4]
+    /// [default: one per store; below 4 stores two, and at least 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: Option<u32>,
 

@@ -351,7 +351,7 @@ mod tests {
 
     #[test]
     fn shards_follow_the_stores_that_were_asked_for() {
-        assert_eq!(parse(&["--stores=5"]).expect("valid").new_shape().shards, 10);
+        assert_eq!(parse(&["--stores=5"]).expect("valid").new_shape().shards, 5);
     }
 
     #[test]

@@ -323,7 +323,7 @@ impl Clients {
         // nothing in doubt, and must not take the priority from light clients.
         let may_ask_more = connection.state == ConnectionPhase::Open && !connection.throttled && !left.is_left();
         let unread_since = mem::replace(&mut connection.unread_since, (may_ask_more && visit.has_write).then_some(now));
-        if unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
+        if visit.has_write && unread_since.is_some_and(|since| since.plus(UNREAD_MICROS_MAX) < now) {
             self.catching_up_until = now.plus(CATCH_UP_MICROS);
         }
 
