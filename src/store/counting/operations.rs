@@ -3,7 +3,7 @@
 
 use crate::counters::Increment;
 use crate::mutant::mutant;
-use crate::sessions::window::IncrementResults;
+use crate::sessions::window::PackedResults;
 use crate::store::command::{Batch, BoundsFrom, CaseLists, CommandError, Stamped};
 use crate::store::counting::CountingShard;
 use crate::store::counting::tables::{Table, key_of};
@@ -67,24 +67,18 @@ impl CountingShard {
         }
         self.tables.charge(count as usize * OPERATION_WORK);
         self.tables.account(key_of(scope));
-        self.record_results(head, refused, values)
+        Ok(self.record_results(head, refused, values))
     }
 
     /// Saves the results of a part for its retries, and returns them.
-    pub(super) fn record_results(
-        &mut self,
-        head: &PartHead<'_>,
-        refused: Vec<u32>,
-        values: Vec<i64>,
-    ) -> Result<PartOutcome, CommandError> {
+    pub(super) fn record_results(&mut self, head: &PartHead<'_>, refused: Vec<u32>, values: Vec<i64>) -> PartOutcome {
         let PartHead { scope, update, bounds_from, stamped, first_position, .. } = *head;
         let limit = if refused.is_empty() { None } else { self.limit(scope, update, bounds_from) };
         if let Some(stamped) = stamped {
-            let positions = stamped.positions()?;
-            let results = IncrementResults { positions, refused: refused[..].into(), values: values[..].into(), limit };
+            let results = PackedResults::new(stamped.encoded_positions(), &refused, values.iter().copied(), limit);
             self.windows.record(stamped.stamp.session, stamped.stamp.sequence, results);
         }
-        Ok(PartOutcome::Operated { first_position, refused, values, limit })
+        PartOutcome::Operated { first_position, refused, values, limit }
     }
 }
 

@@ -138,7 +138,7 @@ impl CountingShard {
         }
         self.tables.charge(head.count as usize * EVENT_ID_WORK);
         self.tables.account(key_of(head.scope));
-        self.record_results(head, refused, values)
+        Ok(self.record_results(head, refused, values))
     }
 
     /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they are only
