@@ -2808,18 +2808,19 @@ impl ::flatbuffers::Verifiable for PeerHello<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("protocol_min", Self::VT_PROTOCOL_MIN, false)?
-     .visit_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, true)?
-     .visit_field::<Place>("from", Self::VT_FROM, true)?
-     .visit_field::<Place>("to", Self::VT_TO, true)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<u64>("map_digest", Self::VT_MAP_DIGEST, false)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
-     .visit_field::<Start>("start", Self::VT_START, false)?
-     .visit_field::<Start>("remembered", Self::VT_REMEMBERED, false)?
-     .visit_field::<u64>("remembered_incarnation", Self::VT_REMEMBERED_INCARNATION, false)?
+     .verify_field::<u16>("protocol_min", Self::VT_PROTOCOL_MIN, false)?
+     .verify_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, true)?
+     .verify_field::<Place>("from", Self::VT_FROM, true)?
+     .verify_field::<Place>("to", Self::VT_TO, true)?
+     .verify_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+     .verify_field::<u64>("map_digest", Self::VT_MAP_DIGEST, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<Start>("start", Self::VT_START, false)?
+     .verify_field::<Start>("remembered", Self::VT_REMEMBERED, false)?
+     .verify_field::<u64>("remembered_incarnation", Self::VT_REMEMBERED_INCARNATION, false)?
      .finish();
     Ok(())
   }
@@ -3037,13 +3038,14 @@ impl ::flatbuffers::Verifiable for PeerWelcome<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("protocol", Self::VT_PROTOCOL, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
-     .visit_field::<Start>("start", Self::VT_START, false)?
-     .visit_field::<Start>("remembered", Self::VT_REMEMBERED, false)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<u16>("protocol", Self::VT_PROTOCOL, false)?
+     .verify_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<Start>("start", Self::VT_START, false)?
+     .verify_field::<Start>("remembered", Self::VT_REMEMBERED, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -3192,10 +3194,11 @@ impl ::flatbuffers::Verifiable for PeerRefusal<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<ErrorCode>("code", Self::VT_CODE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
-     .visit_field::<RefusalKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+     .verify_field::<RefusalKind>("kind", Self::VT_KIND, false)?
      .finish();
     Ok(())
   }
@@ -3485,26 +3488,27 @@ impl ::flatbuffers::Verifiable for RaftMessage<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<RaftKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("from", Self::VT_FROM, false)?
-     .visit_field::<u64>("to", Self::VT_TO, false)?
-     .visit_field::<u64>("term", Self::VT_TERM, false)?
-     .visit_field::<u64>("campaign", Self::VT_CAMPAIGN, false)?
-     .visit_field::<bool>("granted", Self::VT_GRANTED, false)?
-     .visit_field::<bool>("transfer", Self::VT_TRANSFER, false)?
-     .visit_field::<u64>("number", Self::VT_NUMBER, false)?
-     .visit_field::<Point>("point", Self::VT_POINT, false)?
-     .visit_field::<u64>("index", Self::VT_INDEX, false)?
-     .visit_field::<u64>("previous", Self::VT_PREVIOUS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("entry_terms", Self::VT_ENTRY_TERMS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("entry_ends", Self::VT_ENTRY_ENDS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("payloads", Self::VT_PAYLOADS, false)?
-     .visit_field::<u64>("checkpoint_maker", Self::VT_CHECKPOINT_MAKER, false)?
-     .visit_field::<u64>("checkpoint_number", Self::VT_CHECKPOINT_NUMBER, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Chunk>>("chunk", Self::VT_CHUNK, false)?
+     .verify_field::<RaftKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("from", Self::VT_FROM, false)?
+     .verify_field::<u64>("to", Self::VT_TO, false)?
+     .verify_field::<u64>("term", Self::VT_TERM, false)?
+     .verify_field::<u64>("campaign", Self::VT_CAMPAIGN, false)?
+     .verify_field::<bool>("granted", Self::VT_GRANTED, false)?
+     .verify_field::<bool>("transfer", Self::VT_TRANSFER, false)?
+     .verify_field::<u64>("number", Self::VT_NUMBER, false)?
+     .verify_field::<Point>("point", Self::VT_POINT, false)?
+     .verify_field::<u64>("index", Self::VT_INDEX, false)?
+     .verify_field::<u64>("previous", Self::VT_PREVIOUS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("entry_terms", Self::VT_ENTRY_TERMS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("entry_ends", Self::VT_ENTRY_ENDS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("payloads", Self::VT_PAYLOADS, false)?
+     .verify_field::<u64>("checkpoint_maker", Self::VT_CHECKPOINT_MAKER, false)?
+     .verify_field::<u64>("checkpoint_number", Self::VT_CHECKPOINT_NUMBER, false)?
+     .verify_field::<u64>("offset", Self::VT_OFFSET, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<Chunk>>("chunk", Self::VT_CHUNK, false)?
      .finish();
     Ok(())
   }
@@ -3774,13 +3778,14 @@ impl ::flatbuffers::Verifiable for Chunk<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<Point>("from", Self::VT_FROM, true)?
-     .visit_field::<Point>("to", Self::VT_TO, true)?
-     .visit_field::<u64>("configuration_index", Self::VT_CONFIGURATION_INDEX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("configuration", Self::VT_CONFIGURATION, true)?
-     .visit_field::<u64>("total", Self::VT_TOTAL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, true)?
+     .verify_field::<Point>("from", Self::VT_FROM, true)?
+     .verify_field::<Point>("to", Self::VT_TO, true)?
+     .verify_field::<u64>("configuration_index", Self::VT_CONFIGURATION_INDEX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("configuration", Self::VT_CONFIGURATION, true)?
+     .verify_field::<u64>("total", Self::VT_TOTAL, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, true)?
      .finish();
     Ok(())
   }
@@ -3977,14 +3982,15 @@ impl ::flatbuffers::Verifiable for Beats<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Beat>>>("beats", Self::VT_BEATS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("questions", Self::VT_QUESTIONS, false)?
-     .visit_field::<bool>("disk_full", Self::VT_DISK_FULL, false)?
-     .visit_field::<u64>("durable", Self::VT_DURABLE, false)?
-     .visit_field::<bool>("memory_full", Self::VT_MEMORY_FULL, false)?
-     .visit_field::<u32>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
-     .visit_field::<u32>("backlog_bytes_max", Self::VT_BACKLOG_BYTES_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Beat>>>("beats", Self::VT_BEATS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("questions", Self::VT_QUESTIONS, false)?
+     .verify_field::<bool>("disk_full", Self::VT_DISK_FULL, false)?
+     .verify_field::<u64>("durable", Self::VT_DURABLE, false)?
+     .verify_field::<bool>("memory_full", Self::VT_MEMORY_FULL, false)?
+     .verify_field::<u32>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
+     .verify_field::<u32>("backlog_bytes_max", Self::VT_BACKLOG_BYTES_MAX, false)?
      .finish();
     Ok(())
   }
@@ -4206,17 +4212,18 @@ impl ::flatbuffers::Verifiable for PeerNote<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<NoteKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("replica", Self::VT_REPLICA, false)?
-     .visit_field::<u64>("session_mark", Self::VT_SESSION_MARK, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_firsts", Self::VT_ENDED_FIRSTS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_lasts", Self::VT_ENDED_LASTS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
-     .visit_field::<u64>("term", Self::VT_TERM, false)?
-     .visit_field::<u64>("index", Self::VT_INDEX, false)?
-     .visit_field::<u64>("checksum", Self::VT_CHECKSUM, false)?
+     .verify_field::<NoteKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("replica", Self::VT_REPLICA, false)?
+     .verify_field::<u64>("session_mark", Self::VT_SESSION_MARK, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_firsts", Self::VT_ENDED_FIRSTS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ended_lasts", Self::VT_ENDED_LASTS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
+     .verify_field::<u64>("term", Self::VT_TERM, false)?
+     .verify_field::<u64>("index", Self::VT_INDEX, false)?
+     .verify_field::<u64>("checksum", Self::VT_CHECKSUM, false)?
      .finish();
     Ok(())
   }
@@ -4603,32 +4610,33 @@ impl ::flatbuffers::Verifiable for PartBody<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<PartKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<u32>("count", Self::VT_COUNT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
-     .visit_field::<bool>("want_values", Self::VT_WANT_VALUES, false)?
-     .visit_field::<bool>("local", Self::VT_LOCAL, false)?
-     .visit_field::<PartStamp>("stamp", Self::VT_STAMP, false)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<u32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
-     .visit_field::<u64>("scan", Self::VT_SCAN, false)?
-     .visit_field::<u64>("piece", Self::VT_PIECE, false)?
-     .visit_field::<u64>("cursor", Self::VT_CURSOR, false)?
-     .visit_field::<u64>("opening", Self::VT_OPENING, false)?
-     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<u64>("from_second", Self::VT_FROM_SECOND, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
-     .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
-     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
-     .visit_field::<i64>("floor", Self::VT_FLOOR, false)?
+     .verify_field::<PartKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<u32>("count", Self::VT_COUNT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
+     .verify_field::<bool>("want_values", Self::VT_WANT_VALUES, false)?
+     .verify_field::<bool>("local", Self::VT_LOCAL, false)?
+     .verify_field::<PartStamp>("stamp", Self::VT_STAMP, false)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
+     .verify_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .verify_field::<u64>("scan", Self::VT_SCAN, false)?
+     .verify_field::<u64>("piece", Self::VT_PIECE, false)?
+     .verify_field::<u64>("cursor", Self::VT_CURSOR, false)?
+     .verify_field::<u64>("opening", Self::VT_OPENING, false)?
+     .verify_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<u64>("version", Self::VT_VERSION, false)?
+     .verify_field::<u64>("from_second", Self::VT_FROM_SECOND, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
+     .verify_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<i64>("floor", Self::VT_FLOOR, false)?
      .finish();
     Ok(())
   }
@@ -4948,14 +4956,15 @@ impl ::flatbuffers::Verifiable for PartRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("slot", Self::VT_SLOT, false)?
-     .visit_field::<u64>("generation", Self::VT_GENERATION, false)?
-     .visit_field::<u16>("part", Self::VT_PART, false)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<PartBody>>("body", Self::VT_BODY, true)?
-     .visit_field::<RequestClass>("request_class", Self::VT_REQUEST_CLASS, false)?
-     .visit_field::<u32>("wait_micros", Self::VT_WAIT_MICROS, false)?
+     .verify_field::<u32>("slot", Self::VT_SLOT, false)?
+     .verify_field::<u64>("generation", Self::VT_GENERATION, false)?
+     .verify_field::<u16>("part", Self::VT_PART, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<PartBody>>("body", Self::VT_BODY, true)?
+     .verify_field::<RequestClass>("request_class", Self::VT_REQUEST_CLASS, false)?
+     .verify_field::<u32>("wait_micros", Self::VT_WAIT_MICROS, false)?
      .finish();
     Ok(())
   }
@@ -5530,54 +5539,55 @@ impl ::flatbuffers::Verifiable for PartReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("slot", Self::VT_SLOT, false)?
-     .visit_field::<u64>("generation", Self::VT_GENERATION, false)?
-     .visit_field::<u16>("part", Self::VT_PART, false)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<AnswerKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<ErrorCode>("code", Self::VT_CODE, false)?
-     .visit_field::<u64>("index", Self::VT_INDEX, false)?
-     .visit_field::<u32>("first_position", Self::VT_FIRST_POSITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("overflowed", Self::VT_OVERFLOWED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, false)?
-     .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
-     .visit_field::<bool>("last", Self::VT_LAST, false)?
-     .visit_field::<u64>("keys_total", Self::VT_KEYS_TOTAL, false)?
-     .visit_field::<u64>("cursor", Self::VT_CURSOR, false)?
-     .visit_field::<u64>("floor", Self::VT_FLOOR, false)?
-     .visit_field::<u64>("reached", Self::VT_REACHED, false)?
-     .visit_field::<FateKind>("fate", Self::VT_FATE, false)?
-     .visit_field::<u32>("increments", Self::VT_INCREMENTS, false)?
-     .visit_field::<u32>("overflows", Self::VT_OVERFLOWS, false)?
-     .visit_field::<RegisteredKind>("registered", Self::VT_REGISTERED, false)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<u32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
-     .visit_field::<bool>("resumed", Self::VT_RESUMED, false)?
-     .visit_field::<Place>("leader", Self::VT_LEADER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Place>>>("members", Self::VT_MEMBERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<PartBody>>("body", Self::VT_BODY, false)?
-     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<u64>("fenced", Self::VT_FENCED, false)?
-     .visit_field::<bool>("was_known", Self::VT_WAS_KNOWN, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("numbers", Self::VT_NUMBERS, false)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
-     .visit_field::<u32>("node", Self::VT_NODE, false)?
-     .visit_field::<Totals>("totals", Self::VT_TOTALS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
-     .visit_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
-     .visit_field::<u64>("since", Self::VT_SINCE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
-     .visit_field::<u64>("time", Self::VT_TIME, false)?
-     .visit_field::<u64>("expiring", Self::VT_EXPIRING, false)?
-     .visit_field::<i64>("highest_due", Self::VT_HIGHEST_DUE, false)?
+     .verify_field::<u32>("slot", Self::VT_SLOT, false)?
+     .verify_field::<u64>("generation", Self::VT_GENERATION, false)?
+     .verify_field::<u16>("part", Self::VT_PART, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<AnswerKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
+     .verify_field::<u64>("index", Self::VT_INDEX, false)?
+     .verify_field::<u32>("first_position", Self::VT_FIRST_POSITION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("overflowed", Self::VT_OVERFLOWED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, false)?
+     .verify_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
+     .verify_field::<bool>("last", Self::VT_LAST, false)?
+     .verify_field::<u64>("keys_total", Self::VT_KEYS_TOTAL, false)?
+     .verify_field::<u64>("cursor", Self::VT_CURSOR, false)?
+     .verify_field::<u64>("floor", Self::VT_FLOOR, false)?
+     .verify_field::<u64>("reached", Self::VT_REACHED, false)?
+     .verify_field::<FateKind>("fate", Self::VT_FATE, false)?
+     .verify_field::<u32>("increments", Self::VT_INCREMENTS, false)?
+     .verify_field::<u32>("overflows", Self::VT_OVERFLOWS, false)?
+     .verify_field::<RegisteredKind>("registered", Self::VT_REGISTERED, false)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
+     .verify_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .verify_field::<bool>("resumed", Self::VT_RESUMED, false)?
+     .verify_field::<Place>("leader", Self::VT_LEADER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Place>>>("members", Self::VT_MEMBERS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<PartBody>>("body", Self::VT_BODY, false)?
+     .verify_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<u64>("fenced", Self::VT_FENCED, false)?
+     .verify_field::<bool>("was_known", Self::VT_WAS_KNOWN, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("numbers", Self::VT_NUMBERS, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<u64>("version", Self::VT_VERSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("content", Self::VT_CONTENT, false)?
+     .verify_field::<u32>("node", Self::VT_NODE, false)?
+     .verify_field::<Totals>("totals", Self::VT_TOTALS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
+     .verify_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
+     .verify_field::<u64>("since", Self::VT_SINCE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .verify_field::<u64>("time", Self::VT_TIME, false)?
+     .verify_field::<u64>("expiring", Self::VT_EXPIRING, false)?
+     .verify_field::<i64>("highest_due", Self::VT_HIGHEST_DUE, false)?
      .finish();
     Ok(())
   }

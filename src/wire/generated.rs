@@ -5037,12 +5037,13 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("protocol_min", Self::VT_PROTOCOL_MIN, false)?
-     .visit_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("token", Self::VT_TOKEN, false)?
+     .verify_field::<u16>("protocol_min", Self::VT_PROTOCOL_MIN, false)?
+     .verify_field::<u16>("protocol_max", Self::VT_PROTOCOL_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("token", Self::VT_TOKEN, false)?
      .finish();
     Ok(())
   }
@@ -5185,10 +5186,11 @@ impl ::flatbuffers::Verifiable for StoreAddress<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("node", Self::VT_NODE, false)?
-     .visit_field::<u16>("store", Self::VT_STORE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, true)?
+     .verify_field::<u64>("node", Self::VT_NODE, false)?
+     .verify_field::<u16>("store", Self::VT_STORE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, true)?
      .finish();
     Ok(())
   }
@@ -5367,15 +5369,16 @@ impl ::flatbuffers::Verifiable for Welcome<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("protocol", Self::VT_PROTOCOL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
-     .visit_field::<u64>("node", Self::VT_NODE, false)?
-     .visit_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
-     .visit_field::<u64>("map_epoch", Self::VT_MAP_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreAddress>>>>("stores", Self::VT_STORES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ShardRange>>>("shards", Self::VT_SHARDS, false)?
+     .verify_field::<u16>("protocol", Self::VT_PROTOCOL, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
+     .verify_field::<u64>("node", Self::VT_NODE, false)?
+     .verify_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
+     .verify_field::<u64>("map_epoch", Self::VT_MAP_EPOCH, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreAddress>>>>("stores", Self::VT_STORES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ShardRange>>>("shards", Self::VT_SHARDS, false)?
      .finish();
     Ok(())
   }
@@ -5602,16 +5605,17 @@ impl ::flatbuffers::Verifiable for IncrementRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
-     .visit_field::<bool>("want_values", Self::VT_WANT_VALUES, false)?
-     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
-     .visit_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
+     .verify_field::<bool>("want_values", Self::VT_WANT_VALUES, false)?
+     .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
      .finish();
     Ok(())
   }
@@ -5859,17 +5863,18 @@ impl ::flatbuffers::Verifiable for UpdateRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
-     .visit_field::<UpdateKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
-     .visit_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
+     .verify_field::<UpdateKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<OwnBound>("own_bound", Self::VT_OWN_BOUND, false)?
      .finish();
     Ok(())
   }
@@ -6128,18 +6133,19 @@ impl ::flatbuffers::Verifiable for EventsRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("ids", Self::VT_IDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("id_ends", Self::VT_ID_ENDS, true)?
-     .visit_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("deltas", Self::VT_DELTAS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("ids", Self::VT_IDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("id_ends", Self::VT_ID_ENDS, true)?
+     .verify_field::<u32>("id_ttl_seconds", Self::VT_ID_TTL_SECONDS, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
      .finish();
     Ok(())
   }
@@ -6386,16 +6392,17 @@ impl ::flatbuffers::Verifiable for OperateRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Case>>>("cases", Self::VT_CASES, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("case_ends", Self::VT_CASE_ENDS, true)?
-     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
-     .visit_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Case>>>("cases", Self::VT_CASES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("case_ends", Self::VT_CASE_ENDS, true)?
+     .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<bool>("unbounded", Self::VT_UNBOUNDED, false)?
      .finish();
     Ok(())
   }
@@ -6622,15 +6629,16 @@ impl ::flatbuffers::Verifiable for IncrementReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("outcomes", Self::VT_OUTCOMES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("values", Self::VT_VALUES, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<u64>("resets_at", Self::VT_RESETS_AT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OperationOutcome>>>("operations", Self::VT_OPERATIONS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("outcomes", Self::VT_OUTCOMES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("values", Self::VT_VALUES, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<u64>("resets_at", Self::VT_RESETS_AT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OperationOutcome>>>("operations", Self::VT_OPERATIONS, false)?
      .finish();
     Ok(())
   }
@@ -6815,12 +6823,13 @@ impl ::flatbuffers::Verifiable for GetRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<bool>("local", Self::VT_LOCAL, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<bool>("local", Self::VT_LOCAL, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
      .finish();
     Ok(())
   }
@@ -7028,16 +7037,17 @@ impl ::flatbuffers::Verifiable for GetReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, true)?
-     .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
-     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
-     .visit_field::<u64>("time", Self::VT_TIME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("millis_left", Self::VT_MILLIS_LEFT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("order", Self::VT_ORDER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("found", Self::VT_FOUND, true)?
+     .verify_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u64>("time", Self::VT_TIME, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("millis_left", Self::VT_MILLIS_LEFT, false)?
      .finish();
     Ok(())
   }
@@ -7254,14 +7264,15 @@ impl ::flatbuffers::Verifiable for TopKRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("k", Self::VT_K, false)?
-     .visit_field::<bool>("local", Self::VT_LOCAL, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
-     .visit_field::<bool>("size_only", Self::VT_SIZE_ONLY, false)?
-     .visit_field::<bool>("keys_only", Self::VT_KEYS_ONLY, false)?
-     .visit_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
+     .verify_field::<u32>("k", Self::VT_K, false)?
+     .verify_field::<bool>("local", Self::VT_LOCAL, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<bool>("size_only", Self::VT_SIZE_ONLY, false)?
+     .verify_field::<bool>("keys_only", Self::VT_KEYS_ONLY, false)?
+     .verify_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
      .finish();
     Ok(())
   }
@@ -7500,18 +7511,19 @@ impl ::flatbuffers::Verifiable for TopKReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
-     .visit_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
-     .visit_field::<Totals>("totals", Self::VT_TOTALS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
-     .visit_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
-     .visit_field::<u64>("since", Self::VT_SINCE, false)?
-     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
-     .visit_field::<u64>("expiring", Self::VT_EXPIRING, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .verify_field::<u64>("age_micros", Self::VT_AGE_MICROS, false)?
+     .verify_field::<Totals>("totals", Self::VT_TOTALS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("errors", Self::VT_ERRORS, false)?
+     .verify_field::<u64>("unlisted_max", Self::VT_UNLISTED_MAX, false)?
+     .verify_field::<u64>("since", Self::VT_SINCE, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u64>("expiring", Self::VT_EXPIRING, false)?
      .finish();
     Ok(())
   }
@@ -7724,12 +7736,13 @@ impl ::flatbuffers::Verifiable for TopRecentRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("k", Self::VT_K, false)?
-     .visit_field::<u32>("last_seconds", Self::VT_LAST_SECONDS, false)?
-     .visit_field::<bool>("local", Self::VT_LOCAL, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
+     .verify_field::<u32>("k", Self::VT_K, false)?
+     .verify_field::<u32>("last_seconds", Self::VT_LAST_SECONDS, false)?
+     .verify_field::<bool>("local", Self::VT_LOCAL, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<bool>("without_parts", Self::VT_WITHOUT_PARTS, false)?
      .finish();
     Ok(())
   }
@@ -7878,10 +7891,11 @@ impl ::flatbuffers::Verifiable for OpenSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, false)?
-     .visit_field::<u64>("opening", Self::VT_OPENING, false)?
-     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, false)?
+     .verify_field::<u64>("opening", Self::VT_OPENING, false)?
+     .verify_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
      .finish();
     Ok(())
   }
@@ -8081,17 +8095,18 @@ impl ::flatbuffers::Verifiable for OpenSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<u32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
-     .visit_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
-     .visit_field::<u64>("age_micros_max", Self::VT_AGE_MICROS_MAX, false)?
-     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
-     .visit_field::<bool>("resumed", Self::VT_RESUMED, false)?
-     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
+     .verify_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
+     .verify_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
+     .verify_field::<u64>("age_micros_max", Self::VT_AGE_MICROS_MAX, false)?
+     .verify_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .verify_field::<bool>("resumed", Self::VT_RESUMED, false)?
+     .verify_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
      .finish();
     Ok(())
   }
@@ -8278,11 +8293,12 @@ impl ::flatbuffers::Verifiable for AttachSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<u32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
-     .visit_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
+     .verify_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
+     .verify_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
      .finish();
     Ok(())
   }
@@ -8442,12 +8458,13 @@ impl ::flatbuffers::Verifiable for AttachSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
-     .visit_field::<u64>("floor", Self::VT_FLOOR, false)?
-     .visit_field::<u64>("reached", Self::VT_REACHED, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<u64>("fenced", Self::VT_FENCED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Part>>>("parts", Self::VT_PARTS, true)?
+     .verify_field::<u64>("floor", Self::VT_FLOOR, false)?
+     .verify_field::<u64>("reached", Self::VT_REACHED, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<u64>("fenced", Self::VT_FENCED, false)?
      .finish();
     Ok(())
   }
@@ -8629,14 +8646,15 @@ impl ::flatbuffers::Verifiable for CloseSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<u32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
-     .visit_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
-     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<u32>("epoch", Self::VT_EPOCH, false)?
+     .verify_field::<u64>("token_low", Self::VT_TOKEN_LOW, false)?
+     .verify_field::<u64>("token_high", Self::VT_TOKEN_HIGH, false)?
+     .verify_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<bool>("input_complete", Self::VT_INPUT_COMPLETE, false)?
      .finish();
     Ok(())
   }
@@ -8764,6 +8782,7 @@ impl ::flatbuffers::Verifiable for CloseSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -8864,9 +8883,10 @@ impl ::flatbuffers::Verifiable for ListSessionsRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
-     .visit_field::<u32>("limit", Self::VT_LIMIT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
+     .verify_field::<u32>("limit", Self::VT_LIMIT, false)?
      .finish();
     Ok(())
   }
@@ -9037,15 +9057,16 @@ impl ::flatbuffers::Verifiable for ListSessionsReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("names", Self::VT_NAMES, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("name_ends", Self::VT_NAME_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("progresses", Self::VT_PROGRESSES, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("states", Self::VT_STATES, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ages_micros", Self::VT_AGES_MICROS, true)?
-     .visit_field::<bool>("last", Self::VT_LAST, false)?
-     .visit_field::<u64>("open", Self::VT_OPEN, false)?
-     .visit_field::<u64>("open_max", Self::VT_OPEN_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("names", Self::VT_NAMES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("name_ends", Self::VT_NAME_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("progresses", Self::VT_PROGRESSES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("states", Self::VT_STATES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("ages_micros", Self::VT_AGES_MICROS, true)?
+     .verify_field::<bool>("last", Self::VT_LAST, false)?
+     .verify_field::<u64>("open", Self::VT_OPEN, false)?
+     .verify_field::<u64>("open_max", Self::VT_OPEN_MAX, false)?
      .finish();
     Ok(())
   }
@@ -9207,9 +9228,10 @@ impl ::flatbuffers::Verifiable for ForgetSessionRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
+     .verify_field::<u64>("version", Self::VT_VERSION, false)?
      .finish();
     Ok(())
   }
@@ -9325,9 +9347,10 @@ impl ::flatbuffers::Verifiable for ForgetSessionReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<bool>("was_known", Self::VT_WAS_KNOWN, false)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
+     .verify_field::<bool>("was_known", Self::VT_WAS_KNOWN, false)?
+     .verify_field::<u64>("version", Self::VT_VERSION, false)?
      .finish();
     Ok(())
   }
@@ -9450,10 +9473,11 @@ impl ::flatbuffers::Verifiable for ResolveRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<SessionStamp>("stamp", Self::VT_STAMP, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
+     .verify_field::<SessionStamp>("stamp", Self::VT_STAMP, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, false)?
      .finish();
     Ok(())
   }
@@ -9564,8 +9588,9 @@ impl ::flatbuffers::Verifiable for ResolveReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ResolvedPart>>>("parts", Self::VT_PARTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ResolvedPart>>>("parts", Self::VT_PARTS, true)?
      .finish();
     Ok(())
   }
@@ -9724,14 +9749,15 @@ impl ::flatbuffers::Verifiable for ScanRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("scan", Self::VT_SCAN, false)?
-     .visit_field::<u64>("piece", Self::VT_PIECE, false)?
-     .visit_field::<u64>("cursor", Self::VT_CURSOR, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("at", Self::VT_AT, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("scan", Self::VT_SCAN, false)?
+     .verify_field::<u64>("piece", Self::VT_PIECE, false)?
+     .verify_field::<u64>("cursor", Self::VT_CURSOR, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("at", Self::VT_AT, false)?
      .finish();
     Ok(())
   }
@@ -9948,16 +9974,17 @@ impl ::flatbuffers::Verifiable for ScanReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
-     .visit_field::<u64>("cursor", Self::VT_CURSOR, false)?
-     .visit_field::<u64>("keys_total", Self::VT_KEYS_TOTAL, false)?
-     .visit_field::<bool>("last", Self::VT_LAST, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .verify_field::<u64>("cursor", Self::VT_CURSOR, false)?
+     .verify_field::<u64>("keys_total", Self::VT_KEYS_TOTAL, false)?
+     .verify_field::<bool>("last", Self::VT_LAST, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
      .finish();
     Ok(())
   }
@@ -10221,19 +10248,20 @@ impl ::flatbuffers::Verifiable for NamespacesRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<NamespacesVerb>("verb", Self::VT_VERB, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
-     .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
-     .visit_field::<bool>("sets_minimum", Self::VT_SETS_MINIMUM, false)?
-     .visit_field::<bool>("sets_maximum", Self::VT_SETS_MAXIMUM, false)?
-     .visit_field::<bool>("sets_periods_kept", Self::VT_SETS_PERIODS_KEPT, false)?
-     .visit_field::<u64>("nonce", Self::VT_NONCE, false)?
+     .verify_field::<NamespacesVerb>("verb", Self::VT_VERB, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .verify_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
+     .verify_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .verify_field::<bool>("sets_minimum", Self::VT_SETS_MINIMUM, false)?
+     .verify_field::<bool>("sets_maximum", Self::VT_SETS_MAXIMUM, false)?
+     .verify_field::<bool>("sets_periods_kept", Self::VT_SETS_PERIODS_KEPT, false)?
+     .verify_field::<u64>("nonce", Self::VT_NONCE, false)?
      .finish();
     Ok(())
   }
@@ -10460,14 +10488,15 @@ impl ::flatbuffers::Verifiable for Namespace<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
-     .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .verify_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
+     .verify_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
      .finish();
     Ok(())
   }
@@ -10606,8 +10635,9 @@ impl ::flatbuffers::Verifiable for NamespacesReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Namespace>>>>("namespaces", Self::VT_NAMESPACES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Namespace>>>>("namespaces", Self::VT_NAMESPACES, true)?
      .finish();
     Ok(())
   }
@@ -10694,6 +10724,7 @@ impl ::flatbuffers::Verifiable for StatusRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -10973,28 +11004,29 @@ impl ::flatbuffers::Verifiable for ShardStatus<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
-     .visit_field::<u64>("term", Self::VT_TERM, false)?
-     .visit_field::<u64>("last_index", Self::VT_LAST_INDEX, false)?
-     .visit_field::<u64>("commit_index", Self::VT_COMMIT_INDEX, false)?
-     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
-     .visit_field::<u64>("range_start", Self::VT_RANGE_START, false)?
-     .visit_field::<u64>("range_end", Self::VT_RANGE_END, false)?
-     .visit_field::<u64>("keys", Self::VT_KEYS, false)?
-     .visit_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
-     .visit_field::<u64>("sessions", Self::VT_SESSIONS, false)?
-     .visit_field::<u64>("session_mark", Self::VT_SESSION_MARK, false)?
-     .visit_field::<u64>("checkpoint_index", Self::VT_CHECKPOINT_INDEX, false)?
-     .visit_field::<u64>("checkpoint_bytes", Self::VT_CHECKPOINT_BYTES, false)?
-     .visit_field::<u64>("leader_node", Self::VT_LEADER_NODE, false)?
-     .visit_field::<u16>("leader_store", Self::VT_LEADER_STORE, false)?
-     .visit_field::<u64>("word_micros", Self::VT_WORD_MICROS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PeerStatus>>>("peers", Self::VT_PEERS, false)?
-     .visit_field::<bool>("in_step", Self::VT_IN_STEP, false)?
-     .visit_field::<u64>("sessions_max", Self::VT_SESSIONS_MAX, false)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
+     .verify_field::<u64>("term", Self::VT_TERM, false)?
+     .verify_field::<u64>("last_index", Self::VT_LAST_INDEX, false)?
+     .verify_field::<u64>("commit_index", Self::VT_COMMIT_INDEX, false)?
+     .verify_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .verify_field::<u64>("range_start", Self::VT_RANGE_START, false)?
+     .verify_field::<u64>("range_end", Self::VT_RANGE_END, false)?
+     .verify_field::<u64>("keys", Self::VT_KEYS, false)?
+     .verify_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
+     .verify_field::<u64>("sessions", Self::VT_SESSIONS, false)?
+     .verify_field::<u64>("session_mark", Self::VT_SESSION_MARK, false)?
+     .verify_field::<u64>("checkpoint_index", Self::VT_CHECKPOINT_INDEX, false)?
+     .verify_field::<u64>("checkpoint_bytes", Self::VT_CHECKPOINT_BYTES, false)?
+     .verify_field::<u64>("leader_node", Self::VT_LEADER_NODE, false)?
+     .verify_field::<u16>("leader_store", Self::VT_LEADER_STORE, false)?
+     .verify_field::<u64>("word_micros", Self::VT_WORD_MICROS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PeerStatus>>>("peers", Self::VT_PEERS, false)?
+     .verify_field::<bool>("in_step", Self::VT_IN_STEP, false)?
+     .verify_field::<u64>("sessions_max", Self::VT_SESSIONS_MAX, false)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
      .finish();
     Ok(())
   }
@@ -11241,9 +11273,10 @@ impl ::flatbuffers::Verifiable for Warning<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kind", Self::VT_KIND, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("kind", Self::VT_KIND, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
      .finish();
     Ok(())
   }
@@ -11633,38 +11666,39 @@ impl ::flatbuffers::Verifiable for StoreStatus<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("store", Self::VT_STORE, false)?
-     .visit_field::<u64>("segment", Self::VT_SEGMENT, false)?
-     .visit_field::<u64>("log_bytes", Self::VT_LOG_BYTES, false)?
-     .visit_field::<u64>("log_durable_bytes", Self::VT_LOG_DURABLE_BYTES, false)?
-     .visit_field::<u32>("segments", Self::VT_SEGMENTS, false)?
-     .visit_field::<u64>("segment_bytes", Self::VT_SEGMENT_BYTES, false)?
-     .visit_field::<bool>("disk_full", Self::VT_DISK_FULL, false)?
-     .visit_field::<bool>("direct_io", Self::VT_DIRECT_IO, false)?
-     .visit_field::<u32>("connections", Self::VT_CONNECTIONS, false)?
-     .visit_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
-     .visit_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ShardStatus>>>>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<bool>("checkpoint_running", Self::VT_CHECKPOINT_RUNNING, false)?
-     .visit_field::<u32>("checkpoint_shard", Self::VT_CHECKPOINT_SHARD, false)?
-     .visit_field::<u64>("checkpoint_running_bytes", Self::VT_CHECKPOINT_RUNNING_BYTES, false)?
-     .visit_field::<u64>("checkpoints_completed", Self::VT_CHECKPOINTS_COMPLETED, false)?
-     .visit_field::<u64>("checkpoints_failed", Self::VT_CHECKPOINTS_FAILED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("checkpoint_failure", Self::VT_CHECKPOINT_FAILURE, false)?
-     .visit_field::<u64>("checkpoint_reserve_bytes", Self::VT_CHECKPOINT_RESERVE_BYTES, false)?
-     .visit_field::<u64>("log_waits_micros", Self::VT_LOG_WAITS_MICROS, false)?
-     .visit_field::<bool>("log_in_memory", Self::VT_LOG_IN_MEMORY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Warning>>>>("warnings", Self::VT_WARNINGS, false)?
-     .visit_field::<PortsStatus>("ports", Self::VT_PORTS, false)?
-     .visit_field::<bool>("has_users", Self::VT_HAS_USERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("secret_fingerprints", Self::VT_SECRET_FINGERPRINTS, false)?
-     .visit_field::<u64>("keys_incremented", Self::VT_KEYS_INCREMENTED, false)?
-     .visit_field::<u64>("keys_read", Self::VT_KEYS_READ, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("increment_latency", Self::VT_INCREMENT_LATENCY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("log_write_latency", Self::VT_LOG_WRITE_LATENCY, false)?
-     .visit_field::<u64>("disk_free_bytes", Self::VT_DISK_FREE_BYTES, false)?
-     .visit_field::<u64>("disk_total_bytes", Self::VT_DISK_TOTAL_BYTES, false)?
+     .verify_field::<u16>("store", Self::VT_STORE, false)?
+     .verify_field::<u64>("segment", Self::VT_SEGMENT, false)?
+     .verify_field::<u64>("log_bytes", Self::VT_LOG_BYTES, false)?
+     .verify_field::<u64>("log_durable_bytes", Self::VT_LOG_DURABLE_BYTES, false)?
+     .verify_field::<u32>("segments", Self::VT_SEGMENTS, false)?
+     .verify_field::<u64>("segment_bytes", Self::VT_SEGMENT_BYTES, false)?
+     .verify_field::<bool>("disk_full", Self::VT_DISK_FULL, false)?
+     .verify_field::<bool>("direct_io", Self::VT_DIRECT_IO, false)?
+     .verify_field::<u32>("connections", Self::VT_CONNECTIONS, false)?
+     .verify_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
+     .verify_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ShardStatus>>>>("shards", Self::VT_SHARDS, false)?
+     .verify_field::<bool>("checkpoint_running", Self::VT_CHECKPOINT_RUNNING, false)?
+     .verify_field::<u32>("checkpoint_shard", Self::VT_CHECKPOINT_SHARD, false)?
+     .verify_field::<u64>("checkpoint_running_bytes", Self::VT_CHECKPOINT_RUNNING_BYTES, false)?
+     .verify_field::<u64>("checkpoints_completed", Self::VT_CHECKPOINTS_COMPLETED, false)?
+     .verify_field::<u64>("checkpoints_failed", Self::VT_CHECKPOINTS_FAILED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("checkpoint_failure", Self::VT_CHECKPOINT_FAILURE, false)?
+     .verify_field::<u64>("checkpoint_reserve_bytes", Self::VT_CHECKPOINT_RESERVE_BYTES, false)?
+     .verify_field::<u64>("log_waits_micros", Self::VT_LOG_WAITS_MICROS, false)?
+     .verify_field::<bool>("log_in_memory", Self::VT_LOG_IN_MEMORY, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Warning>>>>("warnings", Self::VT_WARNINGS, false)?
+     .verify_field::<PortsStatus>("ports", Self::VT_PORTS, false)?
+     .verify_field::<bool>("has_users", Self::VT_HAS_USERS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("secret_fingerprints", Self::VT_SECRET_FINGERPRINTS, false)?
+     .verify_field::<u64>("keys_incremented", Self::VT_KEYS_INCREMENTED, false)?
+     .verify_field::<u64>("keys_read", Self::VT_KEYS_READ, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("increment_latency", Self::VT_INCREMENT_LATENCY, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("log_write_latency", Self::VT_LOG_WRITE_LATENCY, false)?
+     .verify_field::<u64>("disk_free_bytes", Self::VT_DISK_FREE_BYTES, false)?
+     .verify_field::<u64>("disk_total_bytes", Self::VT_DISK_TOTAL_BYTES, false)?
      .finish();
     Ok(())
   }
@@ -12036,15 +12070,16 @@ impl ::flatbuffers::Verifiable for StatusReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
-     .visit_field::<u64>("node", Self::VT_NODE, false)?
-     .visit_field::<u64>("uptime_micros", Self::VT_UPTIME_MICROS, false)?
-     .visit_field::<u64>("map_epoch", Self::VT_MAP_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>("stores", Self::VT_STORES, false)?
-     .visit_field::<u32>("level_newest", Self::VT_LEVEL_NEWEST, false)?
-     .visit_field::<u8>("disk_io", Self::VT_DISK_IO, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("server_version", Self::VT_SERVER_VERSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
+     .verify_field::<u64>("node", Self::VT_NODE, false)?
+     .verify_field::<u64>("uptime_micros", Self::VT_UPTIME_MICROS, false)?
+     .verify_field::<u64>("map_epoch", Self::VT_MAP_EPOCH, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<StoreStatus>>>>("stores", Self::VT_STORES, false)?
+     .verify_field::<u32>("level_newest", Self::VT_LEVEL_NEWEST, false)?
+     .verify_field::<u8>("disk_io", Self::VT_DISK_IO, false)?
      .finish();
     Ok(())
   }
@@ -12192,8 +12227,9 @@ impl ::flatbuffers::Verifiable for FinalizeRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("without", Self::VT_WITHOUT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("without", Self::VT_WITHOUT, false)?
      .finish();
     Ok(())
   }
@@ -12309,10 +12345,11 @@ impl ::flatbuffers::Verifiable for FinalizeReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("level", Self::VT_LEVEL, false)?
-     .visit_field::<bool>("is_raised", Self::VT_IS_RAISED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, NodeReadiness>>>("nodes", Self::VT_NODES, true)?
+     .verify_field::<u32>("level", Self::VT_LEVEL, false)?
+     .verify_field::<bool>("is_raised", Self::VT_IS_RAISED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, NodeReadiness>>>("nodes", Self::VT_NODES, true)?
      .finish();
     Ok(())
   }
@@ -12414,6 +12451,7 @@ impl ::flatbuffers::Verifiable for ClusterStatusRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
      .finish();
     Ok(())
@@ -12639,22 +12677,23 @@ impl ::flatbuffers::Verifiable for ClusterNode<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("number", Self::VT_NUMBER, false)?
-     .visit_field::<u64>("node", Self::VT_NODE, false)?
-     .visit_field::<NodeState>("state", Self::VT_STATE, false)?
-     .visit_field::<u16>("stores", Self::VT_STORES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("zone", Self::VT_ZONE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("peer_address", Self::VT_PEER_ADDRESS, false)?
-     .visit_field::<u64>("drained_micros", Self::VT_DRAINED_MICROS, false)?
-     .visit_field::<u64>("silent_micros", Self::VT_SILENT_MICROS, false)?
-     .visit_field::<u32>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<u32>("leaders", Self::VT_LEADERS, false)?
-     .visit_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
-     .visit_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
-     .visit_field::<u32>("pending_replicas", Self::VT_PENDING_REPLICAS, false)?
-     .visit_field::<u64>("pending_bytes", Self::VT_PENDING_BYTES, false)?
+     .verify_field::<u32>("number", Self::VT_NUMBER, false)?
+     .verify_field::<u64>("node", Self::VT_NODE, false)?
+     .verify_field::<NodeState>("state", Self::VT_STATE, false)?
+     .verify_field::<u16>("stores", Self::VT_STORES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("zone", Self::VT_ZONE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("peer_address", Self::VT_PEER_ADDRESS, false)?
+     .verify_field::<u64>("drained_micros", Self::VT_DRAINED_MICROS, false)?
+     .verify_field::<u64>("silent_micros", Self::VT_SILENT_MICROS, false)?
+     .verify_field::<u32>("replicas", Self::VT_REPLICAS, false)?
+     .verify_field::<u32>("leaders", Self::VT_LEADERS, false)?
+     .verify_field::<u64>("memory_bytes", Self::VT_MEMORY_BYTES, false)?
+     .verify_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
+     .verify_field::<u32>("pending_replicas", Self::VT_PENDING_REPLICAS, false)?
+     .verify_field::<u64>("pending_bytes", Self::VT_PENDING_BYTES, false)?
      .finish();
     Ok(())
   }
@@ -12868,10 +12907,11 @@ impl ::flatbuffers::Verifiable for ClusterSettings<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u8>("copies", Self::VT_COPIES, false)?
-     .visit_field::<u64>("dead_after_micros", Self::VT_DEAD_AFTER_MICROS, false)?
-     .visit_field::<bool>("balance", Self::VT_BALANCE, false)?
+     .verify_field::<u8>("copies", Self::VT_COPIES, false)?
+     .verify_field::<u64>("dead_after_micros", Self::VT_DEAD_AFTER_MICROS, false)?
+     .verify_field::<bool>("balance", Self::VT_BALANCE, false)?
      .finish();
     Ok(())
   }
@@ -13069,17 +13109,18 @@ impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClusterNode>>>>("nodes", Self::VT_NODES, true)?
-     .visit_field::<u32>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<u32>("shards_lacking_copies", Self::VT_SHARDS_LACKING_COPIES, false)?
-     .visit_field::<u32>("shards_without_leader", Self::VT_SHARDS_WITHOUT_LEADER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
-     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
-     .visit_field::<u32>("splits", Self::VT_SPLITS, false)?
-     .visit_field::<u32>("splits_pending", Self::VT_SPLITS_PENDING, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClusterNode>>>>("nodes", Self::VT_NODES, true)?
+     .verify_field::<u32>("shards", Self::VT_SHARDS, false)?
+     .verify_field::<u32>("shards_lacking_copies", Self::VT_SHARDS_LACKING_COPIES, false)?
+     .verify_field::<u32>("shards_without_leader", Self::VT_SHARDS_WITHOUT_LEADER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
+     .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .verify_field::<u32>("splits", Self::VT_SPLITS, false)?
+     .verify_field::<u32>("splits_pending", Self::VT_SPLITS_PENDING, false)?
      .finish();
     Ok(())
   }
@@ -13296,14 +13337,15 @@ impl ::flatbuffers::Verifiable for ChangeClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("key_low", Self::VT_KEY_LOW, false)?
-     .visit_field::<u64>("key_high", Self::VT_KEY_HIGH, false)?
-     .visit_field::<ClusterChangeKind>("kind", Self::VT_KIND, false)?
-     .visit_field::<u32>("node", Self::VT_NODE, false)?
-     .visit_field::<u64>("micros", Self::VT_MICROS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, false)?
-     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .verify_field::<u64>("key_low", Self::VT_KEY_LOW, false)?
+     .verify_field::<u64>("key_high", Self::VT_KEY_HIGH, false)?
+     .verify_field::<ClusterChangeKind>("kind", Self::VT_KIND, false)?
+     .verify_field::<u32>("node", Self::VT_NODE, false)?
+     .verify_field::<u64>("micros", Self::VT_MICROS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, false)?
+     .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
      .finish();
     Ok(())
   }
@@ -13442,8 +13484,9 @@ impl ::flatbuffers::Verifiable for ChangeClusterReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("node", Self::VT_NODE, false)?
+     .verify_field::<u32>("node", Self::VT_NODE, false)?
      .finish();
     Ok(())
   }
@@ -13550,9 +13593,10 @@ impl ::flatbuffers::Verifiable for PlanClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("leaving", Self::VT_LEAVING, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PlannedNode>>>("joining", Self::VT_JOINING, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("leaving", Self::VT_LEAVING, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PlannedNode>>>("joining", Self::VT_JOINING, false)?
      .finish();
     Ok(())
   }
@@ -13695,12 +13739,13 @@ impl ::flatbuffers::Verifiable for PlanClusterReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
-     .visit_field::<u64>("busiest_bytes", Self::VT_BUSIEST_BYTES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
-     .visit_field::<u32>("splits", Self::VT_SPLITS, false)?
+     .verify_field::<u32>("replicas", Self::VT_REPLICAS, false)?
+     .verify_field::<u64>("bytes", Self::VT_BYTES, false)?
+     .verify_field::<u64>("busiest_bytes", Self::VT_BUSIEST_BYTES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("problems", Self::VT_PROBLEMS, false)?
+     .verify_field::<u32>("splits", Self::VT_SPLITS, false)?
      .finish();
     Ok(())
   }
@@ -13919,18 +13964,19 @@ impl ::flatbuffers::Verifiable for JoinClusterRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("invitation", Self::VT_INVITATION, false)?
-     .visit_field::<u32>("replaces", Self::VT_REPLACES, false)?
-     .visit_field::<u64>("mac_low", Self::VT_MAC_LOW, false)?
-     .visit_field::<u64>("mac_high", Self::VT_MAC_HIGH, false)?
-     .visit_field::<u64>("node", Self::VT_NODE, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<u16>("stores", Self::VT_STORES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("zone", Self::VT_ZONE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("peer_address", Self::VT_PEER_ADDRESS, false)?
-     .visit_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
+     .verify_field::<u64>("invitation", Self::VT_INVITATION, false)?
+     .verify_field::<u32>("replaces", Self::VT_REPLACES, false)?
+     .verify_field::<u64>("mac_low", Self::VT_MAC_LOW, false)?
+     .verify_field::<u64>("mac_high", Self::VT_MAC_HIGH, false)?
+     .verify_field::<u64>("node", Self::VT_NODE, false)?
+     .verify_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+     .verify_field::<u16>("stores", Self::VT_STORES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("zone", Self::VT_ZONE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("peer_address", Self::VT_PEER_ADDRESS, false)?
+     .verify_field::<u64>("memory_bytes_max", Self::VT_MEMORY_BYTES_MAX, false)?
      .finish();
     Ok(())
   }
@@ -14107,9 +14153,10 @@ impl ::flatbuffers::Verifiable for JoinClusterReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("number", Self::VT_NUMBER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
+     .verify_field::<u32>("number", Self::VT_NUMBER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
      .finish();
     Ok(())
   }
@@ -14223,9 +14270,10 @@ impl ::flatbuffers::Verifiable for ErrorReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<ErrorCode>("code", Self::VT_CODE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+     .verify_field::<ErrorCode>("code", Self::VT_CODE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
      .finish();
     Ok(())
   }
@@ -14340,9 +14388,10 @@ impl ::flatbuffers::Verifiable for CallRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u16>("kind", Self::VT_KIND, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("body", Self::VT_BODY, true)?
+     .verify_field::<u16>("kind", Self::VT_KIND, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("body", Self::VT_BODY, true)?
      .finish();
     Ok(())
   }
@@ -14494,13 +14543,14 @@ impl ::flatbuffers::Verifiable for User<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("hash", Self::VT_HASH, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Right>>>("may", Self::VT_MAY, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
-     .visit_field::<bool>("default_namespace", Self::VT_DEFAULT_NAMESPACE, false)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("hash", Self::VT_HASH, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, Right>>>("may", Self::VT_MAY, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("namespaces", Self::VT_NAMESPACES, false)?
+     .verify_field::<bool>("default_namespace", Self::VT_DEFAULT_NAMESPACE, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -14635,8 +14685,9 @@ impl ::flatbuffers::Verifiable for ListUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
+     .verify_field::<bool>("with_hashes", Self::VT_WITH_HASHES, false)?
      .finish();
     Ok(())
   }
@@ -14760,11 +14811,12 @@ impl ::flatbuffers::Verifiable for UserList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
-     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
-     .visit_field::<u64>("operator_revision", Self::VT_OPERATOR_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .verify_field::<u64>("operator_revision", Self::VT_OPERATOR_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -14891,9 +14943,10 @@ impl ::flatbuffers::Verifiable for CreateUser<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<User>>("user", Self::VT_USER, true)?
-     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<User>>("user", Self::VT_USER, true)?
+     .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
      .finish();
     Ok(())
   }
@@ -15007,9 +15060,10 @@ impl ::flatbuffers::Verifiable for DropUser<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -15123,9 +15177,10 @@ impl ::flatbuffers::Verifiable for RestoreUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
-     .visit_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<User>>>>("users", Self::VT_USERS, false)?
+     .verify_field::<u64>("last_drop", Self::VT_LAST_DROP, false)?
      .finish();
     Ok(())
   }
@@ -15248,10 +15303,11 @@ impl ::flatbuffers::Verifiable for UsersChanged<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("unconfirmed", Self::VT_UNCONFIRMED, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("unconfirmed", Self::VT_UNCONFIRMED, false)?
      .finish();
     Ok(())
   }
@@ -15361,8 +15417,9 @@ impl ::flatbuffers::Verifiable for ConfirmUsers<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("revision", Self::VT_REVISION, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
      .finish();
     Ok(())
   }
@@ -15459,8 +15516,9 @@ impl ::flatbuffers::Verifiable for ShardLocations<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaLocation>>>("replicas", Self::VT_REPLICAS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaLocation>>>("replicas", Self::VT_REPLICAS, false)?
      .finish();
     Ok(())
   }
@@ -15587,11 +15645,12 @@ impl ::flatbuffers::Verifiable for AdmitRequest<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>("join", Self::VT_JOIN, true)?
-     .visit_field::<bool>("is_rebuild", Self::VT_IS_REBUILD, false)?
-     .visit_field::<u64>("expires", Self::VT_EXPIRES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<JoinClusterRequest>>("join", Self::VT_JOIN, true)?
+     .verify_field::<bool>("is_rebuild", Self::VT_IS_REBUILD, false)?
+     .verify_field::<u64>("expires", Self::VT_EXPIRES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, true)?
      .finish();
     Ok(())
   }
@@ -15738,11 +15797,12 @@ impl ::flatbuffers::Verifiable for AdmitReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("number", Self::VT_NUMBER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("session_secret", Self::VT_SESSION_SECRET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("signing_secret", Self::VT_SIGNING_SECRET, false)?
+     .verify_field::<u32>("number", Self::VT_NUMBER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("state", Self::VT_STATE, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("session_secret", Self::VT_SESSION_SECRET, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("signing_secret", Self::VT_SIGNING_SECRET, false)?
      .finish();
     Ok(())
   }
@@ -15880,10 +15940,11 @@ impl ::flatbuffers::Verifiable for TimeZone<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("times", Self::VT_TIMES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i8>>>("offsets", Self::VT_OFFSETS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("times", Self::VT_TIMES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i8>>>("offsets", Self::VT_OFFSETS, false)?
      .finish();
     Ok(())
   }
@@ -16021,11 +16082,12 @@ impl ::flatbuffers::Verifiable for Calendar<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
-     .visit_field::<u32>("kept", Self::VT_KEPT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
+     .verify_field::<u32>("kept", Self::VT_KEPT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
      .finish();
     Ok(())
   }
@@ -16143,8 +16205,9 @@ impl ::flatbuffers::Verifiable for CalendarList<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Calendar>>>>("calendars", Self::VT_CALENDARS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Calendar>>>>("calendars", Self::VT_CALENDARS, true)?
      .finish();
     Ok(())
   }
@@ -16296,14 +16359,15 @@ impl ::flatbuffers::Verifiable for CreateCalendar<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
-     .visit_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
-     .visit_field::<u32>("kept", Self::VT_KEPT, false)?
-     .visit_field::<i64>("minimum", Self::VT_MINIMUM, false)?
-     .visit_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
-     .visit_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, true)?
+     .verify_field::<CalendarUnit>("unit", Self::VT_UNIT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .verify_field::<u32>("kept", Self::VT_KEPT, false)?
+     .verify_field::<i64>("minimum", Self::VT_MINIMUM, false)?
+     .verify_field::<i64>("maximum", Self::VT_MAXIMUM, false)?
+     .verify_field::<bool>("accepts_changes", Self::VT_ACCEPTS_CHANGES, false)?
      .finish();
     Ok(())
   }
@@ -16472,11 +16536,12 @@ impl ::flatbuffers::Verifiable for SetZone<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
-     .visit_field::<u64>("nonce", Self::VT_NONCE, false)?
-     .visit_field::<u64>("time", Self::VT_TIME, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TimeZone>>("zone", Self::VT_ZONE, true)?
+     .verify_field::<u64>("nonce", Self::VT_NONCE, false)?
+     .verify_field::<u64>("time", Self::VT_TIME, false)?
      .finish();
     Ok(())
   }
@@ -16594,8 +16659,9 @@ impl ::flatbuffers::Verifiable for DescribeNamespace<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
      .finish();
     Ok(())
   }
@@ -16700,9 +16766,10 @@ impl ::flatbuffers::Verifiable for NamespaceInfo<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Namespace>>("settings", Self::VT_SETTINGS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Calendar>>("calendar", Self::VT_CALENDAR, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<Namespace>>("settings", Self::VT_SETTINGS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<Calendar>>("calendar", Self::VT_CALENDAR, false)?
      .finish();
     Ok(())
   }
@@ -16844,12 +16911,13 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, SplitShard>>>("splits", Self::VT_SPLITS, false)?
-     .visit_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<UserList>>("users", Self::VT_USERS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, FurtherInvitation>>>("further_invitations", Self::VT_FURTHER_INVITATIONS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, SplitShard>>>("splits", Self::VT_SPLITS, false)?
+     .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
      .finish();
     Ok(())
   }
@@ -16982,9 +17050,10 @@ impl ::flatbuffers::Verifiable for TableId<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
-     .visit_field::<u64>("period", Self::VT_PERIOD, false)?
+     .verify_field::<u32>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<u64>("period", Self::VT_PERIOD, false)?
      .finish();
     Ok(())
   }
@@ -17096,9 +17165,10 @@ impl ::flatbuffers::Verifiable for RangePosition<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("hash", Self::VT_HASH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
+     .verify_field::<u64>("hash", Self::VT_HASH, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
      .finish();
     Ok(())
   }
@@ -17222,10 +17292,11 @@ impl ::flatbuffers::Verifiable for ReadRange<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("from", Self::VT_FROM, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("from", Self::VT_FROM, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("prefix", Self::VT_PREFIX, false)?
      .finish();
     Ok(())
   }
@@ -17462,21 +17533,22 @@ impl ::flatbuffers::Verifiable for RangeReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u32>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
-     .visit_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
-     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
-     .visit_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
-     .visit_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
-     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("next", Self::VT_NEXT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
-     .visit_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .verify_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
+     .verify_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .verify_field::<u32>("period_seconds", Self::VT_PERIOD_SECONDS, false)?
+     .verify_field::<u32>("periods_kept", Self::VT_PERIODS_KEPT, false)?
+     .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("keys", Self::VT_KEYS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("key_ends", Self::VT_KEY_ENDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, i64>>>("counts", Self::VT_COUNTS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<RangePosition>>("next", Self::VT_NEXT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("next_table", Self::VT_NEXT_TABLE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("deadlines", Self::VT_DEADLINES, false)?
+     .verify_field::<bool>("has_ids", Self::VT_HAS_IDS, false)?
      .finish();
     Ok(())
   }
@@ -17721,14 +17793,15 @@ impl ::flatbuffers::Verifiable for SavedName<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<bool>("is_closed", Self::VT_IS_CLOSED, false)?
-     .visit_field::<u64>("progress", Self::VT_PROGRESS, false)?
-     .visit_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
-     .visit_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
-     .visit_field::<bool>("is_complete", Self::VT_IS_COMPLETE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("name", Self::VT_NAME, true)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<bool>("is_closed", Self::VT_IS_CLOSED, false)?
+     .verify_field::<u64>("progress", Self::VT_PROGRESS, false)?
+     .verify_field::<bool>("tracks_input", Self::VT_TRACKS_INPUT, false)?
+     .verify_field::<u64>("input_digest", Self::VT_INPUT_DIGEST, false)?
+     .verify_field::<bool>("is_complete", Self::VT_IS_COMPLETE, false)?
      .finish();
     Ok(())
   }
@@ -17869,8 +17942,9 @@ impl ::flatbuffers::Verifiable for ReadCatalog<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("after", Self::VT_AFTER, false)?
      .finish();
     Ok(())
   }
@@ -18059,18 +18133,19 @@ impl ::flatbuffers::Verifiable for CatalogReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
-     .visit_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
-     .visit_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
-     .visit_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
-     .visit_field::<u64>("time", Self::VT_TIME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
-     .visit_field::<u32>("last_namespace", Self::VT_LAST_NAMESPACE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<NamespacesReply>>("namespaces", Self::VT_NAMESPACES, true)?
-     .visit_field::<u64>("last_session", Self::VT_LAST_SESSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
-     .visit_field::<bool>("is_last", Self::VT_IS_LAST, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("cluster_id", Self::VT_CLUSTER_ID, false)?
+     .verify_field::<u64>("routing_seed", Self::VT_ROUTING_SEED, false)?
+     .verify_field::<u64>("applied_term", Self::VT_APPLIED_TERM, false)?
+     .verify_field::<u64>("applied_index", Self::VT_APPLIED_INDEX, false)?
+     .verify_field::<u64>("time", Self::VT_TIME, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<ClusterSettings>>("settings", Self::VT_SETTINGS, true)?
+     .verify_field::<u32>("last_namespace", Self::VT_LAST_NAMESPACE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<NamespacesReply>>("namespaces", Self::VT_NAMESPACES, true)?
+     .verify_field::<u64>("last_session", Self::VT_LAST_SESSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
+     .verify_field::<bool>("is_last", Self::VT_IS_LAST, false)?
      .finish();
     Ok(())
   }
@@ -18250,9 +18325,10 @@ impl ::flatbuffers::Verifiable for RestoreNames<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("session", Self::VT_SESSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
+     .verify_field::<u64>("session", Self::VT_SESSION, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SavedName>>>>("names", Self::VT_NAMES, true)?
      .finish();
     Ok(())
   }
@@ -18356,8 +18432,9 @@ impl ::flatbuffers::Verifiable for ResetWindows<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("namespaces", Self::VT_NAMESPACES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("namespaces", Self::VT_NAMESPACES, true)?
      .finish();
     Ok(())
   }
@@ -18464,9 +18541,10 @@ impl ::flatbuffers::Verifiable for IdPosition<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("hash", Self::VT_HASH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digest", Self::VT_DIGEST, true)?
+     .verify_field::<u64>("hash", Self::VT_HASH, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("digest", Self::VT_DIGEST, true)?
      .finish();
     Ok(())
   }
@@ -18581,9 +18659,10 @@ impl ::flatbuffers::Verifiable for HashedIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("hashes", Self::VT_HASHES, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("records", Self::VT_RECORDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("hashes", Self::VT_HASHES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("records", Self::VT_RECORDS, true)?
      .finish();
     Ok(())
   }
@@ -18717,11 +18796,12 @@ impl ::flatbuffers::Verifiable for ReadEventIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("from", Self::VT_FROM, true)?
-     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
-     .visit_field::<u64>("up_to", Self::VT_UP_TO, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("from", Self::VT_FROM, true)?
+     .verify_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .verify_field::<u64>("up_to", Self::VT_UP_TO, false)?
      .finish();
     Ok(())
   }
@@ -18850,9 +18930,10 @@ impl ::flatbuffers::Verifiable for EventIdsReply<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("next", Self::VT_NEXT, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<IdPosition>>("next", Self::VT_NEXT, false)?
      .finish();
     Ok(())
   }
@@ -18975,10 +19056,11 @@ impl ::flatbuffers::Verifiable for RestoreEventIds<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
-     .visit_field::<u64>("cleared", Self::VT_CLEARED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<TableId>>("table_id", Self::VT_TABLE_ID, true)?
+     .verify_field::<u64>("cleared", Self::VT_CLEARED, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<HashedIds>>("ids", Self::VT_IDS, true)?
      .finish();
     Ok(())
   }
@@ -19090,8 +19172,9 @@ impl ::flatbuffers::Verifiable for IdsRestored<'_> {
   fn run_verifier(
     v: &mut ::flatbuffers::Verifier, pos: usize
   ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
     v.visit_table(pos)?
-     .visit_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
+     .verify_field::<u64>("last_hash", Self::VT_LAST_HASH, false)?
      .finish();
     Ok(())
   }

@@ -7,7 +7,8 @@ use crate::types::limits::{
     CLUSTER_PROBLEMS_MAX, ERROR_TEXT_BYTES_MAX, FLATBUFFER_TABLE_OVERHEAD_BYTES, KEY_BYTES_MAX, NUMBER_MAX,
 };
 use flatbuffers::{
-    FlatBufferBuilder, Follow, ForwardsUOffset, Vector, Verifiable, VerifierOptions, WIPOffset, root_with_opts,
+    FlatBufferBuilder, Follow, ForwardsUOffset, InvalidFlatbuffer, TableVerifier, VOffsetT, Vector, Verifiable,
+    VerifierOptions, WIPOffset, root_with_opts,
 };
 use thiserror::Error;
 
@@ -187,6 +188,39 @@ fn invalid_key(ends: &[[u8; 4]]) -> PayloadError {
         return PayloadError { code: ErrorCode::TooLarge, text };
     }
     PayloadError::malformed("`key_ends` does not match the length of `keys`")
+}
+
+/// Verifies the fields of a table for the generated code. It is `TableVerifier::visit_field` without the trace of an
+/// error. [`root`] reports no trace, and preparing one for each field doubles the cost of verification.
+pub(crate) trait VerifyField: Sized {
+    fn verify_field<T: Verifiable>(
+        self,
+        name: &'static str,
+        field: VOffsetT,
+        is_required: bool,
+    ) -> Result<Self, InvalidFlatbuffer>;
+}
+
+impl VerifyField for TableVerifier<'_, '_, '_> {
+    #[inline(always)]
+    fn verify_field<T: Verifiable>(
+        mut self,
+        name: &'static str,
+        field: VOffsetT,
+        is_required: bool,
+    ) -> Result<Self, InvalidFlatbuffer> {
+        match self.deref(field)? {
+            Some(position) => T::run_verifier(self.verifier(), position)?,
+            None if is_required => return Err(missing_required(name)),
+            None => {}
+        }
+        Ok(self)
+    }
+}
+
+#[cold]
+fn missing_required(name: &'static str) -> InvalidFlatbuffer {
+    InvalidFlatbuffer::MissingRequiredField { required: name.into(), error_trace: Default::default() }
 }
 
 /// Verifies a payload whose root is a `T`, with at most `tables_max` tables.

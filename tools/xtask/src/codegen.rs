@@ -48,7 +48,12 @@ fn generate(schema: &str) -> Result<String> {
     run_program("flatc", &["--rust", "--gen-all", "-o", folder, schema], &[])?;
     let name = Path::new(schema).file_stem().and_then(|name| name.to_str()).context("a schema without a name")?;
     let made = format!("{folder}/{name}_generated.rs");
-    fs::read_to_string(&made).with_context(|| format!("flatc did not make {made}"))
+    let code = fs::read_to_string(&made).with_context(|| format!("flatc did not make {made}"))?;
+
+    // `VerifyField` makes the same checks as the library's `visit_field`, with fewer instructions.
+    let table = "    v.visit_table(pos)?\n";
+    let code = code.replace(table, &format!("    use crate::wire::payload::VerifyField;\n{table}"));
+    Ok(code.replace(".visit_field::<", ".verify_field::<"))
 }
 
 /// A message if the version of flatc that fits the `flatbuffers` crate is not installed.
