@@ -658,7 +658,7 @@ impl CandidateSet {
     pub(super) fn compact(&mut self, table: &mut Table) {
         let gathered = look_up_members(table, &self.members);
         debug_assert_eq!(gathered.len(), self.members.len(), "every member is flagged, and nothing else");
-        let mut pairs = Pairs::default();
+        let mut pairs = Pairs::with_capacity(gathered.len());
         for candidate in &gathered {
             table.key(candidate.entry_ref).with(|key| pairs.push(candidate.count, key));
         }

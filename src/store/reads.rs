@@ -12,8 +12,10 @@
 //! Long reads (top-k, scans and calls) are queued before they get to the state, and take turns within the budget
 //! (`budget.rs`). `run_long_reads` gives each at most one step in a turn.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+use hashbrown::HashTable;
 
 use crate::mutant::mutant;
 use crate::raft::Refusal;
@@ -31,6 +33,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ReadToken, ShardId, UnixMillis, UnixSeconds};
 use crate::types::limits::SCAN_PAGES_MAX;
 use crate::types::namespace::PartScope;
+use crate::types::prng::mix;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::ScanRequest;
 
@@ -59,11 +62,19 @@ enum LongReadKind {
     Call(Arc<AnyControl>),
 }
 
+/// A linearizable read that its group has not confirmed yet.
+struct WaitingRead {
+    token: ReadToken,
+    shard: ShardId,
+    ticket: Ticket,
+    body: PartBody,
+}
+
 /// The reads that wait.
 #[derive(Default)]
 pub(super) struct Reads {
     /// Linearizable reads that wait until their group confirms them. Each group limits its own.
-    waiting: BTreeMap<ReadToken, (ShardId, Ticket, PartBody)>,
+    waiting: HashTable<WaitingRead>,
     last_token: ReadToken,
     /// Reads that may cost as much as a thousand increments, in the order they came. Gateways limit how many there are.
     long: VecDeque<LongRead>,
@@ -97,8 +108,9 @@ impl Reads {
     /// Takes out the waiting reads of a shard, and notes that the shard's scans have ended.
     fn take_of_shard(&mut self, shard: ShardId) -> Vec<(Ticket, PartBody)> {
         self.set_scanning(shard, false);
-        let waiting = self.waiting.extract_if(.., |_, (of, ..)| *of == shard);
-        let mut taken: Vec<_> = waiting.map(|(_, (_, ticket, body))| (ticket, body)).collect();
+        let mut waiting: Vec<_> = self.waiting.extract_if(|read| read.shard == shard).collect();
+        waiting.sort_unstable_by_key(|read| read.token);
+        let mut taken: Vec<_> = waiting.into_iter().map(|read| (read.ticket, read.body)).collect();
         let long = std::mem::take(&mut self.long).into_iter();
         let (of_shard, others): (VecDeque<_>, VecDeque<_>) = long.partition(|read| read.shard == shard);
         self.long = others;
@@ -167,7 +179,8 @@ impl Store {
         let token = self.reads.last_token;
         match replica.group.read(token) {
             Ok(()) => {
-                self.reads.waiting.insert(token, (replica.shard, ticket, body));
+                let read = WaitingRead { token, shard: replica.shard, ticket, body };
+                self.reads.waiting.insert_unique(mix(token.0), read, |read| mix(read.token.0));
                 self.schedule.touch(replica);
             }
             Err(refusal) => self.refuse_read(position, ticket, body, refusal),
@@ -284,7 +297,8 @@ impl Store {
 
     /// A group has confirmed a read, and applied everything that it has to see; or it has refused the read.
     pub(super) fn read_confirmed(&mut self, position: usize, answer: ReadAnswer) {
-        let Some((_, ticket, body)) = self.reads.waiting.remove(&answer.token) else { return };
+        let waiting = self.reads.waiting.find_entry(mix(answer.token.0), |read| read.token == answer.token);
+        let Ok((WaitingRead { ticket, body, .. }, _)) = waiting.map(|entry| entry.remove()) else { return };
         match answer.result {
             Ok(_) => self.read_state(position, ticket, body, ReadConsistency::Linearizable, None),
             Err(refusal) => self.refuse_read(position, ticket, body, refusal),

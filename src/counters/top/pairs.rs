@@ -22,6 +22,12 @@ struct SortKey {
 }
 
 impl Pairs {
+    /// With room for this many pairs, if their keys have a usual length.
+    pub(super) fn with_capacity(pairs: usize) -> Pairs {
+        const USUAL_KEY_BYTES: usize = 32;
+        Pairs { counts: Vec::with_capacity(pairs), keys: PackedKeys::with_capacity(pairs, pairs * USUAL_KEY_BYTES) }
+    }
+
     pub(in crate::counters) fn push(&mut self, count: i64, key: &[u8]) {
         self.counts.push(count);
         self.keys.push(key);
