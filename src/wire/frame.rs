@@ -19,6 +19,7 @@
 
 use crate::types::error::ErrorCode;
 use crate::types::limits::FRAME_HEADER_BYTES;
+use std::sync::LazyLock;
 use thiserror::Error;
 
 /// The version of the header and of the numbers in [`FrameKind`].
@@ -225,7 +226,7 @@ impl<'a> Frame<'a> {
         let Some((header, rest)) = bytes.split_first_chunk() else { return Ok(None) };
         let header = Header::parse(header, payload_bytes_max)?;
         let Some(payload) = rest.get(..header.length) else { return Ok(None) };
-        if crc32fast::hash(payload) != header.payload_checksum {
+        if checksum_of(payload) != header.payload_checksum {
             return Err(FrameError::PayloadChecksum { request_id: header.request_id });
         }
         Ok(Some(Frame { kind: header.kind, request_id: header.request_id, payload }))
@@ -308,7 +309,7 @@ pub fn push_frame(out: &mut Vec<u8>, kind: FrameKind, request_id: u64, payload: 
     header[0..4].copy_from_slice(&length.to_le_bytes());
     header[4] = FRAME_VERSION;
     header[5] = kind as u8;
-    header[8..12].copy_from_slice(&crc32fast::hash(payload).to_le_bytes());
+    header[8..12].copy_from_slice(&checksum_of(payload).to_le_bytes());
     header[16..24].copy_from_slice(&request_id.to_le_bytes());
     let checksum = header_checksum(&header);
     header[12..16].copy_from_slice(&checksum.to_le_bytes());
@@ -321,7 +322,16 @@ fn header_checksum(header: &[u8; FRAME_HEADER_BYTES]) -> u32 {
     let mut covered = [0; FRAME_HEADER_BYTES - 4];
     covered[..12].copy_from_slice(&header[0..12]);
     covered[12..].copy_from_slice(&header[16..24]);
-    crc32fast::hash(&covered)
+    checksum_of(&covered)
+}
+
+/// The CRC-32 of some bytes. A new hasher would test the CPU's features again, four times for each frame.
+#[inline]
+fn checksum_of(bytes: &[u8]) -> u32 {
+    static HASHER: LazyLock<crc32fast::Hasher> = LazyLock::new(crc32fast::Hasher::new);
+    let mut hasher = HASHER.clone();
+    hasher.update(bytes);
+    hasher.finalize()
 }
 
 /// A header whose checksum is correct.
