@@ -113,7 +113,7 @@ mod tests {
     fn commands_are_completed() {
         let commands = CommandCompleter::new();
         assert_eq!(commands.candidates("st"), ["status "]);
-        assert_eq!(commands.candidates("help t"), ["help top ", "help ttl "]);
+        assert_eq!(commands.candidates("help t"), ["help throttle ", "help top ", "help ttl "]);
         assert!(commands.candidates("").len() > 6);
         assert!(commands.candidates("get st").is_empty());
         assert!(PromptLine::try_parse_from(["incr", "a", "-3"]).is_ok());
