@@ -1,6 +1,6 @@
 //! The command line: the exit codes that `--help` promises.
 
-#![allow(clippy::disallowed_methods, reason = "tests start processes")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes, and listen")]
 
 use dkc::sim::host::{ClosedPort, Server};
 use std::io::{BufRead, BufReader, Write};
