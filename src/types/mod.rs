@@ -15,6 +15,8 @@ pub mod session;
 pub mod status;
 mod text;
 pub mod user;
+#[cfg(feature = "engine")]
+pub(crate) mod varint;
 pub mod warning;
 pub(crate) mod window;
 

@@ -16,6 +16,7 @@ use hashbrown::HashTable;
 use super::SliceMember;
 use crate::counters::table::MemberHashes;
 use crate::types::ids::KeyHash;
+use crate::types::varint::push_signed;
 
 /// The keys of a table's closed slices, by number. A clone is cheap, and does not see later changes.
 #[derive(Clone, Default)]
@@ -209,7 +210,7 @@ impl FromIterator<Numbered> for Members {
         let (mut bytes, mut last) = (Vec::new(), 0);
         for Numbered { number, low, high } in members {
             for value in [number as i64 - last, low, high.wrapping_sub(low)] {
-                push_varint(&mut bytes, value);
+                push_signed(&mut bytes, value);
             }
             last = number as i64;
         }
@@ -217,16 +218,7 @@ impl FromIterator<Numbered> for Members {
     }
 }
 
-fn push_varint(out: &mut Vec<u8>, value: i64) {
-    let mut zigzag = ((value << 1) ^ (value >> 63)) as u64;
-    while zigzag >= 0x80 {
-        out.push(zigzag as u8 | 0x80);
-        zigzag >>= 7;
-    }
-    out.push(zigzag as u8);
-}
-
-/// Reads what [`push_varint`] wrote. `None` at the end.
+/// Reads what [`push_signed`] wrote. `None` at the end.
 fn take_varint(rest: &mut &[u8]) -> Option<i64> {
     let (mut zigzag, mut shift) = (0, 0);
     loop {

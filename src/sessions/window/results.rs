@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::types::namespace::Limit;
 use crate::types::prng::mix;
+use crate::types::varint::push_varint;
 
 const HAS_POSITIONS: u8 = 1;
 const HAS_LIMIT: u8 = 2;
@@ -124,12 +125,7 @@ fn encode_positions(positions: &[u32]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(positions.len());
     let mut next = 0;
     for &position in positions {
-        let mut distance = position.wrapping_sub(next);
-        while distance >= 0x80 {
-            bytes.push(distance as u8 | 0x80);
-            distance >>= 7;
-        }
-        bytes.push(distance as u8);
+        push_varint(&mut bytes, position.wrapping_sub(next).into());
         next = position.wrapping_add(1);
     }
     bytes

@@ -139,6 +139,7 @@ use crate::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SESSION_RANGES_MAX};
 use crate::types::namespace::{NamespaceList, PartScope, Periods};
 use crate::types::session::RequestSeq;
 use crate::types::update::{Bounds, OwnBound, Update};
+use crate::types::varint::{push_signed, push_varint, zigzag};
 
 /// Version of the commands. Later versions must read it, or migrate it.
 const COMMAND_FORMAT: u8 = 2;
@@ -880,22 +881,4 @@ fn push_stamp(out: &mut Vec<u8>, stamp: &RequestSeq) {
     push_varint(out, u64::from(stamp.epoch.0));
     push_varint(out, stamp.sequence.0);
     push_varint(out, stamp.sequence.0 - stamp.acked_up_to.0);
-}
-
-fn push_signed(out: &mut Vec<u8>, value: i64) {
-    push_varint(out, zigzag(value));
-}
-
-#[inline]
-fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-#[inline]
-fn push_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
