@@ -6,12 +6,12 @@
 //!
 //! 1. *Gathering.* The pairs of all members are copied, one slice of members at a time, including members that are
 //!    admitted meanwhile.
-//! 2. *Raising.* The m-th best copy is selected. If it is above the boundary, it becomes the boundary. `certification`
-//!    is raised too if it was lower. This happens before any flag is cleared.
+//! 2. *Raising.* The m-th best copy is selected, one slice of comparisons at a time. If it is above the boundary, it
+//!    becomes the boundary. `certification` is raised too if it was lower. This happens before any flag is cleared.
 //! 3. *Dropping.* The members whose copies were below the boundary are looked up again, one slice at a time, and those
 //!    below the current `admission` are dropped. The others need no check, because keeping a member is always right.
 //!
-//! **Why it can be interrupted anywhere.** Gathering changes nothing. The copies may be stale when the boundary is
+//! **Why it can be interrupted anywhere.** Gathering and selecting change nothing. The copies may be stale when the boundary is
 //! selected. But raising a boundary weakens the invariants A and B, whatever pair it is raised to, so stale copies only
 //! make the choice better or worse. If counts only rose, no copy is higher than the current pair of its member, so at
 //! least m members are not below the boundary, as after a compaction in one go. A member is dropped only while it is
@@ -33,22 +33,26 @@ use std::cmp::Ordering;
 
 use super::arena::TableEntry;
 use super::table::{EntryRef, MemberHashes, Probe, Table};
-use super::top::{CandidateSet, Pairs};
-use super::work::{COPIED_KEYS_PER_WORK, MEMBER_WORK, VISITED_KEYS_PER_WORK};
+use super::top::{CandidateSet, Pairs, Quickselect};
+use super::work::{COMPARISONS_PER_WORK, MEMBER_WORK, VISITED_KEYS_PER_WORK};
 use crate::mutant::mutant;
 
 /// The progress of a compaction in slices.
 pub(super) enum Compaction {
     /// The members before position `at` of the list have been copied.
     Gathering { at: usize, pairs: Pairs },
+    /// The new boundary is being selected from the copies.
+    Raising(Quickselect),
     /// The members before position `left` of the list still have to be checked. `pairs` has their copies, by position.
     Dropping { left: usize, pairs: Pairs },
 }
 
 impl Compaction {
     pub(super) fn heap_bytes(&self) -> usize {
-        let (Compaction::Gathering { pairs, .. } | Compaction::Dropping { pairs, .. }) = self;
-        pairs.heap_bytes()
+        match self {
+            Compaction::Gathering { pairs, .. } | Compaction::Dropping { pairs, .. } => pairs.heap_bytes(),
+            Compaction::Raising(search) => search.heap_bytes(),
+        }
     }
 }
 
@@ -71,9 +75,17 @@ impl CandidateSet {
                 self.compaction = if until < self.members.len() {
                     Some(Compaction::Gathering { at: until, pairs })
                 } else {
-                    table.charge(pairs.len() / COPIED_KEYS_PER_WORK);
-                    self.raise_to(pairs)
+                    self.begin_raising(pairs)
                 };
+            }
+            // A larger read has raised the target meanwhile.
+            Some(Compaction::Raising(search)) if search.m() != self.target => {
+                self.compaction = self.begin_raising(search.into_pairs());
+            }
+            Some(Compaction::Raising(mut search)) => {
+                let comparisons = search.run_slice(members * MEMBER_WORK * COMPARISONS_PER_WORK);
+                table.charge(comparisons / COMPARISONS_PER_WORK);
+                self.compaction = Some(self.raise_if_found(search));
             }
             Some(Compaction::Dropping { left, pairs }) => {
                 let from = left.saturating_sub(members);
@@ -87,17 +99,24 @@ impl CandidateSet {
         }
     }
 
-    /// Raises the boundaries according to the gathered pairs. If a larger read has raised the target meanwhile, there
-    /// is nothing to drop.
-    fn raise_to(&mut self, pairs: Pairs) -> Option<Compaction> {
-        let (count, key) = pairs.select(self.target).filter(|_| self.target < pairs.len())?;
+    /// Begins to select the new boundary. If a larger read has raised the target to all pairs, there is nothing to drop.
+    fn begin_raising(&self, pairs: Pairs) -> Option<Compaction> {
+        (self.target < pairs.len()).then(|| Compaction::Raising(Quickselect::new(pairs, self.target)))
+    }
+
+    /// Raises the boundaries to the selected pair, once the search has ended. Returns the next state.
+    fn raise_if_found(&mut self, search: Quickselect) -> Compaction {
+        let Some((count, key)) = search.found() else { return Compaction::Raising(search) };
         let key = key.into();
         if !mutant!("flags-cleared-first") {
             self.raise(count, key);
         } else if !self.admission.is_above(count, key) {
             self.admission = super::top::Boundary::new(count, key);
         }
-        Some(Compaction::Dropping { left: self.members.len(), pairs })
+
+        // Members that were admitted during the search have no copy. They stay until the next compaction.
+        let pairs = search.into_pairs();
+        Compaction::Dropping { left: self.members.len().min(pairs.len()), pairs }
     }
 
     /// Drops the members in positions `from..to` of the list that are below the boundary. Those from `to` on were

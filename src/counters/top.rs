@@ -90,6 +90,7 @@ mod boundary;
 mod heads;
 mod members;
 mod pairs;
+mod quickselect;
 mod selection;
 
 use std::cmp::Reverse;
@@ -113,6 +114,7 @@ use members::Members;
 
 pub(super) use boundary::Boundary;
 pub(super) use pairs::Pairs;
+pub(super) use quickselect::Quickselect;
 pub(super) use selection::Selection;
 
 /// A large table certifies its share of the largest read. A table is large once it has this many keys for each of these
@@ -608,7 +610,7 @@ impl CandidateSet {
 
     /// Starts a rebuild at the first page, even if one is running.
     fn rewind(&mut self) {
-        if matches!(self.compaction, Some(Compaction::Gathering { .. })) {
+        if matches!(self.compaction, Some(Compaction::Gathering { .. } | Compaction::Raising(_))) {
             // Its copies may be of counts that have fallen since. A boundary chosen from them might be too high for the
             // rebuild.
             self.compaction = None;

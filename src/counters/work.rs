@@ -12,11 +12,13 @@ pub(super) const INSERT_WORK: usize = 1;
 /// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.
 pub(super) const MEMBER_WORK: usize = 2;
 /// Keys that a split or a repack copies in one unit, or that a growing index rehashes. A key with a deadline counts twice.
-/// Encoding a key with other symbols takes one more unit. Selecting a boundary from copies is as fast as copying.
+/// Encoding a key with other symbols takes one more unit.
 pub(super) const COPIED_KEYS_PER_WORK: usize = 2;
 /// Keys that a table scan visits in one unit. A key that it decodes counts twice.
 /// Ranking copies of keys, and copying event ids, are as fast.
 pub(super) const VISITED_KEYS_PER_WORK: usize = 8;
+/// Comparisons of copied pairs that the search for a boundary does in one unit.
+pub(super) const COMPARISONS_PER_WORK: usize = 6;
 /// Bytes of a sample that a review takes and encodes in one unit.
 pub(super) const REVIEWED_BYTES_PER_WORK: usize = 16;
 /// Bytes of a sample that a round of training reads in one unit.

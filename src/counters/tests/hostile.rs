@@ -271,14 +271,37 @@ fn a_read_is_answered_although_the_highest_counts_keep_falling() {
 
 #[test]
 fn copies_from_before_a_rebuild_do_not_spoil_it() {
-    let mut counters =
-        Counters::new(CountersConfig { top_slice_members: 1, page_keys_max: 16, ..CountersConfig::new(ALL, 0, 40) });
-    let mut born = 0u64;
-    while !matches!(counters.candidates.compaction, Some(Compaction::Gathering { at, .. }) if at > 70 && born > 500) {
-        born += 1;
-        add(&mut counters, &born.to_be_bytes(), 1_000 + born as i64);
+    let stages: [fn(&Compaction) -> bool; 2] = [
+        |compaction| matches!(compaction, Compaction::Gathering { at, .. } if *at > 70),
+        |compaction| matches!(compaction, Compaction::Raising(_)),
+    ];
+    for is_reached in stages {
+        let config = CountersConfig { top_slice_members: 1, page_keys_max: 16, ..CountersConfig::new(ALL, 0, 40) };
+        let mut counters = Counters::new(config);
+        let mut born = 0u64;
+        while born <= 500 || !counters.candidates.compaction.as_ref().is_some_and(is_reached) {
+            born += 1;
+            add(&mut counters, &born.to_be_bytes(), 1_000 + born as i64);
+        }
+        (1..born - 5).for_each(|number| add(&mut counters, &number.to_be_bytes(), -1_000));
+        counters.top(40);
+        assert_eq!(counters.take_scanned_keys(), counters.len(), "one walk is enough");
     }
-    (1..born - 5).for_each(|number| add(&mut counters, &number.to_be_bytes(), -1_000));
-    counters.top(40);
-    assert_eq!(counters.take_scanned_keys(), counters.len(), "one walk is enough");
+}
+
+#[test]
+fn no_slice_of_a_compaction_grows_with_the_set() {
+    let (target, slice) = (20_000, 128);
+    let mut counters =
+        Counters::new(CountersConfig { top_slice_members: slice, ..CountersConfig::new(ALL, 0, target) });
+    (0..2 * target).for_each(|number| add(&mut counters, &number.to_be_bytes(), 1));
+    assert!(counters.candidates.compaction.is_some());
+
+    counters.take_work();
+    while counters.run_maintenance_slice() {
+        let work = counters.take_work();
+        assert!(work <= 3 * slice, "a slice of {work} units");
+    }
+    assert_eq!(counters.candidates.members.len(), target);
+    counters.invariants();
 }

@@ -75,6 +75,13 @@ impl Pairs {
         best.iter().map(|sort_key| sort_key.position).collect()
     }
 
+    /// The order of answers for two positions. Equal pairs are ordered by their positions.
+    #[inline]
+    pub(super) fn order_of(&self, a: usize, b: usize) -> Ordering {
+        let by_keys = || self.keys.key(a).cmp(self.keys.key(b)).then(a.cmp(&b));
+        self.counts[b].cmp(&self.counts[a]).then_with(by_keys)
+    }
+
     fn partitioned(&self, m: usize) -> Vec<SortKey> {
         let shared = self.shared_bytes();
         let sort_key = |position| {
