@@ -15,7 +15,7 @@ use dkc::client::{BoundedCount, ClientError, IncrementOptions, Incremented, Limi
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::DELETE_REQUEST_KEYS;
-use dkc::types::update::Bounds;
+use dkc::types::update::{Bounds, OwnBound};
 use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -112,8 +112,13 @@ pub(crate) fn increment(
         Some(_) => options.filled_in(namespace_bounds(client).map_err(not_applied)?, delta),
         None => options,
     };
-    if filled_in.update().bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
-        return Err(UsageError("--min is above --max".to_owned()).into());
+    if let Some(bounds) = filled_in.update().bounds().filter(|bounds| bounds.minimum > bounds.maximum) {
+        let text = match options.update().own_bound() {
+            Some(OwnBound::Minimum(_)) => format!("--min is above the namespace's maximum of {}", bounds.maximum),
+            Some(OwnBound::Maximum(_)) => format!("--max is below the namespace's minimum of {}", bounds.minimum),
+            _ => "--min is above --max".to_owned(),
+        };
+        return Err(UsageError(text).into());
     }
     let result = match client.increment_with(key, delta, options) {
         // The shard cannot fill in the bound, as below format level 7. Nothing was applied.

@@ -106,6 +106,12 @@ fn a_namespace_with_a_highest_count_is_a_limit() {
     assert!(cluster.said(4, &["-n", "limit", "--at", at, "incr", "user", "--min", "0"]).contains("above 2"));
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--saturate"]), "2\n");
     assert_eq!(cluster.printed(&["-n", "limit", "--at", at, "incr", "user", "9", "--max", "20"]), "11\n");
+    let said = cluster.said(2, &["-n", "limit", "--at", at, "incr", "user", "0", "--min", "5", "--saturate"]);
+    assert!(said.contains("--min is above the namespace's maximum of 2"), "{said}");
+
+    cluster.printed(&["namespace", "create", "stock", "--min", "0"]);
+    let said = cluster.said(2, &["-n", "stock", "incr", "nails", "0", "--max=-5", "--saturate"]);
+    assert!(said.contains("--max is below the namespace's minimum of 0"), "{said}");
 }
 
 #[test]
