@@ -237,6 +237,12 @@ def test_a_bad_argument_changes_nothing(
     assert client.get(key) is None
 
 
+def test_a_time_as_text_is_refused_with_the_types_that_work(client: dkc.Client) -> None:
+    when: Any = "2026-11"
+    with pytest.raises(TypeError, match="a date, a datetime or Unix seconds"):
+        client.at(when)
+
+
 def test_the_enums_have_the_values_of_the_header() -> None:
     def constants(prefix: str) -> dict[str, int]:
         return {name.removeprefix(prefix): getattr(lib, name) for name in dir(lib) if name.startswith(prefix)}

@@ -68,6 +68,8 @@ class Scope:
             when = when.timestamp()
         elif isinstance(when, date):
             when, flags = datetime.combine(when, time(), timezone.utc).timestamp(), lib.DKC_AT_DATE
+        elif isinstance(when, (str, bytes)):
+            raise TypeError("the time must be a date, a datetime or Unix seconds, not text")
         if not when >= 1:
             raise ValueError("the time must be after 1970-01-01T00:00:00Z")
         return replace(self, unix_time=int(when), flags=flags)
