@@ -21,7 +21,8 @@ pub enum ServerCommand {
     NewCluster(NewCluster),
     /// Format a node's data directory from the cluster file. Then start the node with `dkc-server --data-dir DIR`
     Format(Format),
-    /// Run a whole cluster on this machine, to try it: one process per node, all of which end with this command
+    /// Run a whole cluster on this machine, to try it: one process per node, all of which end with this command. A
+    /// killed node is restarted
     Local(Local),
     /// Invite a new node to this node's cluster: print a file, which is secret. On the new machine: `dkc-server join
     /// FILE --at HOST:PORT`. Works while the server runs
