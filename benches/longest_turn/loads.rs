@@ -19,6 +19,8 @@ const PREFIX: &str = "key:";
 /// Keys of another form make a table of any size train new symbols, and encode its pages again.
 const OTHER_PREFIX: &str = "rate:login:";
 const BATCH_KEYS: usize = 1_024;
+/// A load of random keys sends this many, at each measured size. Among more turns, the longest would be longer by chance.
+const RANDOM_KEYS: usize = 500_000;
 /// Batches that a bulk load has in flight.
 const BULK_DEPTH: usize = 32;
 /// The highest count by Zipf's law. It is so high that the first 10,000 counts all differ.
@@ -92,9 +94,10 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
     });
     node.measure("top-equal", |node| top(node, keys));
 
+    let random_keys_sent = RANDOM_KEYS.min(2 * keys);
     for (load, batch_keys) in [("old-keys", BATCH_KEYS), ("large-batches", BATCH_KEYS_MAX)] {
         let batch = |_| (Scope::default(), random_keys(&mut prng, batch_keys, keys));
-        node.measure(load, |node| increment(node, keys.div_ceil(2 * batch_keys), BULK_DEPTH, batch));
+        node.measure(load, |node| increment(node, random_keys_sent.div_ceil(batch_keys), BULK_DEPTH, batch));
     }
 
     // Batches by shard, as `dkc count` sends them. Each fills a log entry; batches for all shards do so only by chance.
@@ -103,7 +106,7 @@ pub(crate) fn keys(node: &mut Node, Size { keys, shards, .. }: Size) {
         let numbers = &by_shard[position % by_shard.len()];
         (Scope::default(), keys_of((0..BATCH_KEYS).map(|_| numbers[prng.below(numbers.len() as u64) as usize])))
     };
-    node.measure("shard-batches", |node| increment(node, keys.div_ceil(2 * BATCH_KEYS), BULK_DEPTH, batch));
+    node.measure("shard-batches", |node| increment(node, random_keys_sent.div_ceil(BATCH_KEYS), BULK_DEPTH, batch));
 
     let highest = 0..keys.min(2 * TOP_KEYS_MAX);
     node.send(highest.len().div_ceil(BATCH_KEYS), BULK_DEPTH, |encoder, frame, id, position| {
