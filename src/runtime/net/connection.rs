@@ -17,7 +17,7 @@ use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
 pub(super) const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
-/// How long a connection for which there is no place may take for a request.
+/// How long a connection without TLS for which there is no place may take for a request.
 const REFUSAL_MICROS_MAX: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
 /// a library that loses its connection sends the whole pipeline again. So a client that never pauses is never closed.
@@ -191,8 +191,9 @@ impl Connection {
     /// The next timeout of this connection, if nothing happens before, and which one it is.
     pub(super) fn next_timeout(&self, limits: &ClientLimits) -> Option<(Micros, Timeout)> {
         if self.is_refused && self.state == ConnectionPhase::Open {
-            // The gateway limits the time of a status request.
-            return (self.waiting == 0).then(|| (self.active_at.plus(REFUSAL_MICROS_MAX), Timeout::Idle));
+            // A TLS handshake takes round trips and CPU time. The gateway limits the time of a status request.
+            let wait = if self.is_encrypted() { limits.hello_micros } else { REFUSAL_MICROS_MAX };
+            return (self.waiting == 0).then(|| (self.active_at.plus(wait), Timeout::Idle));
         }
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };

@@ -142,6 +142,23 @@ fn a_client_without_a_login_is_limited_in_size_and_time() {
 }
 
 #[test]
+fn a_full_store_gives_a_handshake_the_time_of_a_hello() {
+    for (pause_micros, reply) in [(PATIENT.hello_micros / 4, "-ERR max number"), (PATIENT.hello_micros + 1_000, "")] {
+        let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
+        let mut served = store.log_in();
+        let mut slow = store.connect();
+        assert_eq!(store.request(&mut served, "PING\r\n"), "+PONG\r\n");
+        // The second check after a timeout closes the connection.
+        for _ in 0..2 {
+            store.now = store.now.plus(pause_micros);
+            store.turn();
+        }
+        let line = store.request(&mut slow, "PING\r\n");
+        assert!(line.starts_with(reply) && line.is_empty() == reply.is_empty(), "{line:?}");
+    }
+}
+
+#[test]
 fn a_client_without_a_login_is_the_first_to_lose_its_place() {
     let mut store = SecureStore::new(ClientLimits { connections: 2, ..PATIENT });
     let (mut user, mut stranger) = (store.log_in(), store.connect());
