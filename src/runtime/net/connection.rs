@@ -192,8 +192,12 @@ impl Connection {
     pub(super) fn next_timeout(&self, limits: &ClientLimits) -> Option<(Micros, Timeout)> {
         if self.is_refused && self.state == ConnectionPhase::Open {
             // A TLS handshake takes round trips and CPU time. The gateway limits the time of a status request.
-            let wait = if self.is_encrypted() { limits.hello_micros } else { REFUSAL_MICROS_MAX };
-            return (self.waiting == 0).then(|| (self.active_at.plus(wait), Timeout::Idle));
+            let uses_tls = self.is_encrypted() || matches!(self.protocol, Protocol::Handshake { .. });
+            let due = match uses_tls {
+                true => self.accepted_at.plus(limits.hello_micros),
+                false => self.active_at.plus(REFUSAL_MICROS_MAX),
+            };
+            return (self.waiting == 0).then_some((due, Timeout::Idle));
         }
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
