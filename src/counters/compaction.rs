@@ -78,7 +78,7 @@ impl CandidateSet {
                     self.begin_raising(pairs)
                 };
             }
-            // A larger read has raised the target meanwhile.
+            // A larger read, or the growth of the table, has raised the target meanwhile.
             Some(Compaction::Raising(search)) if search.m() != self.target => {
                 self.compaction = self.begin_raising(search.into_pairs());
             }
