@@ -9,7 +9,7 @@ use super::Pairs;
 
 /// The pivot is the median of this many pairs. So a pass about halves the open positions.
 const SAMPLE_PAIRS: usize = 15;
-/// After this many passes the rest is selected at once. Only pairs in a hostile order need so many.
+/// The limit of passes. Then the search ends in one step. Only an adversarial order of the pairs reaches the limit.
 const PASSES_MAX: usize = 32;
 /// About how many comparisons a selection at once takes for each pair.
 const COMPARISONS_PER_PAIR: usize = 4;
