@@ -5,10 +5,12 @@
 //! it is started again after a moment, as a service manager would do. A node whose directory was removed is lost: it
 //! has forgotten its votes, so the others would refuse it.
 
+mod ports;
+
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -19,6 +21,7 @@ use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_dea
 
 use crate::node_file::Shape;
 use crate::node_file::members::peers_above;
+use crate::runtime::commands::local::ports::ClusterPorts;
 use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
 use crate::runtime::config::{Config, Invocation, RequestedShape, TlsMode};
 use crate::runtime::data_dir::cluster_file::ClusterFile;
@@ -37,8 +40,8 @@ use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, pri
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
-    ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX,
-    WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENT_BYTES_MIN,
+    CLIENT_PORT_DEFAULT, MEMORY_BYTES_MIN, PEER_PORTS_ABOVE, SHUTDOWN_MICROS_MAX, WAL_SEGMENT_BYTES_DEFAULT,
+    WAL_SEGMENT_BYTES_MIN,
 };
 
 /// How long after its death a node of a local cluster is restarted.
@@ -151,7 +154,7 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     let tell = move |_| drop(signals.send(NodeEvent::Signal));
     handle_signals(tell).map_err(|error| ServeError::Process("listen for signals", error))?;
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
-    let cluster = prepare(wanted)?;
+    let (cluster, _reserved) = prepare(wanted)?;
     let count = cluster.nodes.len();
     let share = memory::default_for_counters(memory::process_limit() / count as u64, cluster.nodes[0].stores)
         .max(MEMORY_BYTES_MIN);
@@ -180,28 +183,13 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     nodes.stop(&event_receiver)
 }
 
-/// Reads the cluster in a directory. Makes it if there is none.
-fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
+/// Reads the cluster in a directory. Makes it if there is none, and then also returns its ports.
+fn prepare(wanted: &Local) -> Result<(ClusterFile, Option<ClusterPorts>), ServeError> {
     let path = wanted.data_dir.join("cluster.toml");
     let is_small = usize::from(wanted.nodes) <= SMALL_CLUSTER_NODES_MAX;
     let segment_bytes =
         wanted.wal_segment.unwrap_or(if is_small { WAL_SEGMENT_BYTES_DEFAULT } else { WAL_SEGMENT_BYTES_MIN });
-    if !path.exists() {
-        let stores = wanted.stores.unwrap_or(1);
-        let count = usize::from(wanted.nodes);
-        let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
-        let listen = wanted.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)));
-        let addresses = addresses(listen, count, stores)?;
-
-        // The file fixes the shape and the addresses, so it is written only if the nodes can start with them.
-        let log_bytes = Shape { stores, shards, segment_bytes }.log_bytes_min() * count as u64;
-        let cluster = ClusterShape::uniform(count, stores, shards, count.min(3) as u8);
-        first_start::check(&wanted.data_dir, &cluster, log_bytes)?;
-        for address in addresses.iter().flat_map(|(clients, peers)| [clients, peers]).flat_map(|one| one.parse()) {
-            net::bind("--listen of `local`", address, stores, PORT_WAIT_MICROS_MAX)?;
-        }
-        ClusterFile::new(&addresses, stores, shards, count.min(3) as u8)?.write(&path)?;
-    }
+    let ports = if path.exists() { None } else { Some(create_cluster_file(wanted, &path, segment_bytes)?) };
     let cluster = ClusterFile::read(&path)?;
     if let Some(other) = difference(&cluster, wanted) {
         let path = wanted.data_dir.display();
@@ -218,7 +206,28 @@ fn prepare(wanted: &Local) -> Result<ClusterFile, ServeError> {
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(cluster)
+    Ok((cluster, ports))
+}
+
+/// Chooses the shape and the ports of a new cluster, and writes them to `path`.
+fn create_cluster_file(wanted: &Local, path: &Path, segment_bytes: u64) -> Result<ClusterPorts, ServeError> {
+    let stores = wanted.stores.unwrap_or(1);
+    let count = usize::from(wanted.nodes);
+    let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
+
+    // The file fixes the shape and the addresses, so it is written only if the nodes can start with them.
+    let log_bytes = Shape { stores, shards, segment_bytes }.log_bytes_min() * count as u64;
+    let cluster = ClusterShape::uniform(count, stores, shards, count.min(3) as u8);
+    first_start::check(&wanted.data_dir, &cluster, log_bytes)?;
+
+    // The check has raised the limit of open files. Each reserved port needs a file descriptor.
+    let listen = wanted.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)));
+    let ports = ClusterPorts::choose(listen, count, stores)?;
+    for address in ports.addresses.iter().flat_map(|(clients, peers)| [clients, peers]).flat_map(|one| one.parse()) {
+        net::bind("--listen of `local`", address, stores, PORT_WAIT_MICROS_MAX)?;
+    }
+    ClusterFile::new(&ports.addresses, stores, shards, count.min(3) as u8)?.write(path)?;
+    Ok(ports)
 }
 
 /// How an existing cluster differs from the requested one, if it does.
@@ -248,53 +257,6 @@ fn is_lost(folder: &Path, number: usize) -> bool {
 /// The file with a node's standard error.
 fn node_log(folder: &Path, number: usize) -> PathBuf {
     folder.join(format!("node-{number}.log"))
-}
-
-/// The addresses of each node, for clients and for other nodes.
-fn addresses(listen: SocketAddr, count: usize, stores: u16) -> Result<Vec<(String, String)>, ServeError> {
-    let ip = listen.ip();
-    let address = |port: u16| SocketAddr::new(ip, port).to_string();
-    if listen.port() == 0 {
-        let ports = free_ports(ip, 2 * count, stores).map_err(|error| ServeError::Process("find free ports", error))?;
-        return Ok(ports.chunks_exact(2).map(|pair| (address(pair[0]), address(pair[1]))).collect());
-    }
-    if count * usize::from(stores) > usize::from(PEER_PORTS_ABOVE) {
-        let text = format!(
-            "{count} nodes of {stores} stores need more than the {PEER_PORTS_ABOVE} ports above {listen}; choose fewer stores"
-        );
-        return Err(NodeError::Impossible(text).into());
-    }
-    let nodes = (0..count as u16).map(|node| {
-        let clients = listen.port().checked_add(node * stores)?;
-        Some((address(clients), address(clients.checked_add(PEER_PORTS_ABOVE)?)))
-    });
-    let addresses: Option<Vec<_>> = nodes.collect();
-    let too_high = || NodeError::Impossible(format!("there are not enough ports above {}", listen.port()));
-    Ok(addresses.ok_or_else(too_high)?)
-}
-
-/// Finds free ports, each followed by enough others for all stores of a node. None of them may be the default admin
-/// port of another node.
-fn free_ports(ip: IpAddr, count: usize, stores: u16) -> io::Result<Vec<u16>> {
-    let (mut ports, mut held) = (Vec::new(), Vec::new());
-    while ports.len() < count {
-        let first = TcpListener::bind((ip, 0))?;
-        let port = first.local_addr()?.port();
-        let others = (1..stores).map(|store| TcpListener::bind((ip, port.saturating_add(store))));
-        let others: io::Result<Vec<TcpListener>> = others.collect();
-        let answers_at = |one: u16, other: u16| {
-            (other..=other.saturating_add(stores)).contains(&one.saturating_add(ADMIN_PORTS_ABOVE))
-        };
-        let is_apart = |other: &u16| !answers_at(port, *other) && !answers_at(*other, port);
-        if let Ok(others) = others
-            && ports.iter().all(is_apart)
-        {
-            ports.push(port);
-            held.extend(others);
-        }
-        held.push(first);
-    }
-    Ok(ports)
 }
 
 fn tls_flags(wanted: &Local) -> Vec<String> {
@@ -564,17 +526,9 @@ mod tests {
     }
 
     #[test]
-    fn the_ports_of_many_nodes_do_not_overlap() {
-        let first = SocketAddr::from(([127, 0, 0, 1], 7_400));
-        let last = addresses(first, 100, 10).expect("enough ports").pop();
-        assert_eq!(last, Some(("127.0.0.1:8390".into(), "127.0.0.1:9390".into())));
-        assert!(addresses(first, 100, 11).is_err());
-    }
-
-    #[test]
     fn a_cluster_that_is_there_is_not_gone_on_with_as_another() {
         let port = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let addresses = addresses(port(7_400), 3, 2).expect("enough ports");
+        let addresses = ClusterPorts::choose(port(7_400), 3, 2).expect("enough ports").addresses;
         let cluster = ClusterFile::new(&addresses, 2, 24, 3).expect("possible");
         let asked = Local {
             tls: None,

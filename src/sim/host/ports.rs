@@ -3,8 +3,11 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "threads and sockets")]
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::thread;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with};
 
 /// Starts a server on a free port of loopback that answers every request with an HTTP error, for clients that were given
 /// a wrong port. Returns its address.
@@ -24,12 +27,12 @@ pub fn start_http_server() -> String {
     endpoint
 }
 
-/// A port of loopback that refuses connections. While this exists, no other program can listen there, because the port
-/// belongs to an outgoing connection.
+/// A port of loopback that refuses connections. A socket is bound to it, and does not listen. So no other program can
+/// listen there, and no client gets the port as its own and connects to itself.
 #[derive(Debug)]
 pub struct ClosedPort {
     endpoint: String,
-    _connection: (TcpListener, TcpStream),
+    _socket: OwnedFd,
 }
 
 impl ClosedPort {
@@ -39,9 +42,11 @@ impl ClosedPort {
     /// If there is none.
     #[must_use]
     pub fn new() -> ClosedPort {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("it listens");
-        ClosedPort { endpoint: stream.local_addr().expect("bound").to_string(), _connection: (listener, stream) }
+        let socket =
+            socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
+        bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("a free port");
+        let address = SocketAddr::try_from(getsockname(&socket).expect("bound")).expect("an IP address");
+        ClosedPort { endpoint: address.to_string(), _socket: socket }
     }
 
     /// Its address (`host:port`).

@@ -18,7 +18,7 @@
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `events` | measures rate and memory with event ids |
 //! | `latency` | measures the latency of a light client beside heavy loads |
-//! | `process`, `local_cluster` | start the servers and clusters of these commands |
+//! | `process`, `local_cluster`, `reserved_address` | start the servers and clusters of these commands, on free ports |
 //! | `report` | draws saved results as HTML or SVG |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a tool reads clocks and starts threads")]
@@ -38,6 +38,7 @@ mod plan;
 mod process;
 mod protocol;
 mod report;
+mod reserved_address;
 mod results;
 mod run;
 mod validate;

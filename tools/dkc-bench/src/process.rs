@@ -4,7 +4,7 @@ use crate::results::processor;
 use anyhow::{Context, bail, ensure};
 use std::fs::{self, File};
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -24,11 +24,6 @@ pub(crate) fn dkc_server(named: Option<PathBuf>) -> io::Result<PathBuf> {
 /// Searches `PATH`.
 pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
-}
-
-/// An address on loopback that is free now.
-pub(crate) fn free_address() -> io::Result<SocketAddr> {
-    TcpListener::bind("127.0.0.1:0")?.local_addr()
 }
 
 /// The program that the user has named, or `redis-server` in `PATH`.

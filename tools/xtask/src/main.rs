@@ -27,6 +27,8 @@ mod measure;
 mod monitoring;
 mod package;
 mod process;
+#[path = "../../dkc-bench/src/reserved_address.rs"]
+mod reserved_address;
 mod server;
 
 use anyhow::{Context, Result};

@@ -1,7 +1,8 @@
 //! `cargo xtask monitoring`: checks the files in `tools/monitoring`, and the metrics of a server, with promtool.
 
 use crate::process::{cargo, output, run as run_program};
-use crate::server::{Server, empty_folder, free_address};
+use crate::reserved_address::ReservedAddress;
+use crate::server::{Server, empty_folder};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
@@ -63,10 +64,8 @@ fn build_server() -> Result<PathBuf> {
 
 /// Lints the metrics of a server that has had some requests, with the old names.
 fn check_metrics(program: &Path, folder: &Path) -> Result<()> {
-    let (address, mut admin) = (free_address()?, free_address()?);
-    while admin == address {
-        admin = free_address()?;
-    }
+    let reserved = [ReservedAddress::new()?, ReservedAddress::new()?];
+    let (address, admin) = (reserved[0].address, reserved[1].address);
     let mut command = Command::new(program);
     command.arg("--data-dir").arg(folder.join("data")).args(["--stores=1", "--wal-segment=16MiB"]);
     command.args([format!("--listen={address}"), format!("--admin-listen={admin}")]);

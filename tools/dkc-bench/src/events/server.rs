@@ -4,7 +4,8 @@ use super::{Event, EventsArgs};
 use crate::args::options_for;
 use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
-use crate::process::{Folder, Process, dkc_server, free_address, start_durable_redis};
+use crate::process::{Folder, Process, dkc_server, start_durable_redis};
+use crate::reserved_address::ReservedAddress;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
@@ -58,7 +59,8 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn start(args: &EventsArgs, contestant: Contestant) -> anyhow::Result<Server> {
-        let (folder, address) = (Folder::create(&args.dir)?, free_address()?);
+        let (folder, reserved) = (Folder::create(&args.dir)?, ReservedAddress::new()?);
+        let address = reserved.address;
         let connect = |endpoint: &str| Pipeline::connect(&options_for(&[], None), endpoint, TIMEOUT);
         let (name, process, pipeline, product) = if matches!(contestant, Contestant::Dkc | Contestant::DkcRedis) {
             let mut command = Command::new(dkc_server(args.server.clone())?);

@@ -7,7 +7,8 @@ use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
 use crate::local_cluster::LocalCluster;
 use crate::plan::Plan;
-use crate::process::{Folder, Process, free_address, start_durable_redis};
+use crate::process::{Folder, Process, start_durable_redis};
+use crate::reserved_address::ReservedAddress;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::types::limits::CHECKPOINT_LOG_BYTES_MIN;
@@ -114,7 +115,8 @@ impl Server {
 
     fn start_redis(program: &Path, dir: &Path) -> anyhow::Result<Server> {
         let folder = Folder::create(dir)?;
-        let address = free_address()?;
+        let reserved = ReservedAddress::new()?;
+        let address = reserved.address;
         let process = start_durable_redis(program, &folder, address)?;
         Ok(Server { endpoint: address.to_string(), product: Product::Redis { _process: process, _folder: folder } })
     }

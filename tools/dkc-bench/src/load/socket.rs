@@ -122,6 +122,7 @@ pub(crate) fn timespec(duration: Duration) -> Timespec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dkc::sim::host::ClosedPort;
     use std::net::TcpListener;
 
     #[test]
@@ -156,8 +157,8 @@ mod tests {
         let mut socket = Socket::connect(&Options::new(&[]), &endpoint, Instant::now() + Duration::from_secs(60))
             .expect("listening");
         assert_eq!(socket.exchange(Instant::now()), Err(TIMED_OUT.to_owned()));
-        drop(listener);
-        let gone = Socket::connect(&Options::new(&[]), &endpoint, Instant::now() + Duration::from_secs(60));
+        let closed = ClosedPort::new();
+        let gone = Socket::connect(&Options::new(&[]), closed.endpoint(), Instant::now() + Duration::from_secs(60));
         assert!(matches!(gone, Err(ClientError::Unreachable { .. })), "{gone:?}");
     }
 }

@@ -6,7 +6,8 @@ use super::{Footprint, Layout, MemoryArgs};
 use crate::args::options_for;
 use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
-use crate::process::{Folder, Process, free_address};
+use crate::process::{Folder, Process};
+use crate::reserved_address::ReservedAddress;
 use anyhow::ensure;
 use dkc::types::ids::KeyHash;
 use dkc::types::limits::KEY_BYTES_MAX;
@@ -34,7 +35,8 @@ pub(super) fn measure(
     loaded: &Loaded,
 ) -> anyhow::Result<(Footprint, String)> {
     let folder = Folder::create(&args.dir)?;
-    let address = free_address()?;
+    let reserved = ReservedAddress::new()?;
+    let address = reserved.address;
     let mut command = Command::new(program);
     command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", "", "--appendonly", "no"]);
     command.args(["--hash-max-listpack-entries", &HASH_COUNTERS_MAX.to_string()]);

@@ -94,7 +94,7 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     #[test]
     fn the_process_that_listens_is_found_and_its_time_rises() {
@@ -109,6 +109,9 @@ mod tests {
             assert_eq!(processes, [std::process::id()], "{endpoint}");
             let before = time_of(&processes).expect("this process runs");
             while time_of(&processes).expect("this process runs") == before {}
+            // The connection keeps the port, so that no other test listens there.
+            let _connection =
+                (TcpStream::connect(&endpoint).expect("it listens"), listener.accept().expect("a client"));
             drop(listener);
             assert!(listening_at(&[endpoint]).is_empty());
         }

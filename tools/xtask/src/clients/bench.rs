@@ -12,7 +12,8 @@ use super::{go, install_packages, python};
 use crate::libdkc::{self, Profile};
 use crate::package::target_folder;
 use crate::process::{cargo, run as run_program};
-use crate::server::{Server, empty_folder, free_address};
+use crate::reserved_address::ReservedAddress;
+use crate::server::{Server, empty_folder};
 use anyhow::{Context, Result, ensure};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -56,7 +57,8 @@ pub(super) fn run(duration: Duration) -> Result<()> {
     })?;
     let mut contestants = build(&folder, &library, &programs)?;
 
-    let (mut command, address) = (Command::new(programs.join("dkc-server")), free_address()?);
+    let reserved = ReservedAddress::new()?;
+    let (mut command, address) = (Command::new(programs.join("dkc-server")), reserved.address);
     command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
     let server = Server::start(command.arg("--data-dir").arg(folder.join("data")), address, &folder.join("dkc.log"))?;
     let (start, mut rounds, mut sent) = (Instant::now(), 0, 0);

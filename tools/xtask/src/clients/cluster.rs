@@ -1,10 +1,11 @@
 //! A cluster of three processes on the loopback interface, whose nodes tests can kill and pause.
 
+use crate::reserved_address::ReservedAddress;
 use crate::server::Server;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -25,14 +26,23 @@ struct Node {
     admin: SocketAddr,
     /// `None` while it is down.
     server: Option<Server>,
+    /// Keeps its ports while it is down.
+    _reserved: [ReservedAddress; 3],
+}
+
+impl Node {
+    fn on_free_ports() -> Result<Node> {
+        let reserved = [ReservedAddress::new()?, ReservedAddress::new()?, ReservedAddress::new()?];
+        let [clients, peers, admin] = reserved.each_ref().map(|reserved| reserved.address);
+        Ok(Node { clients, peers, admin, server: None, _reserved: reserved })
+    }
 }
 
 impl Cluster {
     /// Formats the nodes in a new folder, and starts them.
     pub(super) fn start(programs: &Path, folder: PathBuf, is_secure: bool) -> Result<Cluster> {
         fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
-        let node = |ports: &[SocketAddr]| Node { clients: ports[0], peers: ports[1], admin: ports[2], server: None };
-        let nodes = free_addresses(3 * NODES)?.chunks(3).map(node).collect();
+        let nodes = (0..NODES).map(|_| Node::on_free_ports()).collect::<Result<_>>()?;
         let mut cluster = Cluster { programs: programs.to_owned(), folder, is_secure, nodes };
         let (clients, peers) = (cluster.endpoints(), cluster.list(|node| node.peers));
         cluster.output("dkc-server", &["new-cluster", "--shards", "6", "--nodes", &clients, "--peers", &peers])?;
@@ -168,10 +178,4 @@ impl Cluster {
         ensure!(output.status.success(), "{program} {} failed: {printed}{errors}", args.join(" "));
         Ok(printed.into_owned())
     }
-}
-
-/// Different addresses at which nothing listens.
-fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
-    let listeners: Vec<TcpListener> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    Ok(listeners.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?)
 }

@@ -4,7 +4,8 @@
 //! that all meet the same noise.
 
 use crate::process::{cargo, output};
-use crate::server::{Server, empty_folder, free_address};
+use crate::reserved_address::ReservedAddress;
+use crate::server::{Server, empty_folder};
 use anyhow::{Context, Result};
 use clap::Args;
 use std::path::{Path, PathBuf};
@@ -162,7 +163,8 @@ fn bucket_script(peer: &Server) -> Result<String> {
 pub(crate) fn start_dkc(programs: &Path, folder: &Path) -> Result<Contestant> {
     let program = programs.join("dkc-server");
     let name = output(&program.to_string_lossy(), &["--version"])?.trim().replace("-server", "");
-    let (mut command, address) = (Command::new(program), free_address()?);
+    let reserved = ReservedAddress::new()?;
+    let (mut command, address) = (Command::new(program), reserved.address);
     command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
     let server = Server::start(command.arg("--data-dir").arg(folder.join("dkc")), address, &folder.join("dkc.log"))?;
     Ok(Contestant { name, server })
@@ -172,7 +174,8 @@ pub(crate) fn start_dkc(programs: &Path, folder: &Path) -> Result<Contestant> {
 pub(crate) fn start_peer(program: &str, folder: &Path) -> Result<Contestant> {
     let version = output(program, &["--version"])?;
     let name = product(&version).with_context(|| format!("{program} printed no version: {version}"))?;
-    let (mut command, address, data) = (Command::new(program), free_address()?, folder.join(program));
+    let reserved = ReservedAddress::new()?;
+    let (mut command, address, data) = (Command::new(program), reserved.address, folder.join(program));
     std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
     command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
     command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);

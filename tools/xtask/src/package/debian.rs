@@ -5,7 +5,8 @@ use super::{
     last_commit, libdkc, licenses, strip_library, target_folder, text, write,
 };
 use crate::process::{install_packages, output, run as run_program};
-use crate::server::{Server, free_address};
+use crate::reserved_address::ReservedAddress;
+use crate::server::Server;
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -170,7 +171,8 @@ fn check_samples(package: &Path, folder: &Path) -> Result<()> {
     let libraries = root.join("usr").join(library_folder()?);
     libdkc::check_exports(&libraries)?;
 
-    let address = free_address()?;
+    let reserved = ReservedAddress::new()?;
+    let address = reserved.address;
     let mut server = Command::new(root.join("usr/bin/dkc-server"));
     server.env_clear().current_dir(&root).args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0"]);
     server.args(["--stores", "1", "--wal-segment", "16MiB", "--memory-max", "256MiB"]);
