@@ -75,7 +75,7 @@ impl Health {
             0 if (reachable, nodes) == (1, 1) => "the node is reachable".to_owned(),
             0 => format!("{reachable} of {nodes} nodes {} reachable", is(reachable)),
             more => format!(
-                "{reachable} of {nodes} nodes {} reachable from here, and the cluster reaches {more} more",
+                "{reachable} of {nodes} nodes {} reachable from here, and the cluster has recently reached {more} more",
                 is(reachable)
             ),
         };
@@ -338,7 +338,8 @@ impl Findings<'_> {
         }
 
         let them = if numbers.len() == 1 { "it" } else { "them" };
-        let text = format!("{} cannot be reached from here; the cluster reaches {them}.", name_nodes("Node", &numbers));
+        let names = name_nodes("Node", &numbers);
+        let text = format!("{names} cannot be reached from here; the cluster has recently reached {them}.");
         self.add(
             Severity::Warning,
             text,

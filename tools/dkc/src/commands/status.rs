@@ -614,7 +614,8 @@ mod tests {
             let cluster = through_tunnel(shards, |_, _| {});
             let text = printed(Format::Text, &cluster);
             assert!(text.contains(&format!("All {shards} shards have a leader")), "{text}");
-            assert!(text.contains("Nodes 2 and 3 cannot be reached from here; the cluster reaches them."), "{text}");
+            let warning = "Nodes 2 and 3 cannot be reached from here; the cluster has recently reached them.";
+            assert!(text.contains(warning), "{text}");
             assert!(!["salvage", "NO LEADER", "lack"].iter().any(|alarm| text.contains(alarm)), "{text}");
 
             // The fields for scripts are about what this client has seen.
