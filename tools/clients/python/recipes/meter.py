@@ -1,4 +1,4 @@
-"""Meters usage. Each line of the input is an event: id, time, customer, units."""
+"""Meters usage. Each line of the input is an event: id, time with UTC offset, customer, units."""
 
 import csv
 import sys
@@ -13,6 +13,8 @@ ID_TTL = timedelta(days=4)  # More than both together, so an id outlives each co
 
 def meter(usage: dkc.Namespace, event: str, time: datetime, customer: str, units: int) -> str:
     """Counts an event, and returns its outcome."""
+    if time.tzinfo is None:
+        return "no UTC offset"  # Its month would be a guess.
     age = datetime.now(timezone.utc) - time
     if age > AGE_MAX:
         return "too old"
@@ -37,7 +39,7 @@ with dkc.Client() as client:
     is_complete = True
     for event, time, customer, units in csv.reader(sys.stdin):
         outcome = meter(usage, event, datetime.fromisoformat(time), customer, int(units))
-        is_complete &= outcome not in ("too early", "too old")
+        is_complete &= outcome not in ("too early", "too old", "no UTC offset")
         print(event, outcome)
     if not is_complete:
-        sys.exit("some events were not sent: run early ones again later, and check old ones against your records")
+        sys.exit("some events were not sent: run early ones again later, and check the others against your records")

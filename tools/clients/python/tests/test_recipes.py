@@ -150,6 +150,13 @@ def test_an_early_event_fails_the_job_and_counts_in_a_later_run(client: dkc.Clie
     client.drop_namespace("usage")
 
 
+def test_a_time_without_an_offset_fails_the_job_but_not_the_next_event(client: dkc.Client, key: str) -> None:
+    now = datetime.now(timezone.utc)
+    events = f"e1,{now.replace(tzinfo=None).isoformat()},{key},5\ne2,{now.isoformat()},{key},7"
+    assert run_at(now, "meter.py", lines=events) == (1, "e1 no UTC offset\ne2 counted 7\n")
+    client.drop_namespace("usage")
+
+
 def test_a_refund_without_a_maximum_counts_above_the_quota(client: dkc.Client, key: str) -> None:
     usage = client.create_namespace(key, maximum=700)
     usage.increment_once("acme", 900, id="use", maximum=1000)
