@@ -54,7 +54,10 @@ pub(crate) fn install_packages(needed: &[(&str, &str)]) -> Result<()> {
     let apt_get =
         |args: &[&str]| run(as_root, &[&["DEBIAN_FRONTEND=noninteractive", "apt-get", "--quiet"], args].concat(), &[]);
     apt_get(&["update"])?;
-    apt_get(&[&["install", "--yes", "--no-install-recommends"], &missing[..]].concat())
+
+    // Another task, or an automatic upgrade, may be installing packages. The timeout is in seconds.
+    let wait_for_lock = "--option=DPkg::Lock::Timeout=300";
+    apt_get(&[&["install", "--yes", "--no-install-recommends", wait_for_lock], &missing[..]].concat())
 }
 
 /// The command line as it could be typed. Only the values of variables may contain spaces here.
