@@ -64,9 +64,16 @@ impl Links {
             return;
         }
 
-        // A node that has said that it is cut off gets no extra request while others serve.
+        // The node is at fault if it says that it is cut off, or if a new connection to its own address has stalled too.
+        let is_advertised = self.endpoints.get(&link.endpoint).is_some_and(|endpoint| endpoint.is_advertised);
+        let may_be_lost = |old: &Link| {
+            let was_futile = is_advertised && old.health.first_served.is_none();
+            old.is_silent() && (!was_futile || mutant!("sick-nodes-tried-again"))
+        };
+
+        // Such a node gets no extra request while others serve. That request would stall, and cause the next trial.
         let others = || self.links.iter().filter(|(other, link)| **other != id && link.phase == Phase::Up);
-        let is_on_trial = others().all(|(_, other)| other.endpoint != link.endpoint || other.is_silent())
+        let is_on_trial = others().all(|(_, other)| other.endpoint != link.endpoint || may_be_lost(other))
             || others().all(|(_, other)| other.is_avoided(now));
         self.on_trial = is_on_trial.then_some(id).or(self.on_trial);
         self.promote(id);

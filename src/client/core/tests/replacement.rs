@@ -1,6 +1,7 @@
 //! Connections that are lost, cut off or only slow, as a client sees them that runs only during its calls.
 
 use super::*;
+use crate::types::ids::NamespaceId;
 use crate::types::limits::{CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
 
 const MILLI: u64 = 1_000;
@@ -20,6 +21,9 @@ const FAST: Path = Path::ServesAfter(0);
 /// An increment of this key takes [`SLOW_KEY_MICROS`] on every connection.
 const SLOW_KEY: &str = "slow";
 const SLOW_KEY_MICROS: u64 = 3 * SECOND;
+/// A large batch has this key, so many times.
+const LARGE_KEY: [u8; 1_000] = [7; 1_000];
+const LARGE_KEYS: u32 = 120;
 
 /// Three nodes. Behind the seed `balancer`, their own addresses are unreachable.
 struct Site {
@@ -95,6 +99,11 @@ impl Site {
                 self.script.write(link, |encoder, out| encoder.error(out, id, code, ""));
             }
             (Said::Open, _) => self.script.open(link, id),
+            (Said::Increment(_, key), _) if key == LARGE_KEY => {
+                let parts = vec![Part { keys: LARGE_KEYS, ..Part::default() }];
+                let reply = IncrementReply { parts, ..IncrementReply::default() };
+                self.script.write(link, |encoder, out| encoder.increment_reply(out, id, &reply));
+            }
             (Said::Increment(..), _) => self.script.acknowledge(link, id),
             _ => {}
         }
@@ -105,6 +114,18 @@ impl Site {
         self.calls += 1;
         self.script.submit(&format!("key {}", self.calls), timeout).expect("room");
         self.finish()
+    }
+
+    /// Sends a large batch after a pause. Returns how long it took, if it has counted.
+    fn call_large(&mut self, timeout: u64) -> Option<u64> {
+        let mut batch = Batch::new();
+        (0..LARGE_KEYS).for_each(|_| batch.push(&LARGE_KEY, 1).expect("fits"));
+        let op = Op::Increment { batch, want_values: false, delivery: Delivery::ExactlyOnce };
+        let began = self.script.now.plus(SECOND);
+        self.script.now = began;
+        self.script.client.submit(began, op, began.plus(timeout)).expect("room");
+        self.script.drain();
+        self.finish().then(|| self.script.now.0 - began.0)
     }
 
     fn finish(&mut self) -> bool {
@@ -200,6 +221,46 @@ fn a_connection_that_is_lost_during_an_outage_is_replaced() {
         site.new_path = FAST;
         site.call_for(3 * SECOND, timeout);
         site.assert_recovers(timeout);
+    }
+}
+
+#[test]
+fn large_batches_stay_away_from_a_sick_node_that_leads_nothing() {
+    fn stay_away(path: Path) {
+        for timeout in [SECOND, 2 * SECOND, 15 * SECOND] {
+            // The batch's leader becomes sick. Only its links are replaced, so all new connections lead to it.
+            let mut site = Site::warm("s0", 3);
+            let links = &site.script.client.links;
+            let shard = links.shard_of(NamespaceId::default(), &LARGE_KEY).expect("a map");
+            let leader = Some(site.map.shards[shard].node);
+            let sick = links.ids().find(|id| links.get(*id).is_some_and(|link| link.node == leader)).expect("a link");
+            site.paths.insert(sick, path);
+            site.new_path = path;
+            site.call_large(timeout);
+
+            // Another node takes over, and the client learns that.
+            let ShardRange { node, store, .. } = site.map.shards[(shard + 1) % 3];
+            site.map.shards[shard] = ShardRange { node, store, ..site.map.shards[shard] };
+            site.script.client.links.ask_for_map(sick);
+            site.call_large(timeout);
+
+            let waits: Vec<_> = (0..40).map(|_| site.call_large(timeout)).collect();
+            assert_eq!(waits, [Some(STEP); 40], "timeout {timeout}");
+        }
+    }
+    stay_away(Path::RefusesAfter(3_200 * MILLI, ErrorCode::Unknown));
+    stay_away(Path::ServesAfter(60 * SECOND));
+    mutant::assert_caught("sick-nodes-tried-again", || stay_away(Path::ServesAfter(60 * SECOND)));
+}
+
+#[test]
+fn large_batches_recover_from_lost_connections() {
+    for (seed, stores) in [("s0", 1), ("s0", 3), ("s0", 12), ("balancer", 12)] {
+        let mut site = Site::warm(seed, stores);
+        site.set_paths(Path::Lost);
+        site.new_path = FAST;
+        assert!(site.call_large(2 * SECOND).is_some(), "{seed}, {stores} stores");
+        assert!((0..9).all(|_| site.call_large(2 * SECOND) == Some(STEP)), "{seed}, {stores} stores");
     }
 }
 
