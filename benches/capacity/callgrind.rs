@@ -10,12 +10,22 @@ const STOP_INSTRUMENTATION: usize = 0x4354_0005;
 
 /// Runs `work`, and has callgrind write a profile of it alone, with this name.
 pub(crate) fn profile(name: &str, work: impl FnOnce()) {
-    let name = CString::new(name).expect("a name has no zero byte");
+    instrumented(|| profile_part(name, work));
+}
+
+/// Runs `work` with callgrind's instrumentation. Turning that on and off takes much longer than a short profile.
+pub(crate) fn instrumented(work: impl FnOnce()) {
     request(START_INSTRUMENTATION, 0);
+    work();
+    request(STOP_INSTRUMENTATION, 0);
+}
+
+/// Like [`profile`], within [`instrumented`].
+pub(crate) fn profile_part(name: &str, work: impl FnOnce()) {
+    let name = CString::new(name).expect("a name has no zero byte");
     request(ZERO_STATS, 0);
     work();
     request(DUMP_STATS_AT, name.as_ptr().expose_provenance());
-    request(STOP_INSTRUMENTATION, 0);
 }
 
 /// Valgrind recognizes a client request by a sequence of instructions that has no effect on a real processor.

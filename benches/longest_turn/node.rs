@@ -46,6 +46,24 @@ pub(crate) struct Turn {
     pub(crate) costliest_job: &'static str,
 }
 
+/// The turns that callgrind counts.
+#[derive(Clone, Default)]
+pub(crate) struct Counted {
+    pub(crate) turns: BTreeSet<usize>,
+    /// Loads of which every turn is counted.
+    pub(crate) loads: BTreeSet<String>,
+}
+
+impl Counted {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.turns.is_empty() && self.loads.is_empty()
+    }
+
+    pub(crate) fn contains(&self, turn: &Turn) -> bool {
+        self.turns.contains(&turn.number) || self.loads.contains(turn.load)
+    }
+}
+
 /// A core, and its only client.
 pub(crate) struct Node {
     pub(crate) core: Core,
@@ -57,8 +75,7 @@ pub(crate) struct Node {
     now: Micros,
     turn_number: usize,
     load: Option<&'static str>,
-    /// The turns that callgrind counts.
-    counted: BTreeSet<usize>,
+    counted: Counted,
     /// Input for the next turn.
     inputs: Vec<Input>,
     file_ops: Vec<FileOp>,
@@ -68,7 +85,7 @@ pub(crate) struct Node {
 
 impl Node {
     /// Starts a server with this many shards, and connects to it.
-    pub(crate) fn start(shards: u32, counted: BTreeSet<usize>) -> Node {
+    pub(crate) fn start(shards: u32, counted: Counted) -> Node {
         let here = location(0);
         let description = NodeDescription {
             node: here.node,
@@ -116,8 +133,16 @@ impl Node {
     pub(crate) fn measure(&mut self, load: &'static str, run: impl FnOnce(&mut Node)) {
         self.settle();
         self.load = Some(load);
-        run(self);
-        self.settle();
+        let is_counted = self.counted.loads.contains(load);
+        let run_and_settle = || {
+            run(self);
+            self.settle();
+        };
+        if is_counted {
+            callgrind::instrumented(run_and_settle);
+        } else {
+            run_and_settle();
+        }
         self.load = None;
     }
 
@@ -194,7 +219,9 @@ impl Node {
 
         let mut outbox = Outbox::new(FormatLevel::NEWEST);
         let began = self.thread_cpu_nanos();
-        if self.counted.contains(&self.turn_number) {
+        if self.load.is_some_and(|load| self.counted.loads.contains(load)) {
+            callgrind::profile_part(&self.turn_number.to_string(), || self.run_engine(frames, &mut outbox));
+        } else if self.counted.turns.contains(&self.turn_number) {
             callgrind::profile(&self.turn_number.to_string(), || self.run_engine(frames, &mut outbox));
         } else {
             self.run_engine(frames, &mut outbox);

@@ -2,7 +2,8 @@
 //! keys, shards or namespaces lengthen it.
 //!
 //! `benches/longest_turn` first names the turns that may be the longest. Then it runs again under callgrind, which counts
-//! only these.
+//! only these. The choice depends on CPU times, so it can miss the longest turn. If a load seems to grow, all of its turns
+//! are counted at both sizes, and these counts decide.
 
 use crate::executables::benchmark;
 use crate::process::output;
@@ -42,16 +43,32 @@ pub(super) fn run() -> Result<()> {
         for (position, size_name) in SIZE_NAMES.iter().enumerate().filter(|(position, _)| base_sizes[*position] > 0) {
             let mut sizes = base_sizes;
             sizes[position] *= FACTOR;
+            let name = |turn: &Turn| format!("{} with {FACTOR} times the {size_name}", turn.load);
+            let mut suspects = Vec::new();
             for (before, turn) in base.iter().zip(longest_turns(&program, scenario, sizes)?) {
-                let name = format!("{} with {FACTOR} times the {size_name}", turn.load);
-                let percent = 100.0 * (turn.instructions as f64 / before.instructions as f64 - 1.0);
-                println!("{name}: {percent:+.0} %, {}", describe(&turn));
+                let percent = growth_percent(before, &turn);
+                println!("{}: {percent:+.0} %, {}", name(&turn), describe(&turn));
+                suspects.extend((percent > GROWTH_PERCENT_MAX).then_some(before.load.as_str()));
+            }
+            if suspects.is_empty() {
+                continue;
+            }
+
+            // The candidates may have missed the longest turn at either size.
+            let exact = |sizes| {
+                let profiles = format!("all-for-{size_name}");
+                count(&program, scenario, sizes, &suspects, &profiles).map(|turns| longest_of_each_load(&turns))
+            };
+            for (before, turn) in exact(base_sizes)?.iter().zip(exact(sizes)?) {
+                let percent = growth_percent(before, &turn);
+                println!("{}, all turns: {percent:+.0} %, {} instructions", name(&turn), turn.instructions);
                 if percent > GROWTH_PERCENT_MAX {
-                    grown.push(format!("{name}: compare {} with {}", before.profile, turn.profile));
+                    grown.push(format!("{}: compare {} with {}", name(&turn), before.profile, turn.profile));
                 }
             }
         }
     }
+
     let grown = grown.join("\n");
     ensure!(grown.is_empty(), "turns grow by over {GROWTH_PERCENT_MAX} %; see why with callgrind_annotate:\n{grown}");
     Ok(())
@@ -61,22 +78,36 @@ fn describe(Turn { instructions, cpu_micros, work, costliest_job, .. }: &Turn) -
     format!("{instructions} instructions, {cpu_micros} µs, work {work}, mostly {costliest_job}")
 }
 
-/// The longest turn under each load of a scenario.
+fn growth_percent(before: &Turn, after: &Turn) -> f64 {
+    100.0 * (after.instructions as f64 / before.instructions as f64 - 1.0)
+}
+
+/// The longest of the candidates under each load of a scenario.
 fn longest_turns(program: &str, scenario: &str, sizes: [u64; 3]) -> Result<Vec<Turn>> {
+    let [keys, shards, namespaces] = sizes.map(|size| size.to_string());
+    let timed = parse(&output(program, &[scenario, &keys, &shards, &namespaces])?)?;
+    let numbers: Vec<&str> = timed.iter().map(|turn| turn.number.as_str()).collect();
+    let mut turns = count(program, scenario, sizes, &numbers, "candidates")?;
+    ensure!(
+        turns.iter().map(|turn| turn.work).eq(timed.iter().map(|turn| turn.work)),
+        "{scenario} {sizes:?}: the turns differ under valgrind; find what is not repeatable"
+    );
+
+    turns.iter_mut().zip(&timed).for_each(|(turn, timed)| turn.cpu_micros = timed.cpu_micros);
+    Ok(longest_of_each_load(&turns))
+}
+
+/// Counts the instructions of the turns with these numbers or loads. The names of their profiles begin with `prefix`.
+fn count(program: &str, scenario: &str, sizes: [u64; 3], selected: &[&str], prefix: &str) -> Result<Vec<Turn>> {
     let sizes = sizes.map(|size| size.to_string());
     let arguments = [scenario, &sizes[0], &sizes[1], &sizes[2]];
-    let mut turns = parse(&output(program, &arguments)?)?;
-
-    let profiles = format!("{PROFILES}/{}", arguments.join("-"));
+    let profiles = format!("{PROFILES}/{prefix}-{}", arguments.join("-"));
     let out_file = format!("--callgrind-out-file={profiles}");
-    let mut command = vec!["-q", "--tool=callgrind", "--instr-atstart=no", &out_file, program];
-    command.extend(arguments.into_iter().chain(turns.iter().map(|turn| turn.number.as_str())));
-    let counted = parse(&output("valgrind", &command)?)?;
-    let works = |turns: &[Turn]| turns.iter().map(|turn| turn.work).collect::<Vec<_>>();
-    ensure!(
-        works(&turns) == works(&counted),
-        "{profiles}: the turns differ under valgrind; find what is not repeatable"
-    );
+    let options = ["-q", "--tool=callgrind", "--instr-atstart=no", &out_file, program];
+    let mut turns = parse(&output("valgrind", &[&options[..], &arguments, selected].concat())?)?;
+    for name in selected {
+        ensure!(turns.iter().any(|turn| turn.number == *name || turn.load == *name), "{profiles} lacks {name}");
+    }
 
     // Callgrind numbers the profiles of a run from 1.
     for (turn, number) in turns.iter_mut().zip(1..) {
@@ -86,7 +117,7 @@ fn longest_turns(program: &str, scenario: &str, sizes: [u64; 3]) -> Result<Vec<T
         let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse().ok());
         turn.instructions = total.with_context(|| format!("{} has no count of instructions", turn.profile))?;
     }
-    Ok(longest_of_each_load(&turns))
+    Ok(turns)
 }
 
 /// The turn with the most instructions, but with the highest CPU time of its load.
