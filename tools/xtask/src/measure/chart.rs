@@ -56,7 +56,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         Ok(())
     };
     if flags.latency {
-        bench(&["latency", "--nodes", "1", "--save", LATENCY_RESULTS])?;
+        bench(&["latency", "--nodes", "1", "--keys", "1000000", "--seconds", "2", "--save", LATENCY_RESULTS])?;
         return bench(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
     }
 
