@@ -183,7 +183,7 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     nodes.stop(&event_receiver)
 }
 
-/// Reads the cluster in a directory. Makes it if there is none, and then also returns its ports.
+/// Reads `cluster.toml`, or creates it. For a new cluster, also returns the port reservations.
 fn prepare(wanted: &Local) -> Result<(ClusterFile, Option<ClusterPorts>), ServeError> {
     let path = wanted.data_dir.join("cluster.toml");
     let is_small = usize::from(wanted.nodes) <= SMALL_CLUSTER_NODES_MAX;

@@ -21,7 +21,7 @@ const FAST: Path = Path::ServesAfter(0);
 /// An increment of this key takes [`SLOW_KEY_MICROS`] on every connection.
 const SLOW_KEY: &str = "slow";
 const SLOW_KEY_MICROS: u64 = 3 * SECOND;
-/// A large batch has this key, so many times.
+/// A large batch increments this key [`LARGE_KEYS`] times.
 const LARGE_KEY: [u8; 1_000] = [7; 1_000];
 const LARGE_KEYS: u32 = 120;
 

@@ -14,7 +14,7 @@ ID_TTL = timedelta(days=4)  # More than both together, so an id outlives each co
 def meter(usage: dkc.Namespace, event: str, time: datetime, customer: str, units: int) -> str:
     """Counts an event, and returns its outcome."""
     if time.tzinfo is None:
-        return "no UTC offset"  # Its month would be a guess.
+        return "no UTC offset"  # Without a time zone, the billing month is unknown.
     age = datetime.now(timezone.utc) - time
     if age > AGE_MAX:
         return "too old"
