@@ -255,7 +255,8 @@ impl Gateway {
         let ticket = self.in_flight.open(now);
         let window_bytes = if writes_keys(&request) { context.payload_bytes } else { 0 };
         let mut sender = self.router.sender(self.now, ticket);
-        let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds);
+        let viewer = || self.access.caller(self.now, &self.view, context.connection).viewer();
+        let mut state = RequestState::start(&mut sender, &self.view, request, scope, bounds, viewer);
         let mut parts = sender.sent();
 
         // Some requests have sent no parts yet, or need a second deadline.

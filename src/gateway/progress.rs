@@ -30,7 +30,7 @@ impl Gateway {
         let routes = &mut self.router.routes;
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.
-            PartResult::Status(_) | PartResult::Level(_) => {}
+            PartResult::Status(..) | PartResult::Level(_) => {}
             PartResult::Counts { .. } | PartResult::Top { .. } => routes.read_answered(reply.shard),
             // A follower may have answered it.
             PartResult::Called(_) | PartResult::CallRefused { .. }

@@ -372,7 +372,7 @@ impl Encoder {
                 fb::PartBodyArgs { bytes: self.bytes(&Payload::encode(&**call)), ..kind(fb::PartKind::Call) }
             }
             PartBody::Scoped(..) => unreachable!("only reads of counters have a scope"),
-            PartBody::Status => unreachable!("a gateway asks only the stores of its own node for their state"),
+            PartBody::Status(_) => unreachable!("a gateway asks only the stores of its own node for their state"),
         };
         let (period_seconds, periods_kept) = Periods::numbers(scope.periods);
         let args = fb::PartBodyArgs {
@@ -508,7 +508,7 @@ impl Encoder {
                 fb::PartReplyArgs { code: fb::ErrorCode(*code as u8), ..fields }
             }
             // Other nodes never ask for a status; `reply` encodes the parts that come back.
-            PartResult::Status(_) | PartResult::Redirect { .. } | PartResult::Split { .. } => {
+            PartResult::Status(..) | PartResult::Redirect { .. } | PartResult::Split { .. } => {
                 refused(ErrorCode::Unsupported)
             }
         }

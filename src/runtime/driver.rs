@@ -42,6 +42,7 @@ use crate::store::checkpoint::FileDone;
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
 use crate::store::peer::PeerMessage;
+use crate::store::viewer::Viewer;
 use crate::turn::Core;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::DRIVER_SLEEP_MICROS_MAX;
@@ -502,14 +503,14 @@ impl Driver {
             self.state.zone_check.run(now, clock.seconds(now), core.store.namespaces(), &mut self.state.zones);
         }
         let mut warnings = core.store.warnings();
-        warnings.extend(self.runtime_warnings());
+        warnings.extend(self.runtime_warnings(&Viewer::Operator));
         self.state.warnings.check(now, self.id, &warnings);
     }
 
-    fn runtime_warnings(&self) -> impl Iterator<Item = Warning> {
+    fn runtime_warnings(&self, viewer: &Viewer) -> impl Iterator<Item = Warning> {
         let connections = self.clients.warning(self.clock.now());
         let warnings =
-            [self.security.warning(), self.state.zone_check.warning(), self.disk_watch.warning(), connections];
+            [self.security.warning(), self.state.zone_check.warning(viewer), self.disk_watch.warning(), connections];
         warnings.into_iter().flatten()
     }
 

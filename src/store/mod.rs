@@ -84,6 +84,7 @@ pub mod scrub;
 mod shutdown;
 mod split;
 mod status;
+pub mod viewer;
 
 #[cfg(test)]
 mod tests;
@@ -686,7 +687,7 @@ impl Store {
         // Parts for the store itself need no replica.
         if target == Target::Store {
             let body = match body {
-                PartBody::Status => PartResult::Status(Box::new(self.status())),
+                PartBody::Status(viewer) => PartResult::Status(Box::new(self.status_for(&viewer)), viewer),
                 PartBody::Call(call) => self.answer_local_call(&call),
                 // Parts about the node's format level never get here: `Core::take_part` answers them.
                 _ => PartResult::Refused { code: ErrorCode::Unsupported },

@@ -14,6 +14,7 @@ use crate::cluster::namespaces::Namespaces;
 use crate::sessions::registry::Registered;
 use crate::sessions::window::{Attachment, RequestOutcome};
 use crate::store::command::level_of_part;
+use crate::store::viewer::Viewer;
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
@@ -220,7 +221,7 @@ pub enum PartBody {
     /// Take note of which namespaces exist, and delete the keys of the others.
     LearnNamespaces(NamespaceList),
     /// The status of the whole store, whatever the shard.
-    Status,
+    Status(Viewer),
     /// Say which level the node has adopted, if its program knows this one. The shard does not matter.
     AskLevel(FormatLevel),
     /// Record that no program below this level may start on the node. The answer is the level that is on record. The
@@ -335,7 +336,7 @@ impl PartBody {
             PartBody::ListSessions { .. } => read(Meta, clusters),
             PartBody::ListNamespaces => read(Meta, times),
             PartBody::DescribeCluster | PartBody::PlanCluster { .. } => read(Controller, clusters),
-            PartBody::Status => read(Store, first),
+            PartBody::Status(_) => read(Store, first),
             PartBody::AskLevel(level) | PartBody::AdoptLevel(level) => write(Store, clusters.max(*level)),
             PartBody::Call(call) => PartSpec::of_call(call),
         }
@@ -462,8 +463,8 @@ pub enum PartResult {
     Sessions(SessionList),
     /// A piece of a scan.
     Scanned(ScanReply),
-    /// The state of the store.
-    Status(Box<StoreStatus>),
+    /// The state of the store, and who has asked. The runtime adds its own warnings for that viewer.
+    Status(Box<StoreStatus>, Viewer),
     /// The level that a node has adopted, or that the cluster has now.
     Level(FormatLevel),
     /// The namespaces.

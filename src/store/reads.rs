@@ -248,7 +248,7 @@ impl Store {
             | PartBody::ForgetSession { .. }
             | PartBody::Scoped(..)
             | PartBody::LearnNamespaces(_)
-            | PartBody::Status
+            | PartBody::Status(_)
             | PartBody::AskLevel(_)
             | PartBody::AdoptLevel(_)
             | PartBody::RaiseLevel(_)

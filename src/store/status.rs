@@ -9,6 +9,7 @@ use crate::store::health::commits;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
+use crate::store::viewer::Viewer;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
 use crate::types::limits::{NODES_MAX, SESSION_NAMES_MAX};
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
@@ -19,10 +20,15 @@ impl Store {
     /// What needs an operator now.
     #[must_use]
     pub fn warnings(&self) -> Vec<Warning> {
+        self.warnings_for(&Viewer::Operator)
+    }
+
+    /// The warnings, without the names of namespaces that the viewer may not see.
+    fn warnings_for(&self, viewer: &Viewer) -> Vec<Warning> {
         let mut warnings = Vec::new();
         if self.memory.is_full(self.config.memory_bytes_max) {
             let (_, id_bytes) = self.event_ids();
-            let largest = self.largest_namespace();
+            let largest = self.largest_namespace(viewer);
             warnings.push(memory_warning(self.memory.used_bytes(), largest, self.session_bytes(), id_bytes));
         }
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
@@ -68,6 +74,11 @@ impl Store {
     /// written.
     #[must_use]
     pub fn status(&self) -> StoreStatus {
+        self.status_for(&Viewer::Operator)
+    }
+
+    /// The status as a viewer may see it.
+    pub(super) fn status_for(&self, viewer: &Viewer) -> StoreStatus {
         let segments = self.wal.segment_files();
         StoreStatus {
             store: self.config.store,
@@ -83,7 +94,7 @@ impl Store {
             memory_bytes_max: self.config.memory_bytes_max,
             checkpoints: self.checkpoints.scheduler.status(),
             shards: self.replicas.iter().map(|replica| self.shard_status(replica)).collect(),
-            warnings: self.warnings(),
+            warnings: self.warnings_for(viewer),
             // The runtime adds the rest.
             ..StoreStatus::default()
         }
@@ -116,16 +127,18 @@ impl Store {
         sizes.into_values().collect()
     }
 
-    /// The namespace that uses the most memory here, in words, and its bytes. `None` if there is only the default one.
-    fn largest_namespace(&self) -> Option<(String, u64)> {
+    /// The namespace that uses the most memory here, in words, and its bytes. `None` if there is only the default one,
+    /// or if the viewer may not see it.
+    fn largest_namespace(&self, viewer: &Viewer) -> Option<(String, u64)> {
         let named = self.namespace_sizes().into_iter().max_by_key(|size| size.memory_bytes)?;
         let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
         let default_tables = shards.filter_map(|shard| shard.tables.get(DEFAULT_TABLE));
         let default_bytes: u64 = default_tables.map(Table::memory_bytes).sum();
-        Some(match named.memory_bytes > default_bytes {
-            true => (format!("{:?}", named.name), named.memory_bytes),
-            false => ("the default one".to_owned(), default_bytes),
-        })
+        if named.memory_bytes > default_bytes {
+            viewer.may_see(Some(&named.name)).then(|| (format!("{:?}", named.name), named.memory_bytes))
+        } else {
+            viewer.may_see(None).then(|| ("the default one".to_owned(), default_bytes))
+        }
     }
 
     /// How many more bytes of memory the counters would use without compression.

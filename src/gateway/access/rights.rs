@@ -1,12 +1,14 @@
 //! The rights of a connection, and the requests that they allow.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::join;
 use super::login::{ClientOrigin, Identity, Login};
 use crate::gateway::ConnectionId;
 use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
+use crate::store::viewer::Viewer;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, NamespaceId};
 use crate::types::operator::{Invitation, OperatorKey};
@@ -74,6 +76,15 @@ impl Caller<'_> {
     /// Whether the connection has a right in the namespace with this name; `None` is the default namespace.
     pub(crate) fn may(&self, right: Right, namespace: Option<&str>) -> bool {
         self.satisfies(|rights| rights.has_in(right, namespace))
+    }
+
+    /// The connection as the reader of a status.
+    pub(crate) fn viewer(&self) -> Viewer {
+        match self.login {
+            Login::User(user) => Viewer::User(Arc::new(user.rights.clone())),
+            Login::Anonymous if !self.view.config.requires_login => Viewer::Operator,
+            Login::Anonymous | Login::Revoked(_) => Viewer::User(Arc::default()),
+        }
     }
 
     /// Whether the rights of the connection pass a test. On an open port, a client without a login passes every one.

@@ -32,6 +32,7 @@ use super::top::kind::{RoundKind, window_start};
 use super::top::round::TopRound;
 use super::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
+use crate::store::viewer::Viewer;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, ShardId};
 use crate::types::namespace::PartScope;
@@ -89,6 +90,7 @@ impl RequestState {
         request: Request<'_>,
         scope: PartScope,
         bounds: Bounds,
+        viewer: impl FnOnce() -> Viewer,
     ) -> Self {
         let cluster = |sender, kind, body| Self::Cluster(PendingCluster::start(sender, kind, body));
         let register = |sender, body| Self::Register(PendingRegister::start(sender, body));
@@ -126,7 +128,7 @@ impl RequestState {
                 Self::Resolve(PendingResolve::start(sender, view, &stamp, keys.as_ref()))
             }
             Request::Namespaces(request) => Self::Namespaces(PendingNamespaces::start(sender, &request)),
-            Request::Status => Self::Status(PendingStatus::start(sender, &view.config)),
+            Request::Status => Self::Status(PendingStatus::start(sender, &view.config, &viewer())),
             Request::Finalize { without } => Self::Finalize(Finalization::start(sender, view.present_nodes(), without)),
             Request::Call(AnyControl::Admit(call)) => {
                 cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))

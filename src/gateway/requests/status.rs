@@ -5,6 +5,7 @@ use crate::gateway::GatewayConfig;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
+use crate::store::viewer::Viewer;
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::FormatLevel;
 use crate::types::location::StoreLocation;
@@ -18,15 +19,16 @@ pub(crate) struct PendingStatus {
 }
 
 impl PendingStatus {
-    pub(crate) fn start(sender: &mut PartSender<'_>, config: &GatewayConfig) -> Self {
+    pub(crate) fn start(sender: &mut PartSender<'_>, config: &GatewayConfig, viewer: &Viewer) -> Self {
         for (part, at) in (0..).zip(config.addresses.iter().filter(|at| at.node == config.node)) {
-            sender.send_to_store(part, StoreLocation { node: at.node, store: at.store }, PartBody::Status);
+            let store = StoreLocation { node: at.node, store: at.store };
+            sender.send_to_store(part, store, PartBody::Status(viewer.clone()));
         }
         Self::default()
     }
 
     pub(crate) fn merge(&mut self, answer: PartResult) {
-        let PartResult::Status(status) = answer else { return self.refused.note_answer(&answer) };
+        let PartResult::Status(status, _) = answer else { return self.refused.note_answer(&answer) };
         self.stores.push(*status);
     }
 

@@ -30,8 +30,8 @@ impl Host for Driver {
     }
 
     fn inspect_reply(&mut self, reply: &mut PartReply) {
-        if let PartResult::Status(status) = &mut reply.body {
-            self.add_runtime_status(status);
+        if let PartResult::Status(status, viewer) = &mut reply.body {
+            self.add_runtime_status(status, viewer);
         }
     }
 

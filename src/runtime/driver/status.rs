@@ -3,6 +3,7 @@
 use super::Driver;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
+use crate::store::viewer::Viewer;
 use crate::turn::Core;
 use crate::types::status::StoreStatus;
 
@@ -37,7 +38,7 @@ impl Driver {
         };
 
         // The engine does no I/O, so it knows nothing of disks and sockets.
-        self.add_runtime_status(&mut report.status);
+        self.add_runtime_status(&mut report.status, &Viewer::Operator);
         report.metrics.log_writes = self.disk.append_times().clone();
         let calls = self.inbox.epoll().calls();
         report.metrics.waits = calls.waits.get();
@@ -57,12 +58,12 @@ impl Driver {
     }
 
     /// Adds what only the runtime knows.
-    pub(super) fn add_runtime_status(&self, status: &mut StoreStatus) {
+    pub(super) fn add_runtime_status(&self, status: &mut StoreStatus, viewer: &Viewer) {
         self.state.metrics.add_load(status);
         status.log_write_latency = self.disk.append_times().coarse();
         status.connections = self.clients.count() as u32;
         status.ports = self.security.status();
-        status.warnings.extend(self.runtime_warnings());
+        status.warnings.extend(self.runtime_warnings(viewer));
         status.secret_fingerprints = self.security.tls.fingerprints().iter().map(ToString::to_string).collect();
         status.direct_io = self.disk.direct_io();
         status.log_in_memory = self.disk.is_in_memory();

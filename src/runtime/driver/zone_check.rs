@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 use crate::cluster::namespaces::Namespaces;
 use crate::runtime::os::time_zones::ZoneReader;
+use crate::store::viewer::Viewer;
 use crate::types::calendar::{Calendar, Calendars, UtcOffsets};
 use crate::types::ids::{Micros, NamespaceId, Revision, UnixSeconds};
 use crate::types::warning::{Warning, WarningKind};
@@ -24,8 +25,13 @@ pub(super) struct ZoneCheck {
     calendars: Calendars,
     /// Whether the rules of each calendar differ, from the reader's thread.
     results: Option<Receiver<(NamespaceId, bool)>>,
-    /// The command that updates each calendar whose rules differ.
-    commands: BTreeMap<NamespaceId, String>,
+    differing: BTreeMap<NamespaceId, DifferingCalendar>,
+}
+
+/// A calendar whose rules differ.
+struct DifferingCalendar {
+    namespace: String,
+    zone: String,
 }
 
 impl ZoneCheck {
@@ -35,7 +41,7 @@ impl ZoneCheck {
         self.revision = namespaces.revision();
         if has_changed || self.check_at <= now {
             self.check_at = now.plus(CHECK_MICROS);
-            self.commands.retain(|id, _| self.calendars.get(id) == namespaces.calendars().get(id));
+            self.differing.retain(|id, _| self.calendars.get(id) == namespaces.calendars().get(id));
             self.calendars = namespaces.calendars().clone();
 
             // A new channel drops the late results of the last check.
@@ -50,21 +56,24 @@ impl ZoneCheck {
         }
 
         for (id, differs) in self.results.iter().flat_map(Receiver::try_iter) {
-            self.commands.remove(&id);
+            self.differing.remove(&id);
             if differs && let Some((namespace, calendar)) = namespaces.find(id).zip(self.calendars.get(&id)) {
-                self.commands.insert(id, format!("dkc namespace set {} --zone {}", namespace.name, calendar.zone));
+                let differing = DifferingCalendar { namespace: namespace.name.clone(), zone: calendar.zone.clone() };
+                self.differing.insert(id, differing);
             }
         }
     }
 
-    pub(super) fn warning(&self) -> Option<Warning> {
-        let command = self.commands.values().next()?;
+    /// The warning about the calendars that the viewer may see.
+    pub(super) fn warning(&self, viewer: &Viewer) -> Option<Warning> {
+        let visible: Vec<_> = self.differing.values().filter(|one| viewer.may_see(Some(&one.namespace))).collect();
+        let DifferingCalendar { namespace, zone } = visible.first()?;
         let mut text = format!(
             "the stored rules of a time zone differ from the node's tz database: update tzdata on all nodes, and run \
-             `{command}`"
+             `dkc namespace set {namespace} --zone {zone}`"
         );
-        if self.commands.len() > 1 {
-            text += &format!(" (the first of {} namespaces)", self.commands.len());
+        if visible.len() > 1 {
+            text += &format!(" (the first of {} namespaces)", visible.len());
         }
         Some(Warning { kind: WarningKind::TimeZoneRules, text })
     }
@@ -79,11 +88,28 @@ fn would_change(calendar: &Calendar, time: UnixSeconds, rules: &UtcOffsets) -> b
 mod tests {
     use super::*;
     use crate::types::calendar::CalendarUnit;
+    use crate::types::user::{NamespaceFilter, Right, Rights};
 
     const DAY: u32 = 86_400;
 
     fn day(number: u32) -> UnixSeconds {
         UnixSeconds((number * DAY).into())
+    }
+
+    #[test]
+    fn a_user_is_warned_only_about_its_own_calendars() {
+        let differing = |name: &str| DifferingCalendar { namespace: name.into(), zone: "Europe/Berlin".into() };
+        let differing = [(NamespaceId(1), differing("ads")), (NamespaceId(2), differing("invoices"))].into();
+        let check = ZoneCheck { differing, ..ZoneCheck::default() };
+        let text = |viewer: Viewer| check.warning(&viewer).map(|warning| warning.text).unwrap_or_default();
+        let user = |pattern: &str| {
+            let namespaces = Some(NamespaceFilter { patterns: vec![pattern.into()], has_default: false });
+            Viewer::User(Rights { namespaces, ..Rights::of(Right::Manage) }.into())
+        };
+
+        assert!(text(Viewer::Operator).ends_with("set ads --zone Europe/Berlin` (the first of 2 namespaces)"));
+        assert!(text(user("invoices")).ends_with("`dkc namespace set invoices --zone Europe/Berlin`"));
+        assert_eq!(text(user("orders")), "");
     }
 
     #[test]

@@ -107,7 +107,7 @@ mod tests {
 
     fn part(slot: usize) -> PartRequest {
         let ticket = Ticket { origin: StoreLocation::default(), slot: slot as u32, generation: 0, part: 0 };
-        PartRequest::new(ticket, ShardId(1), PartBody::Status)
+        PartRequest::new(ticket, ShardId(1), PartBody::ListNamespaces)
     }
 
     fn request(slot: usize) -> MeshMessage {

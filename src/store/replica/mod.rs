@@ -128,7 +128,7 @@ impl WaitingPart {
             | PartBody::DescribeCluster
             | PartBody::PlanCluster { .. }
             | PartBody::ChangeCluster(_)
-            | PartBody::Status => return Err(body),
+            | PartBody::Status(_) => return Err(body),
         };
         Ok(WaitingPart { ticket, body, encoded, is_bulk: false })
     }

@@ -87,6 +87,30 @@ fn a_user_has_its_rights_until_it_is_dropped_on_every_node() {
 }
 
 #[test]
+fn the_status_names_a_namespace_only_for_its_users_and_for_monitors() {
+    let cluster = Cluster::with_admin(1, &["--member", "--tls=always", "--memory-max=4MiB", "--compress-keys=false"]);
+    let mut operator = Keys::of(&cluster.data_dir(0)).log_in(&cluster.endpoints()[0]);
+    let is_refused = |batch: u32| {
+        let increment = |key| format!("ZINCRBY secret-launch 1 {batch}:{key:0990}\r\n").into_bytes();
+        operator.pipeline(&Vec::from_iter((0..100).map(increment))).iter().any(|reply| reply.starts_with("-OOM"))
+    };
+    assert!((0..100).any(is_refused));
+
+    for (user, rights, sees_name) in [
+        ("stranger", "--may manage --namespace invoices --default-namespace", false),
+        ("owner", "--may read --namespace secret-*", true),
+        ("monitor", "--may monitor", true),
+    ] {
+        cluster.save(user, &cluster.dkc(&words(&format!("user create {user} {rights}"))));
+        for command in ["status", "status -o json"] {
+            let text = String::from_utf8(cluster.dkc_as(user, &words(command)).stdout).unwrap();
+            assert!(text.contains("memory is full"), "{user}: {text}");
+            assert_eq!(text.contains("secret-launch"), sees_name, "{user}: {text}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "waits twice for a node that is down"]
 fn a_change_of_users_names_the_node_that_lacks_it_at_full_size() {
     let mut cluster = Cluster::with_admin(3, SECURE);

@@ -154,7 +154,7 @@ impl Node {
     fn part_arrives(&mut self, which: usize) {
         if !self.parts.is_empty() {
             let part = self.parts.remove(which % self.parts.len());
-            if !matches!(part.body, PartBody::Status) {
+            if !matches!(part.body, PartBody::Status(_)) {
                 let sent = through_the_wire(part.ticket.origin, |encoder, out| encoder.part(out, &part));
                 assert_eq!(sent, PeerFrame::Part(part.clone()));
             }
@@ -191,7 +191,7 @@ impl Node {
         if self.fault.is_planted() && answer.body == (PartResult::Refused { code: ErrorCode::DiskFull }) {
             return;
         }
-        if !matches!(answer.body, PartResult::Status(_)) {
+        if !matches!(answer.body, PartResult::Status(..)) {
             let sent = through_the_wire(answer.ticket.origin, |encoder, out| encoder.reply(out, &answer));
             assert_eq!(sent, PeerFrame::Reply(answer.clone()));
         }

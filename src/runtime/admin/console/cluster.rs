@@ -1,4 +1,5 @@
-//! The reply to `/console/cluster`: health, load, nodes and shards. It has no keys and no names of namespaces.
+//! The reply to `/console/cluster`: health, load, nodes and shards. It has no keys. A warning may name a namespace, as
+//! `/metrics` does for the same viewers.
 //!
 //! Rates and latencies are those since the previous survey. The browser keeps their history.
 
