@@ -205,6 +205,13 @@ impl Namespaces {
         self.changes.as_ref().is_some_and(|changes| changes.dropping.contains(&id))
     }
 
+    /// How many namespaces there can be, with the present ones. Each takes a period, so long retentions leave room for fewer.
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        let periods: usize = self.existing.iter().map(|one| period_count(one, self.calendars.get(&one.id))).sum();
+        NAMESPACES_MAX.min(self.existing.len() + NAMESPACE_PERIODS_MAX.saturating_sub(periods))
+    }
+
     /// The last number that was given out.
     #[must_use]
     pub fn last(&self) -> NamespaceId {
@@ -279,20 +286,17 @@ impl Namespaces {
 
     /// Checks that the periods of a namespace fit beside those of the others.
     fn check_periods(&self, wanted: &Namespace, calendar: Option<&Calendar>) -> Result<(), ChangeError> {
-        let periods = |namespace: &Namespace, calendar: Option<&Calendar>| {
-            calendar.map_or(Periods::numbers(namespace.periods).1, |calendar| calendar.kept) as usize + 1
-        };
         let others = self.existing.iter().filter(|other| other.id != wanted.id);
-        let others: usize = others.map(|other| periods(other, self.calendars.get(&other.id))).sum();
+        let others: usize = others.map(|other| period_count(other, self.calendars.get(&other.id))).sum();
         let advice = match NAMESPACE_PERIODS_MAX.saturating_sub(others) {
-            free if periods(wanted, calendar) <= free => return Ok(()),
+            free if period_count(wanted, calendar) <= free => return Ok(()),
             0 => "lower the retention of another one with `dkc namespace set NAME --keep`".to_owned(),
             free => format!("keep at most {}", free - 1),
         };
         Err(ChangeError::BadSetting(format!(
             "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the others \
              have {others}, and this one would have {}; {advice}",
-            periods(wanted, calendar)
+            period_count(wanted, calendar)
         )))
     }
 
@@ -390,6 +394,11 @@ impl Namespaces {
         self.calendars.retain(|id, _| !gone.contains(id));
         true
     }
+}
+
+/// What a namespace takes of [`NAMESPACE_PERIODS_MAX`]: the periods that it keeps, and the present one.
+fn period_count(namespace: &Namespace, calendar: Option<&Calendar>) -> usize {
+    calendar.map_or(Periods::numbers(namespace.periods).1, |calendar| calendar.kept) as usize + 1
 }
 
 /// Checks a name and settings.

@@ -11,7 +11,7 @@ use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
 use crate::store::viewer::Viewer;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
-use crate::types::limits::{NODES_MAX, SESSION_NAMES_MAX};
+use crate::types::limits::{CALENDARS_MAX, NAMESPACES_MAX, NODES_MAX, SESSION_NAMES_MAX};
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::types::warning::{Warning, WarningKind};
 use crate::wal::Wal;
@@ -55,6 +55,9 @@ impl Store {
             warnings.extend(meta.restore_warning());
             warnings.extend(names_warning(meta.registry.names()));
             warnings.extend(nodes_warning(meta.cluster.nodes().len()));
+            let namespaces = meta.cluster.namespaces();
+            warnings.extend(namespaces_warning(namespaces.all().len(), namespaces.capacity()));
+            warnings.extend(calendars_warning(namespaces.calendars().len()));
         }
         warnings
     }
@@ -240,7 +243,7 @@ fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes
 }
 
 fn is_almost_full(count: usize, count_max: usize) -> bool {
-    count >= count_max / 8 * 7
+    8 * count >= 7 * count_max
 }
 
 fn names_warning(names: usize) -> Option<Warning> {
@@ -249,6 +252,30 @@ fn names_warning(names: usize) -> Option<Warning> {
         text: format!(
             "{names} of {SESSION_NAMES_MAX} session names are used, and at the limit new imports and named jobs are \
              refused: find old names with `dkc session list`, and remove them with `dkc session forget`"
+        ),
+    })
+}
+
+fn namespaces_warning(namespaces: usize, capacity: usize) -> Option<Warning> {
+    let remedy = match capacity {
+        NAMESPACES_MAX => "give sets that reset one namespace with `--every`",
+        _ => "lower a long retention with `dkc namespace set --keep`, because each namespace needs a period",
+    };
+    is_almost_full(namespaces, capacity).then(|| Warning {
+        kind: WarningKind::Namespaces,
+        text: format!(
+            "{namespaces} of {capacity} namespaces are used, and at the limit new namespaces and sorted sets are refused: \
+             find old ones with `dkc namespace list` and drop them, or {remedy}"
+        ),
+    })
+}
+
+fn calendars_warning(calendars: usize) -> Option<Warning> {
+    is_almost_full(calendars, CALENDARS_MAX).then(|| Warning {
+        kind: WarningKind::Namespaces,
+        text: format!(
+            "{calendars} of {CALENDARS_MAX} calendar namespaces are used, and at the limit new ones are refused: find old \
+             ones with `dkc namespace list`, and drop them"
         ),
     })
 }
@@ -280,5 +307,16 @@ mod tests {
         assert_eq!((names_warning(917_503), nodes_warning(3_583)), (None, None));
         assert!(names_warning(917_504).unwrap().text.starts_with("917504 of 1048576"));
         assert!(nodes_warning(3_584).unwrap().text.contains("3584 of at most 4096"));
+    }
+
+    #[test]
+    fn namespaces_warn_from_seven_eighths_of_their_capacity() {
+        assert_eq!(
+            [namespaces_warning(895, 1_024), namespaces_warning(1, 6), calendars_warning(223)],
+            [None, None, None]
+        );
+        assert!(namespaces_warning(896, 1_024).unwrap().text.contains("`--every`"));
+        assert!(namespaces_warning(84, 96).unwrap().text.contains("--keep"));
+        assert!(calendars_warning(224).unwrap().text.starts_with("224 of 256"));
     }
 }

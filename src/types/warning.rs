@@ -47,6 +47,8 @@ pub enum WarningKind {
     CommitsStalled,
     /// A node or a store has most of the client connections that it may have, or refuses new ones.
     Connections,
+    /// The cluster has most of the namespaces that it can have.
+    Namespaces,
 }
 
 impl WarningKind {
@@ -77,6 +79,7 @@ impl WarningKind {
             WarningKind::SickNode,
             WarningKind::CommitsStalled,
             WarningKind::Connections,
+            WarningKind::Namespaces,
         ])
     }
 
@@ -104,6 +107,7 @@ impl WarningKind {
             WarningKind::SickNode => "sick_node",
             WarningKind::CommitsStalled => "commits_stalled",
             WarningKind::Connections => "connections",
+            WarningKind::Namespaces => "namespaces",
             WarningKind::Other => "other",
         }
     }

@@ -319,6 +319,14 @@ groups:
           summary: 'Seven eighths of all session names are used'
           description: 'Find old names with `dkc session list`, and remove them with `dkc session forget`.'
 
+      - alert: DkcNamespacesHigh
+        expr: dkc_warning{kind="namespaces"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Seven eighths of all namespaces are used'
+          description: 'Find old ones with `dkc namespace list`, and drop them. Each Redis sorted set is a namespace.'
+
       - alert: DkcNodeNumbersHigh
         expr: dkc_warning{kind="node_numbers"} == 1
         for: 5m

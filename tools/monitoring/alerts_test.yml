@@ -295,6 +295,12 @@ tests:
   - interval: 1m
     input_series:
       - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="namespaces"}', values: 1+0x40}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNamespacesHigh"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="node_numbers"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcNodeNumbersHigh"}', value: 1}]}

@@ -181,3 +181,14 @@ fn the_largest_calendars_fit_their_limit() {
     assert!(Payload::encode(all.calendars()).len() <= CALENDARS_MAX * CALENDAR_BYTES_MAX);
     assert_eq!(apply(&mut all, &set_maximum(1, 1)), Ok(true));
 }
+
+#[test]
+fn the_capacity_is_the_number_of_namespaces_at_the_first_refusal() {
+    for (kept, capacity) in [(1, NAMESPACES_MAX), (4_000, 96)] {
+        let mut all = Namespaces::default();
+        all.create(&every(3_600, kept)).expect("the first one");
+        assert_eq!(all.capacity(), capacity);
+        while all.create(&named(&all.all().len().to_string())).is_ok() {}
+        assert_eq!((all.all().len(), all.capacity()), (capacity, capacity));
+    }
+}
