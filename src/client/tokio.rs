@@ -307,8 +307,8 @@ impl Client {
     /// # runtime.block_on(async {
     /// # let client = dkc::client::tokio::Client::connect(&[server.endpoint()], Duration::from_secs(10)).await?;
     /// let once_a_day = Throttle::new(1, Duration::from_secs(86_400), 1)?;
-    /// assert!(client.throttle("user:7", once_a_day).await?.allowed);
-    /// assert!(!client.throttle("user:7", once_a_day).await?.allowed);
+    /// assert!(client.throttle("api:7:1/1d", once_a_day).await?.allowed);
+    /// assert!(!client.throttle("api:7:1/1d", once_a_day).await?.allowed);
     /// # Ok::<(), dkc::client::ClientError>(())
     /// # }).unwrap();
     /// ```

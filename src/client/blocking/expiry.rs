@@ -51,10 +51,10 @@ impl Client {
     /// # use std::time::Duration;
     /// # let server = dkc::sim::host::Server::start();
     /// # let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(10))?;
-    /// // Ten tokens a day, and five at once.
+    /// // Ten tokens a day, and five at once. A new rate needs a new key, so the key names it.
     /// let throttle = Throttle::new(10, Duration::from_secs(86_400), 5)?;
-    /// assert_eq!(client.throttle("user:7", throttle)?.remaining, 4);
-    /// let refused = client.throttle("user:7", throttle.cost(5))?;
+    /// assert_eq!(client.throttle("api:7:10/1d", throttle)?.remaining, 4);
+    /// let refused = client.throttle("api:7:10/1d", throttle.cost(5))?;
     /// assert!(!refused.allowed);
     /// println!("try again in {:?}", refused.retry_after.expect("the cost is within the burst"));
     /// # Ok::<(), dkc::client::ClientError>(())

@@ -1,5 +1,6 @@
 //! The limits of a script, and the errors that refuse a script.
 
+use crate::redis::command_table;
 use crate::redis::words::{Refusal, readable};
 
 /// Maximum size of the source, with comments.
@@ -34,5 +35,6 @@ pub(in crate::redis) fn too_long() -> String {
 }
 
 pub(super) fn no_command(name: &[u8]) -> String {
-    format!("`{}` is not supported in a script, which can only count, set and expire one key", readable(name))
+    let advice = if command_table::find(name).is_some() { "; send it as a command of its own" } else { "" };
+    format!("`{}` is not supported in a script, which can only count, set and expire one key{advice}", readable(name))
 }

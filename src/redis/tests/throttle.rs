@@ -87,8 +87,11 @@ fn a_wrong_throttle_gets_a_clear_error_and_sends_nothing() {
         assert!(said.starts_with("-ERR ") && said.contains(error), "{words}: {said}");
     }
     assert!(subject.say("multi\ncl.throttle k 4 10 1\nexec\n").contains("-UNSUPPORTED CL.THROTTLE in MULTI"));
-    let script = "eval \"return redis.call('cl.throttle', KEYS[1], 4, 10, 1)\" 1 k\n";
-    assert!(subject.say(script).starts_with("-UNSUPPORTED"));
+    for (command, works_alone) in [("'cl.throttle'", true), ("ARGV[1]", true), ("'hset'", false)] {
+        let said = subject.say(format!("eval \"return redis.call({command}, KEYS[1], 4, 10, 1)\" 1 k cl.throttle\n"));
+        assert!(said.starts_with("-UNSUPPORTED"), "{said}");
+        assert_eq!(said.contains("send it as a command of its own"), works_alone, "{said}");
+    }
     assert_eq!(subject.writes, 0);
 }
 

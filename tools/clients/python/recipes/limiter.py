@@ -11,8 +11,9 @@ client = dkc.Client(timeout=0.25)  # A cluster in trouble must not hold the work
 
 def app(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
     """Replies to a request."""
+    bucket = f"ip:{environ['REMOTE_ADDR']}:100/1h"  # A new rate needs a new key.
     try:
-        wait = client.throttle(f"ip:{environ['REMOTE_ADDR']}", rate=100, per=3600, burst=5).retry_after
+        wait = client.throttle(bucket, rate=100, per=3600, burst=5).retry_after
     except dkc.Error as error:
         print(f"not limited: {error}", file=environ["wsgi.errors"])
         wait = 0  # Let it pass. For a login, refuse it instead.
