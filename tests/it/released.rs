@@ -22,6 +22,7 @@ const THIRD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0")
 const THIRD_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/b014d5c");
 const FOURTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/5ab3e40");
 const FIFTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/bd21012");
+const SIXTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/80da000");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -348,4 +349,36 @@ fn a_backup_of_the_fifth_release_is_restored() {
     let server = Server::start(folder.path(), &["--stores", "1"]);
     stdout(&run_dkc(&server, &["restore", &format!("{FIFTH}/backup.dkc")]));
     assert_state_of_fifth_release(&server);
+}
+
+/// Checks the token buckets that `80da000/make.sh` has stored, and repeats its sessions. None may count again.
+fn assert_state_of_sixth_release(server: &Server) {
+    let run = |line: &str| run_dkc(server, &line.split(' ').collect::<Vec<_>>());
+    for key in ["early", "late"] {
+        stdout(&run_dkc(server, &["count", "--session", key, &format!("{SIXTH}/lines.txt")]));
+        let take = |cost: u64| run(&format!("-n buckets throttle {key} --rate 1/36500d --burst 5 --cost {cost}"));
+        assert_eq!(stdout(&take(0)), "2\n");
+        assert_eq!(take(3).status.code(), Some(4));
+    }
+    assert_eq!(stdout(&run("list")), "line\t4\n");
+    let buckets = fs::read_to_string(format!("{SIXTH}/buckets.json")).expect("the script wrote it");
+    assert_eq!(stdout(&run("-n buckets -o json export --sorted")), buckets);
+}
+
+#[test]
+fn data_of_the_sixth_release_opens_with_its_token_buckets() {
+    let folder = unpack(&format!("{SIXTH}/one.tar.gz"));
+    let mut server = Server::start(folder.path(), &[]);
+    assert_state_of_sixth_release(&server);
+    stdout(&run_dkc(&server, &["cluster", "finalize"]));
+    server.kill();
+    assert_state_of_sixth_release(&Server::start(folder.path(), &[]));
+}
+
+#[test]
+fn a_backup_of_the_sixth_release_is_restored_with_its_token_buckets() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let server = Server::start(folder.path(), &["--stores", "1"]);
+    stdout(&run_dkc(&server, &["restore", &format!("{SIXTH}/backup.dkc")]));
+    assert_state_of_sixth_release(&server);
 }
