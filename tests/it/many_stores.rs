@@ -6,6 +6,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
+use std::process::Command;
 
 use dkc::node_file::Node;
 use dkc::runtime::os::affinity::allowed_cpus;
@@ -16,7 +17,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::admin::metric;
 use crate::back_ends::{count_and_back_end, restricted};
 use crate::harness::raw::RawConnection;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, command, run_dkc, stdout};
+use crate::harness::server::{
+    Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, command, run_dkc, stdout,
+};
 
 /// Connects a Redis client. `None` if the server refuses it.
 fn redis_client(server: &Server) -> Option<TcpStream> {
@@ -135,6 +138,46 @@ fn only_the_threads_of_stores_are_pinned() {
         };
         await_that("all helper threads have left their stores' cores", || pinned().len() <= 2);
         assert!(pinned().iter().all(|name| name.starts_with("store-")) && pinned().len() == 2, "{:?}", pinned());
+    }
+}
+
+/// The server's program on two CPUs of a machine whose file of isolated CPUs is `list`.
+fn with_isolated(list: &Path, cpus: [usize; 2], inner: &Command) -> Command {
+    const SCRIPT: &str = r#"mount --bind "$0" /sys/devices/system/cpu/isolated && exec taskset -c "$@""#;
+    let mut command = bare_command_of(Path::new("unshare"));
+    command.args(["--mount", "sh", "-c", SCRIPT]).arg(list).arg(format!("{},{}", cpus[0], cpus[1]));
+    command.arg(inner.get_program()).args(inner.get_args());
+    command
+}
+
+#[test]
+fn a_store_leaves_an_isolated_cpu_alone_while_an_ordinary_core_is_free() {
+    // With a store for each core, each placement has the CPUs of one core.
+    let cores = Cores::allowed();
+    let [first, .., last] = &cores.of_stores(cores.count())[..] else { return dkc::skip::skip("this needs two cores") };
+    let cpus = [first.cpus[0], last.cpus[0]];
+    let folder = tempfile::tempdir().unwrap();
+    let list = folder.path().join("isolated");
+    fs::write(&list, format!("{}\n", cpus[1])).unwrap();
+    if !with_isolated(&list, cpus, &Command::new("true")).status().is_ok_and(|status| status.success()) {
+        return dkc::skip::skip("this needs root, unshare and taskset");
+    }
+
+    let advice = format!("isolated CPUs that no store uses: {};", cpus[1]);
+    for (stores, uses_isolated) in [("1", false), ("2", true)] {
+        let data_dir = folder.path().join(stores);
+        let mut doctor = with_isolated(&list, cpus, &bare_command());
+        let report = doctor.args(["doctor", "--stores", stores, "--data-dir"]).arg(&data_dir).output().unwrap().stdout;
+        let report = String::from_utf8(report).unwrap();
+        let line = report.lines().find(|line| line.starts_with("ok    cores")).expect(&report);
+        assert_eq!(line.contains(&advice), !uses_isolated, "{line}");
+
+        let server = Server::await_ready(with_isolated(&list, cpus, &command(&data_dir)).args(["--stores", stores]));
+        assert_eq!(server.startup_message.contains(&advice), !uses_isolated, "{}", server.startup_message);
+        let threads = fs::read_dir(server.proc_directory().join("task")).unwrap().flatten();
+        let mut statuses = threads.filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok());
+        let is_pinned = statuses.any(|status| status.contains(&format!("Cpus_allowed_list:\t{}\n", cpus[1])));
+        assert_eq!(is_pinned, uses_isolated);
     }
 }
 

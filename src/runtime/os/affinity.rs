@@ -59,6 +59,9 @@ pub(crate) fn pin(cpus: &[usize]) -> io::Result<()> {
 
 /// Sets the CPUs of the io_uring workers that the kernel starts for this thread from now on, for any ring. Older kernels let
 /// them run on all CPUs of the machine otherwise. A refusal is only logged.
+///
+/// Linux intersects these CPUs with those of this thread, unless none would remain (`__set_cpus_allowed_ptr`). So the workers of
+/// a pinned store stay on its core if that is among `cpus`. Then every core has a store, and there is no better place.
 pub(crate) fn pin_uring_workers(ring: &mut IoUring, cpus: &[usize]) {
     // A thread gets its pool of workers when it makes a ring, or first offers entries to one.
     if ring.submission().is_empty() {

@@ -5,7 +5,7 @@
 //! Two rules of Linux shape the placement. It takes a page from the NUMA node of the thread that first touches it, and helpers
 //! touch memory for their store. And it never moves a thread to or from an *isolated* CPU (`isolcpus=`) to balance the load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -19,7 +19,7 @@ const ISOLATED_FILES: [&str; 2] = ["devices/system/cpu/isolated", "fs/cgroup/cpu
 pub struct Placement {
     /// The CPUs of the store's thread.
     pub cpus: Vec<usize>,
-    /// The CPUs of the threads that work for it, also those of the kernel.
+    /// The CPUs of the threads that work for it. The workers of io_uring get only those that are in `cpus` too, if any is.
     pub helper_cpus: Vec<usize>,
 }
 
@@ -28,8 +28,8 @@ pub struct Placement {
 pub struct Cores {
     /// The allowed CPUs of each core.
     cores: Vec<Vec<usize>>,
-    /// The allowed CPUs that are isolated.
-    isolated: Vec<usize>,
+    /// The isolated CPUs of the machine. They need not be allowed.
+    isolated: BTreeSet<usize>,
     /// The CPUs of each NUMA node of the machine.
     numa_nodes: Vec<Vec<usize>>,
 }
@@ -54,7 +54,7 @@ impl Cores {
         let numa_nodes = list("devices/system/node/online").into_iter();
         Cores {
             cores: cores.into_values().collect(),
-            isolated: ISOLATED_FILES.into_iter().flat_map(list).filter(|cpu| allowed.contains(cpu)).collect(),
+            isolated: ISOLATED_FILES.into_iter().flat_map(list).collect(),
             numa_nodes: numa_nodes.map(|node| list(&format!("devices/system/node/node{node}/cpulist"))).collect(),
         }
     }
@@ -74,21 +74,49 @@ impl Cores {
     /// Where each store runs.
     #[must_use]
     pub fn of_stores(&self, stores: usize) -> Vec<Placement> {
-        if !self.isolated.is_empty() {
+        // A container may run on all CPUs, also on those that were isolated for another program. So stores take isolated CPUs
+        // only if the other cores are too few.
+        let ordinary = self.ordinary_cores();
+        let allows_isolated = self.cores.iter().flatten().any(|cpu| self.isolated.contains(cpu));
+        if allows_isolated && ordinary.len() < stores {
             return self.spread(stores);
         }
 
         // With fewer stores than cores, other nodes on this machine would choose the same cores. With more stores than CPUs,
         // stores share CPUs anyway, and should follow a cpuset that grows.
-        let cpus: Vec<usize> = self.cores.concat();
+        let cpus: Vec<usize> = ordinary.concat();
         if stores < self.count() || stores > cpus.len() {
             return vec![Placement::default(); stores];
         }
 
         // If a store has a whole core, the kernel can use the idle hyperthread for interrupts and helpers.
-        let places = if stores < cpus.len() { self.cores.clone() } else { cpus.iter().map(|&cpu| vec![cpu]).collect() };
+        let places = if stores < cpus.len() { ordinary } else { cpus.iter().map(|&cpu| vec![cpu]).collect() };
         let place = |own: &Vec<usize>| Placement { cpus: own.clone(), helper_cpus: self.on_node_of(own[0], &cpus) };
         places.iter().cycle().take(stores).map(place).collect()
+    }
+
+    /// Names the isolated CPUs that neither these stores nor their helpers use, and says how to use them.
+    #[must_use]
+    pub fn advice_on_isolated(&self, stores: usize) -> Option<String> {
+        let places = self.of_stores(stores).into_iter();
+        let used: BTreeSet<usize> = places.flat_map(|place| [place.cpus, place.helper_cpus].concat()).collect();
+        let unused: Vec<usize> = self.isolated.difference(&used).copied().collect();
+        if unused.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "isolated CPUs that no store uses: {}; to use them, set CPUAffinity= or taskset to them and to fewer ordinary \
+             cores than stores",
+            show_list(&unused)
+        ))
+    }
+
+    /// The allowed CPUs of each core that are not isolated. A core without any is left out.
+    fn ordinary_cores(&self) -> Vec<Vec<usize>> {
+        let mut cores = self.cores.clone();
+        cores.iter_mut().for_each(|core| core.retain(|cpu| !self.isolated.contains(cpu)));
+        cores.retain(|core| !core.is_empty());
+        cores
     }
 
     /// Pins each store to one CPU, however many there are, because the kernel would leave them all on the same one.
@@ -130,20 +158,29 @@ fn parse_list(text: &str) -> Vec<usize> {
     text.trim().split(',').filter_map(range).flatten().collect()
 }
 
+/// Ascending numbers as a list of the kernel.
+fn show_list(numbers: &[usize]) -> String {
+    let show = |run: &[usize]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    numbers.chunk_by(|number, next| number + 1 == *next).map(show).collect::<Vec<_>>().join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use crate::runtime::os::cores::*;
 
     /// Two cores with two CPUs each.
     fn two_cores() -> Cores {
-        Cores { cores: vec![vec![0, 2], vec![1, 3]], isolated: Vec::new(), numa_nodes: Vec::new() }
+        Cores { cores: vec![vec![0, 2], vec![1, 3]], isolated: BTreeSet::new(), numa_nodes: Vec::new() }
     }
 
     /// Each CPU is a core.
     fn cores(cpus: &str, isolated: &str, numa_nodes: &[&str]) -> Cores {
         Cores {
             cores: parse_list(cpus).into_iter().map(|cpu| vec![cpu]).collect(),
-            isolated: parse_list(isolated),
+            isolated: parse_list(isolated).into_iter().collect(),
             numa_nodes: numa_nodes.iter().copied().map(parse_list).collect(),
         }
     }
@@ -173,9 +210,8 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a folder")).expect("made");
             fs::write(path, text).expect("written");
         }
-        let expected = Cores { cores: vec![vec![1], vec![2, 8]], ..cores("", "2", &["0-1", "2-3,8"]) };
+        let expected = Cores { cores: vec![vec![1], vec![2, 8]], ..cores("", "2-7", &["0-1", "2-3,8"]) };
         assert_eq!(Cores::read(sys.path(), &[1, 2, 8]), expected);
-        assert_eq!(Cores::read(sys.path(), &[1, 8]).isolated, [0; 0], "others' isolated CPUs do not matter");
     }
 
     #[test]
@@ -203,14 +239,44 @@ mod tests {
         assert_eq!(stores(&isolated, 2), [[1], [2]]);
         assert_eq!(stores(&isolated, 4), [[1], [2], [3], [1]]);
         assert_eq!(stores(&cores("0-3", "2-3", &[]), 3), [[2], [3], [0]]);
-        assert_eq!(stores(&Cores { isolated: vec![0, 1, 2, 3], ..two_cores() }, 3), [[0], [1], [2]]);
+        assert_eq!(stores(&Cores { isolated: [0, 1, 2, 3].into(), ..two_cores() }, 3), [[0], [1], [2]]);
+    }
+
+    #[test]
+    fn stores_take_isolated_cpus_only_if_the_ordinary_cores_are_fewer() {
+        assert_eq!(stores(&cores("0-1", "1", &[]), 1), [[0; 0]]);
+        assert_eq!(stores(&cores("1", "1", &[]), 1), [[1]]);
+        assert_eq!(stores(&cores("0-5", "1-2,4-5", &[]), 2), [[0; 0]; 2]);
+        assert_eq!(stores(&cores("0-5", "1-2,4-5", &[]), 4), [[1], [2], [4], [5]]);
+
+        // Isolated CPUs that are not allowed change nothing.
+        assert_eq!(stores(&cores("0,3", "1-2,4-5", &[]), 2), [[0], [3]]);
+        assert_eq!(stores(&cores("0,3", "1-2,4-5", &[]), 4), [[0; 0]; 4]);
+
+        let isolated_siblings = Cores { isolated: [2, 3].into(), ..two_cores() };
+        assert_eq!(stores(&isolated_siblings, 2), [[0], [1]]);
+        assert_eq!(helpers(&isolated_siblings, 2), [[0, 1]; 2]);
+    }
+
+    #[test]
+    fn the_advice_names_the_isolated_cpus_that_stay_unused() {
+        let unused = |cpus, isolated, stores| {
+            let advice = cores(cpus, isolated, &[]).advice_on_isolated(stores)?;
+            advice.split([':', ';']).nth(1).map(|list| list.trim().to_owned())
+        };
+        assert_eq!(unused("0,3", "1-2,4-5", 4).as_deref(), Some("1-2,4-5"));
+        assert_eq!(unused("0-1", "1", 1).as_deref(), Some("1"));
+        assert_eq!(unused("0-5", "1-2,4-5", 3).as_deref(), Some("5"));
+        assert_eq!(unused("0-5", "1-2,4-5", 4), None);
+        assert_eq!(unused("1-2", "1-2", 1), None, "the helpers have the second one");
+        assert_eq!(unused("0-5", "", 1), None);
     }
 
     #[test]
     fn beside_isolated_cpus_helpers_get_spare_ones_of_their_numa_node() {
         assert_eq!(helpers(&cores("1-3", "1-3", &[]), 2), [[3], [3]]);
         assert_eq!(helpers(&cores("1-4", "1-4", &[]), 2), [[3], [4]]);
-        assert_eq!(helpers(&cores("0-4", "2-4", &[]), 2), [[0, 1], [0, 1]]);
+        assert_eq!(helpers(&cores("0-5", "2-5", &[]), 3), [[0, 1]; 3]);
         assert_eq!(helpers(&cores("1-3", "1-3", &[]), 3), [[1], [2], [3]], "none is spare");
         assert_eq!(helpers(&cores("1-3", "1-3", &["0-1", "2-3"]), 2), [[1], [3]]);
     }

@@ -13,6 +13,7 @@ use crate::runtime::admin::access::port_security;
 use crate::runtime::admin::console::{self, reachable};
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::Node;
+use crate::runtime::os::cores::Cores;
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::cluster::NodeState;
 use crate::types::disk_io::DiskIo;
@@ -59,7 +60,8 @@ pub(crate) fn print_startup_message(
     // A member of a cluster must not be formatted again.
     let is_new_single_server = is_new && config.join.is_none() && node.nodes.is_empty();
     let advice = is_new_single_server.then(|| config.advice_on_stores(node.shape.stores)).flatten();
-    let advice = advice.map_or_else(String::new, |advice| format!("           {advice}\n"));
+    let advice = advice.into_iter().chain(Cores::allowed().advice_on_isolated(node.shape.stores.into()));
+    let advice = advice.map(|advice| format!("           {advice}\n")).collect::<Vec<_>>().concat();
     let shards = node.shape.shards as usize + nodes.splits().len();
     print_in_background(format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  disk I/O {disk_io}\n  \

@@ -72,6 +72,8 @@ pub(crate) struct Server {
     /// Whether it runs with libfaketime, which leaves two files behind when it is killed.
     has_faketime: bool,
     /// Its log so far, and the thread that reads it.
+    /// What it printed before `ready`.
+    pub(crate) startup_message: String,
     log: Arc<Mutex<String>>,
     log_reader: Option<JoinHandle<()>>,
 }
@@ -185,12 +187,14 @@ impl Server {
         let (tell, told) = mpsc::channel();
         std::thread::spawn(move || {
             let mut admin = None;
+            let mut message = Vec::new();
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 if let Some(address) = line.strip_prefix("ready ") {
-                    let _ = tell.send((address.to_owned(), admin.take()));
+                    let _ = tell.send((address.to_owned(), admin.take(), message.join("\n")));
                 } else if let Some(address) = line.trim().strip_prefix("admin    http://") {
                     admin = Some(address.to_owned());
                 }
+                message.push(line);
             }
         });
         let log = Arc::new(Mutex::new(String::new()));
@@ -198,7 +202,9 @@ impl Server {
         let reader = std::thread::spawn(move || lines.for_each(|line| *read.lock().unwrap() += &(line + "\n")));
         let has_faketime = command.get_envs().any(|(name, _)| name == "FAKETIME");
         match told.recv_timeout(TEST_TIMEOUT) {
-            Ok((address, admin)) => Ok(Server { child, address, admin, has_faketime, log, log_reader: Some(reader) }),
+            Ok((address, admin, startup_message)) => {
+                Ok(Server { child, address, admin, startup_message, has_faketime, log, log_reader: Some(reader) })
+            }
             Err(_) => {
                 let _ = child.kill();
                 let _ = child.wait();

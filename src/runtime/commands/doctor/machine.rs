@@ -63,12 +63,16 @@ pub(super) fn cores(stores: u16) -> Finding {
     let cores = Cores::allowed();
     let is_pinned = cores.of_stores(stores.into()).iter().all(|placement| !placement.cpus.is_empty());
     let found = format!("physical cores: {}; stores: {stores}", cores.count());
-    match cores.count() {
-        0 => Finding::Warning(format!("{found}; the kernel does not tell the CPUs, so set --stores yourself")),
-        _ if is_pinned => Finding::Passed(format!("{found}, pinned")),
-        count if usize::from(stores) < count => Finding::Passed(format!("{found}, not pinned, because they are fewer")),
-        _ => Finding::Passed(format!("{found}, not pinned, because they are more than the CPUs")),
-    }
+    let placement = match cores.count() {
+        0 => return Finding::Warning(format!("{found}; the kernel does not tell the CPUs, so set --stores yourself")),
+        _ if is_pinned => "pinned",
+        count if usize::from(stores) < count => "not pinned, because they are fewer",
+        _ => "not pinned, because they are more than the CPUs",
+    };
+
+    // Unused isolated CPUs are no warning: they may be meant for another program.
+    let advice = cores.advice_on_isolated(stores.into()).map_or_else(String::new, |advice| format!("; {advice}"));
+    Finding::Passed(format!("{found}, {placement}{advice}"))
 }
 
 pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
