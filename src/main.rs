@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use dkc::runtime::commands::{credentials, doctor, invite, local, rebuild, salvage, secret, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
+use dkc::runtime::os::journal::{self, Priority};
 use dkc::runtime::server;
 
 fn main() -> ExitCode {
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("dkc-server: {error}");
+            journal::print(Priority::Error, &format!("dkc-server: {error}"));
             ExitCode::FAILURE
         }
     }

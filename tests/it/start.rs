@@ -1,11 +1,12 @@
 //! Starting and stopping a server: what it refuses, with which message, and how it ends.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -105,6 +106,42 @@ fn a_mistake_in_the_configuration_file_is_wrong_usage_and_named_with_its_place()
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{text}");
     assert!(text.contains("dkc.toml:2: there is no setting shard"), "{text}");
+}
+
+/// Runs a server until it is ready or ends, and returns its standard error. `JOURNAL_STREAM` names that, or another stream.
+fn standard_error(command: &mut Command, is_journal: bool) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let stream = file.as_file().metadata().unwrap();
+    command.env("JOURNAL_STREAM", format!("{}:{}", stream.dev(), stream.ino() + u64::from(!is_journal)));
+    let mut child = command.stderr(file.reopen().unwrap()).spawn().unwrap();
+    let mut output = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    if output.any(|line| line.starts_with("ready ")) {
+        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+    }
+    child.wait().unwrap();
+    std::fs::read_to_string(file.path()).unwrap()
+}
+
+#[test]
+fn only_the_journal_gets_the_priorities_of_warnings_and_errors() {
+    let folder = used();
+    for (is_journal, error, warning) in [(true, "<3>", "<4>"), (false, "", "")] {
+        // The name of this socket is too long, which is logged as a warning.
+        for (format, start) in [("text", "2"), ("json", "{")] {
+            let mut server = command(folder.path());
+            server.args(["--log-format", format]).env("NOTIFY_SOCKET", "x".repeat(200));
+            let log = standard_error(&mut server, is_journal);
+            let line = |words: &str| log.lines().find(|line| line.contains(words)).expect(&log);
+            assert!(line("NOTIFY_SOCKET").starts_with(&format!("{warning}{start}")), "{log}");
+            assert!(line("serving").starts_with(start), "{log}");
+        }
+
+        let refused = standard_error(command(folder.path()).arg("--stores=2"), is_journal);
+        assert!(refused.lines().any(|line| line.starts_with(&format!("{error}dkc-server: "))), "{refused}");
+        let usage = standard_error(command(folder.path()).arg("--stores=many"), is_journal);
+        assert!(usage.starts_with(&format!("{error}error: ")) && usage.lines().count() > 1, "{usage}");
+        assert!(usage.lines().all(|line| line.starts_with("<3>") == is_journal), "{usage}");
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use crate::output_file;
+use crate::runtime::os::journal::{self, Priority};
 use crate::runtime::server::serve_error::ServeError;
 
 /// Prints the result of a command.
@@ -19,5 +20,5 @@ pub(super) fn print_secret(text: &str) -> Result<(), ServeError> {
 
 /// Prints a warning. The command goes on even if that fails.
 pub(super) fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "dkc-server: warning: {text}");
+    journal::print(Priority::Warning, &format!("dkc-server: warning: {text}"));
 }

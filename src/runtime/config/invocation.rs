@@ -11,6 +11,7 @@ use super::commands::{Doctor, Join, Rebuild, SecretCommand, ServerCommand, WithS
 use super::flags::Flags;
 use super::layers::{self, Layers};
 use super::settings::{Config, JoinSettings};
+use crate::runtime::os::journal::{self, Priority};
 use crate::types::limits::CLIENT_PORT_DEFAULT;
 
 /// What a command line asks for.
@@ -46,7 +47,13 @@ impl Config {
     #[must_use]
     pub fn from_process() -> Invocation {
         let wanted = Config::parse(std::env::args_os(), |variable| std::env::var_os(variable));
-        wanted.unwrap_or_else(|error| error.exit())
+        wanted.unwrap_or_else(|error| {
+            if error.use_stderr() && journal::reads_stderr() {
+                journal::print(Priority::Error, error.to_string().trim_end());
+                std::process::exit(error.exit_code());
+            }
+            error.exit()
+        })
     }
 
     /// Parses a command line, which begins with the program's name, an environment, and the configuration file that one

@@ -9,6 +9,7 @@ pub(crate) mod durable_directory;
 pub mod executors;
 pub mod file_system;
 pub(crate) mod helper_thread;
+pub mod journal;
 pub mod memory;
 pub(crate) mod owner;
 pub(crate) mod prefault;

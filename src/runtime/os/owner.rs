@@ -1,13 +1,14 @@
 //! Lets a command that root runs create its files for the owner of the data directory. Otherwise a service that runs as
 //! that owner could not open them.
 
-use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
+
+use crate::runtime::os::journal::{self, Priority};
 
 /// If this is root, and the directory belongs to another user: makes that user the owner of all files that this thread
 /// creates, and the threads that it starts later. They keep root's capabilities.
@@ -22,10 +23,8 @@ pub(crate) fn create_files_for_owner_of(directory: &Path) {
     {
         // A container may forbid it. The command works all the same, and the log may not have been started yet.
         let path = directory.display();
-        let _ = writeln!(
-            io::stderr(),
-            "dkc-server: warning: new files in {path} belong to root, not to its owner: {error}"
-        );
+        let warning = format!("dkc-server: warning: new files in {path} belong to root, not to its owner: {error}");
+        journal::print(Priority::Warning, &warning);
     }
 }
 

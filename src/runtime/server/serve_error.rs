@@ -11,6 +11,7 @@ use crate::runtime::data_dir::lock::LockError;
 use crate::runtime::data_dir::node::NodeError;
 use crate::runtime::net::ListenError;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
+use crate::runtime::os::journal::{self, Priority};
 use crate::runtime::server::checks::CheckError;
 use crate::types::ids::StoreId;
 
@@ -77,9 +78,9 @@ pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
     // glommio, tokio and the writer of the log panic if they cannot start a thread. That is no bug.
     let text = panic.payload_as_str().unwrap_or_default();
     if text.starts_with("failed to spawn") || text.starts_with("OS can't spawn") {
-        eprintln!("dkc-server: cannot start a thread; {RAISE_THREAD_LIMIT}");
+        journal::print(Priority::Error, &format!("dkc-server: cannot start a thread; {RAISE_THREAD_LIMIT}"));
         signal_hook::low_level::exit(1);
     }
-    eprintln!("dkc-server: internal error, stopping: {panic}");
+    journal::print(Priority::Error, &format!("dkc-server: internal error, stopping: {panic}"));
     std::process::abort();
 }
