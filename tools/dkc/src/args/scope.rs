@@ -6,7 +6,8 @@ use clap::Subcommand;
 use dkc::client::CalendarUnit;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
-use jiff::civil::date;
+use jiff::SignedDuration;
+use jiff::civil::{Date, date};
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
 use jiff::tz::{Disambiguation, Offset};
 use std::time::Duration;
@@ -25,8 +26,8 @@ pub struct ScopeArgs {
     )]
     pub namespace: Option<String>,
     /// A period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
-    /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; or how long ago that was by the cluster's clock, such as 90m,
-    /// 1d or yesterday
+    /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; a month, such as 2026-12; or how long ago that was by the
+    /// cluster's clock, such as 90m, 1d or yesterday
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
@@ -38,6 +39,8 @@ pub enum At {
     Time(UnixSeconds),
     /// A date or a time without an offset, as if it were in UTC.
     Local(UnixSeconds),
+    /// A month, by its first and its last second, as if they were in UTC.
+    Month(UnixSeconds, UnixSeconds),
     /// A length of time before now.
     Ago(Duration),
 }
@@ -223,13 +226,21 @@ fn parse_at(text: &str) -> Result<At, String> {
         // A plus sign would suggest the future.
         _ => whole_time(text).filter(|_| !text.starts_with('+')),
     };
-    ago.map_or_else(|| parse_time(text), |ago| Ok(At::Ago(ago)))
+    ago.map(At::Ago).or_else(|| parse_month(text)).map_or_else(|| parse_time(text), Ok)
+}
+
+/// Parses a month such as `2026-12`.
+fn parse_month(text: &str) -> Option<At> {
+    let first = Date::strptime("%Y-%m-%d", format!("{text}-01")).ok()?;
+    let start = first.duration_since(date(1970, 1, 1));
+    let end = start + SignedDuration::from_hours(24) * first.days_in_month().into();
+    Some(At::Month(UnixSeconds(start.as_secs().try_into().ok()?), UnixSeconds((end.as_secs() - 1).try_into().ok()?)))
 }
 
 /// Parses a date or a time of RFC 3339 or RFC 9557.
 fn parse_time(text: &str) -> Result<At, String> {
-    const EXPECTED: &str = "expected a date such as 2026-12-24, a time such as 2026-12-24T18:30 or \
-        2026-12-24T18:30:00-08:00, or how long ago, such as 1d";
+    const EXPECTED: &str = "expected a month such as 2026-12, a date such as 2026-12-24, a time such as \
+        2026-12-24T18:30 or 2026-12-24T18:30:00-08:00, or how long ago, such as 1d";
     // The parser would skip annotations such as [u-ca=hebrew].
     let pieces = Pieces::parse(text).ok().filter(|_| !text.contains('=')).ok_or(EXPECTED)?;
     let seconds = if pieces.time_zone_annotation().is_some() {
@@ -275,9 +286,17 @@ mod tests {
     }
 
     #[test]
+    fn a_month_has_all_its_days() {
+        assert_eq!(at("1970-02"), At::Month(UnixSeconds(31 * 86_400), UnixSeconds(59 * 86_400 - 1)));
+    }
+
+    #[test]
     fn nothing_is_parsed_and_ignored() {
         let annotated = ["2026-12-24T10:00[u-ca=hebrew]", "2026-12-24T10:00[No/Where]", "2026-12-24T10:00+02:00[UTC]"];
-        for bad in ["", "2026-13-01", "1", "-1d", "+1d", "tomorrow", "2026-12-24 junk"].into_iter().chain(annotated) {
+        for bad in ["", "2026-13-01", "2026-13", "12-24", "2026", "1", "-1d", "+1d", "tomorrow", "2026-12-24 junk"]
+            .into_iter()
+            .chain(annotated)
+        {
             assert!(parse_at(bad).is_err(), "{bad}");
         }
     }

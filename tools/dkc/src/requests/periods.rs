@@ -2,7 +2,7 @@
 
 use crate::args::{At, UsageError};
 use crate::warn;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
 use dkc::types::error::ErrorCode;
@@ -72,16 +72,27 @@ fn named_period(reply: &GetReply) -> Result<UnixSeconds, ClientError> {
 }
 
 /// The time that `--at` means in a namespace with periods. With a calendar, it is the start of the period.
+///
+/// # Errors
+/// Those of the cluster. Also if `at` is a month that has several periods.
 pub(crate) fn time_of(
     client: &mut Client,
     id: NamespaceId,
     periods: Periods,
     calendar: Option<&Calendar>,
     at: At,
-) -> Result<u64, ClientError> {
+) -> anyhow::Result<u64> {
     let mut now = || cluster_time(&probe(client, id)?, periods).map(UnixSeconds);
     let days = |seconds: u64| (seconds / DAY_SECONDS) as i64;
     let time = match (at, calendar.map(|calendar| &calendar.offsets)) {
+        (At::Month(first, last), _) => {
+            let first = time_of(client, id, periods, calendar, At::Local(first)).map(UnixSeconds)?;
+            let last = time_of(client, id, periods, calendar, At::Local(last)).map(UnixSeconds)?;
+            let ambiguous =
+                "--at is ambiguous: that month has several periods in this namespace; give a date or a time";
+            ensure!(periods.number(first) == periods.number(last), UsageError(ambiguous.to_owned()));
+            first
+        }
         (At::Local(time), Some(offsets)) => offsets.day_start(days(time.0)),
         // A day can have 23 or 25 hours.
         (At::Ago(ago), Some(offsets)) if ago.as_secs().is_multiple_of(DAY_SECONDS) => {

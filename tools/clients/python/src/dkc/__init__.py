@@ -8,7 +8,10 @@
 
 from dkc._client import Client, Namespace
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
+from dkc._native import library_version as _library_version
 from dkc._types import CalendarUnit, Capped, Counted, Decision, Duration, Event, Fate, Key, Resolved, Settings, Trend
+
+__version__: str = _library_version()
 
 __all__ = [
     "CalendarUnit",

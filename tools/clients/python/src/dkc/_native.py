@@ -27,6 +27,12 @@ tags = itertools.count(1)
 """Tags are unique in the process, and a child goes on after its parent's."""
 
 
+def library_version() -> str:
+    """The version of libdkc, which is also that of this package."""
+    number = lib.dkc_version()
+    return f"{number // 1_000_000}.{number // 1_000 % 1_000}.{number % 1_000}"
+
+
 def seconds(name: str, duration: Duration) -> float:
     """Converts a duration. Refuses 0, which the library would take for its default."""
     value = duration.total_seconds() if isinstance(duration, timedelta) else duration

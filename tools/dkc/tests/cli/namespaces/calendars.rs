@@ -79,6 +79,25 @@ fn dates_are_local() {
 }
 
 #[test]
+fn a_month_selects_its_period_unless_it_has_several() {
+    // In New York, midnight UTC of the first day still belongs to the month before.
+    let cluster = Cluster::in_new_york(CalendarUnit::Month);
+    cluster.ok("-n a incr k 3 --at 2026-10");
+    cluster.ok("-n a incr k 5");
+    assert_eq!(
+        ["2026-10", "2026-10-31", "2026-11"].map(|at| cluster.ok(&format!("-n a get k --at {at}"))),
+        ["3\n", "3\n", "5\n"]
+    );
+
+    for every in ["day", "week", "1h", "30d"] {
+        cluster.ok(&format!("namespace create {every} --every {every} --keep 40"));
+        cluster.fails(2, &format!("-n {every} incr k --at 2026-10"), "--at is ambiguous");
+    }
+    cluster.ok("namespace create long --every 366d");
+    assert_eq!(cluster.ok("-n long incr k --at 2026-10"), "1\n");
+}
+
+#[test]
 fn backups_and_exports_keep_the_calendar() {
     let (source, folder) = (Cluster::in_new_york(CalendarUnit::Month), tempfile::tempdir().unwrap());
     let path = folder.path().display();
