@@ -218,7 +218,6 @@ fn add_all(
     sink: impl ClusterSink,
 ) -> Outcome {
     input.announce(&source);
-    let may_pause = source.may_pause;
     let sink = RefCell::new(sink);
     // If the file has grown meanwhile, the new rows belong to another import.
     let bytes_max = scanned.map_or(u64::MAX, |content| content.bytes);
@@ -228,7 +227,7 @@ fn add_all(
     let content = source.source.content();
     // For files, they were printed after `scan`.
     if let Ok(findings) = &result
-        && may_pause
+        && scanned.is_none()
     {
         findings.notes.iter().for_each(|note| warn(note));
     }

@@ -14,6 +14,8 @@ pub struct ColumnArgs {
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub key_column: Vec<Column>,
     /// The column with the counts: its name in the header, its number (from 1), or a JSON field
+    ///
+    /// With this option, rows without a count are skipped and reported.
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub count_column: Option<Column>,
     /// The separator of the columns: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]

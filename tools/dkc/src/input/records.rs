@@ -10,6 +10,7 @@
 //! | `uniq` | the output of `uniq -c` |
 //! | `json` | objects, one per line or in an array |
 //! | `count` | a single count |
+//! | `skipped` | rows without a count |
 //! | `legacy` | all of these as versions before 0.1 did |
 //!
 //! A file with several possible readings is refused, with its columns and the options that select them. A line that does
@@ -26,6 +27,7 @@ mod layout;
 mod legacy;
 mod numbered;
 mod selection;
+mod skipped;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -40,6 +42,7 @@ use anyhow::anyhow;
 use dkc::types::limits::KEY_BYTES_MAX;
 use dkc::types::operation::KeyState;
 use memchr::memchr;
+use skipped::Skipped;
 use std::cell::Cell;
 use std::io::{self, BufRead, Cursor, Read};
 use xxhash_rust::xxh3::xxh3_64;
@@ -146,14 +149,12 @@ enum Note {
     Separator,
     Quotes,
     Total,
-    NoValue,
     Empty,
 }
 
 /// Reads all keys and counts, and passes them to a sink.
 pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl Sink) -> Result<Findings, ReadError> {
-    let (plain, trim, findings) = (reading.plain, reading.trim, Findings::default());
-    let mut rows = Rows { sink, plain, trim, record: "line", findings, number: 0, sum: 0, last: None };
+    let mut rows = Rows::new(sink, reading);
     if reading.legacy {
         legacy::read(io::BufReader::with_capacity(RECORD_BYTES_MAX, source), reading.format, rows.sink)?;
         return Ok(rows.findings);
@@ -166,7 +167,7 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
     }
     let is_whole = sample.len() < SAMPLE_BYTES as usize;
     if sample.is_empty() {
-        return Ok(rows.finish());
+        return rows.finish();
     }
     let start = Sample { bytes: &sample, is_whole };
     let source = Cursor::new(&sample).chain(source);
@@ -181,7 +182,7 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
         FileFormat::Text if reading.columns == ColumnArgs::NONE && uniq::fits(start) => uniq::read(source, &mut rows)?,
         FileFormat::Text | FileFormat::Csv => table::read(source, reading, start, &mut rows)?,
     }
-    Ok(rows.finish())
+    rows.finish()
 }
 
 /// The start of a file.
@@ -221,6 +222,7 @@ struct Rows<'a, S> {
     number: u64,
     sum: i128,
     last: Option<TotalRow>,
+    skipped: Skipped,
 }
 
 /// The last row, if it looks like a total.
@@ -229,7 +231,21 @@ struct TotalRow {
     count: i64,
 }
 
-impl<S: Sink> Rows<'_, S> {
+impl<'a, S: Sink> Rows<'a, S> {
+    fn new(sink: &'a mut S, reading: ReadOptions<'_>) -> Rows<'a, S> {
+        Rows {
+            sink,
+            plain: reading.plain,
+            trim: reading.trim,
+            record: "line",
+            findings: Findings::default(),
+            number: 0,
+            sum: 0,
+            last: None,
+            skipped: Skipped::default(),
+        }
+    }
+
     /// Records which columns are read, before the first key. `None` stands for those that need no options.
     fn select(&mut self, columns: Option<String>) {
         if let Some(columns) = &columns {
@@ -312,6 +328,12 @@ impl<S: Sink> Rows<'_, S> {
         Ok(self.sink.add_row(key, row)?)
     }
 
+    /// Skips a row without a count.
+    fn skip(&mut self, line: u64) {
+        self.note_legacy(LegacyResult::Refused);
+        self.skipped.add(line);
+    }
+
     /// Records how versions before 0.1 read a part of the file. The largest difference counts.
     fn note_legacy(&mut self, before: LegacyResult) {
         self.findings.before = self.findings.before.max(before);
@@ -324,7 +346,9 @@ impl<S: Sink> Rows<'_, S> {
         }
     }
 
-    fn finish(mut self) -> Findings {
+    fn finish(mut self) -> Result<Findings, ReadError> {
+        let skipped = std::mem::take(&mut self.skipped).finish(self.number > 0, self.record)?;
+        self.findings.notes.extend(skipped);
         if self.number == 0 {
             self.note(Note::Empty, || "the file contains no keys".to_owned());
         }
@@ -336,7 +360,7 @@ impl<S: Sink> Rows<'_, S> {
                 format!("the last row, {}, has the sum of all others, but is read as a key, too", excerpt(&key))
             });
         }
-        self.findings
+        Ok(self.findings)
     }
 }
 

@@ -64,6 +64,25 @@ fn each_column_of_a_file_is_imported_once() {
 }
 
 #[test]
+fn rows_without_a_count_are_reported_once_for_any_source() {
+    let text = format!("{TABLE}Only two teas are shown,,,\n");
+    let site = Site::with_files(&[("t.csv", text.as_bytes())]);
+    let import = "import --key-column tea --count-column cups";
+    let from_file = site.pipe("", 0, &format!("{import} t.csv"));
+    let from_pipe = site.pipe(&text, 0, &format!("{import} --session piped -"));
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
+    command.args(import.split(' ')).args(["--session", "redirected", "-"]).env("DKC_ENDPOINTS", site.server.endpoint());
+    let redirected = command.stdin(fs::File::open(site.folder.path().join("t.csv")).expect("written")).output();
+    let redirected = String::from_utf8(redirected.expect("dkc runs").stderr).expect("text");
+
+    for said in [from_file, from_pipe, redirected] {
+        assert_eq!(said.matches("1 row has no count and is skipped: line 4").count(), 1, "{said}");
+    }
+    site.assert_counts("sencha,42\nassam,18\n");
+}
+
+#[test]
 fn without_options_the_session_is_named_after_the_content_alone() {
     let text = b"tea,cups\nsencha,14\n";
     let site = Site::with_files(&[("t.csv", text)]);

@@ -48,11 +48,118 @@ fn a_log_names_its_columns_in_a_directive() {
         assert_read(by_name, text, &TEAS, &[]);
     }
     assert_read("--key-column 2 --count-column 4 t.log", iis, &TEAS, &[]);
-    assert_read(by_name, "#Fields: tea cups\nsencha 14\nmate -\nassam 6\n", &TEAS, &["line 3 has - as its count"]);
+    assert_read(
+        by_name,
+        "#Fields: tea cups\nsencha 14\nmate -\nassam 6\n",
+        &TEAS,
+        &["1 row has no count and is skipped: line 3"],
+    );
 
     assert_refused("t.log", iis, &[r#"line 2 names the fields 1 "time", 2 "tea""#, "--key-column"]);
-    assert_refused(by_name, "#Fields: tea cups\nsencha 14\n#Fields: tea grams\nassam 80\n", &["line 3 names"]);
     assert_refused(by_name, "#Fields: tea cups\nsencha 14\nearl grey 6\n", &["line 3", "this row has 3"]);
+}
+
+#[test]
+fn rows_of_a_log_without_a_count_are_skipped() {
+    let by_name = "--key-column tea --count-column cups t.log";
+    let added = "#Fields: time tea\n08:00 mate\n08:01 chai\n#Fields: time tea cups\n09:15 sencha 14\n09:16 assam 6\n";
+    for arguments in [by_name, "--key-column 2 --count-column 3 t.log"] {
+        assert_read(arguments, added, &TEAS, &["2 rows have no count and are skipped; the first is line 2"]);
+    }
+    let removed = "#Fields: tea cups\nsencha 14\nmate \"\"\nassam 6\n#Fields: time\n09:15\n";
+    assert_read(by_name, removed, &TEAS, &["2 rows have no count"]);
+    assert_read(by_name, "#Version: 1.0\n  \n#Fields: tea cups\nsencha 14\n \t \nassam 6\n", &TEAS, &[]);
+    assert_read("t.log", "#Fields: tea cups\nmate -\n", &[], &["1 row has no count", "no keys"]);
+
+    // The rows that are skipped do not choose the session.
+    let suffix = |text| import(by_name, text).expect(text).1.session_suffix();
+    assert_eq!(suffix(added), suffix("#Fields: time tea cups\n09:15 sencha 14\n"));
+
+    for text in ["#Fields: tea grams\nassam 80\n", "#Fields: tea grams\n"] {
+        assert_refused(by_name, text, &[r#"no row has a count: line 1 names the fields 1 "tea", 2 "grams""#]);
+    }
+    for (rest, error) in [
+        ("#Fields: sort cups\nassam 6\n", "line 3 names the fields"),
+        ("#Fields: tea cups cups\nassam 6 6\n", "line 3 names the fields"),
+        ("assam\n", "this row has 1"),
+        ("#Fields: time tea\n09:15\n", "this row has 1"),
+        ("assam 1.2k\n", "line 3: a count is"),
+    ] {
+        assert_refused(by_name, &format!("#Fields: tea cups\nsencha 14\n{rest}"), &[error]);
+    }
+}
+
+#[test]
+fn a_stray_quote_is_a_plain_character_unless_the_log_quotes_its_fields() {
+    let by_name = "--key-column tea --count-column cups t.log";
+    let log = |rows: &str| format!("#Fields: tea query agent cups\n{rows}");
+    for row in ["assam - \"Fox/9+(X11) 6", "assam \"a=1 Fox\" 6", "assam \"a\"b \" 6", "assam \"a\\\" Fox 6"] {
+        assert_read(by_name, &log(&format!("sencha \"q\" Fox 14\n{row}\n")), &TEAS, &[]);
+    }
+    assert_read("--key-column agent --count-column cups t.log", &log("assam - \"Fox 6\n"), &[("\"Fox", 6)], &[]);
+
+    // The last row is cut short, and its words happen to be as many as the names.
+    assert_refused(by_name, &log("sencha - \"Fox 9\" 14\nassam - \"Fox 9"), &["line 3: a quote is not closed"]);
+    assert_refused(by_name, &log("assam \"Fox 6\n"), &["line 2: a quote is not closed"]);
+}
+
+#[test]
+fn rows_of_a_table_without_a_count_are_skipped_if_the_count_column_is_chosen() {
+    let by_name = "--key-column tea --count-column cups t.csv";
+    let footer = "tea,cups,remark\nsencha,14,\nassam,6,strong\nOnly two teas are shown,,\n";
+    assert_read(by_name, footer, &TEAS, &["1 row has no count and is skipped: line 4"]);
+    for text in [
+        "tea,cups,remark\nmate,,\nchai,-,sweet\n,,unknown\nsencha,14,\nassam,6,\n",
+        "tea;share;cups\nmate;0,1;\nchai;0,2; - \nrooibos;;\"\"\nsencha;0,4;14\nassam;0,3;6\n",
+        "tea cups\nmate -\nchai -\nsencha 14\nrooibos -\nassam 6\n",
+    ] {
+        assert_read(by_name, text, &TEAS, &["3 rows have no count and are skipped; the first is line 2"]);
+    }
+
+    // The sample from which the layout is detected has no count at all.
+    let sparse = "mate,green,\n".repeat(2_000) + "sencha,green,14\nassam,black,6\n";
+    let titled = format!("tea,colour,cups\n{sparse}");
+    let by_number = "--key-column 1 --count-column 3 t.csv";
+    assert_read(by_name, &titled, &TEAS, &["2,000 rows"]);
+    assert_read(by_number, &titled, &TEAS, &["taken for a header", "2,000 rows"]);
+    assert_read(by_number, &sparse, &TEAS, &["2,000 rows"]);
+
+    assert_refused("t.csv", "tea,count\nsencha,14\nmate,-\n", &["line 3", "has no count; with --count-column"]);
+    assert_refused(by_name, "tea,cups,remark\nmate,,\nchai,-,\n", &["no row has a count: line 2"]);
+    assert_refused("--key-column 1 --count-column 2 t.csv", "sencha;14;0,7\nmate;;0,3\n", &["several ways"]);
+    for (row, error) in [
+        ("chai", "this row has 1"),
+        ("chai,", "this row has 2"),
+        ("chai,,6,", "this row has 4"),
+        ("chai,1.2k,", "a count is"),
+    ] {
+        assert_refused(by_name, &format!("{footer}{row}\n"), &["line 5", error]);
+    }
+}
+
+#[test]
+fn objects_without_a_count_are_skipped_if_the_count_field_is_chosen() {
+    let by_name = "--key-column tea --count-column order.cups t.json";
+    let objects = [
+        r#"{"tea":"sencha","order":{"cups":14}}"#,
+        r#"{"message":"the kettle is on"}"#,
+        r#"{"tea":"mate","order":{"cups":null}}"#,
+        r#"{"tea":"chai","order":{"cups":"-"}}"#,
+        r#"{"tea":"assam","order":{"cups":6}}"#,
+    ];
+    let lines = objects.join("\n");
+    assert_read(by_name, &lines, &TEAS, &["3 rows have no count and are skipped; the first is line 2"]);
+    assert_read(by_name, &format!("[{}]", objects.join(",")), &TEAS, &["the first is object 2"]);
+
+    assert_refused("--key-column tea --count-column cups t.json", &lines, &["no row has a count", r#""order.cups""#]);
+    assert_refused("--key-column tea t.json", r#"{"tea":"mate"}"#, &[r#"line 1: field "count" is missing"#]);
+    for (line, error) in [
+        (r#"{"order":{"cups":1}}"#, r#"field "tea" is missing"#),
+        (r#"{"tea":"chai","order":{"cups":"1.2k"}}"#, "a count is"),
+        (r#"{"tea":"chai","ord"#, "is not JSON"),
+    ] {
+        assert_refused(by_name, &format!("{lines}\n{line}"), &["line 6", error]);
+    }
 }
 
 #[test]
@@ -152,7 +259,6 @@ fn a_row_that_does_not_fit_is_refused_with_its_own_line() {
     let table = |row: &str| format!("tea,cups,remark\nsencha,14,\n{row}\nassam,6,\nmate,2,\n");
     assert_refused(options, &table("chai,1,200,"), &["line 3: the table has 3 columns, but this row has 4"]);
     assert_refused(options, &table("chai,1,\"sweet"), &["line 3: a quote is not closed"]);
-    assert_refused(options, &table("chai,,sweet"), &["line 3: a count is"]);
     assert_refused(options, &table("tea,cups,remark"), &["line 3: a count is"]);
     assert_refused(options, "tea,cups,remark\nchai,1,\"x\nmate,2,\"y\"\n,1,\n", &["line 4: the key is empty"]);
     assert_read(options, "tea,cups,remark\nsencha,14,\"x\nmate,2,\"y\"\n", &TEAS[..1], &["is a quote missing"]);

@@ -15,7 +15,8 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
     }
     let digits = cell.strip_prefix(b"-").unwrap_or(cell);
     let why = match digits {
-        [] => "the field is empty".to_owned(),
+        [] if cell.is_empty() => "the field is empty".to_owned(),
+        [] => format!("not {}", excerpt(cell)),
         _ if digits.iter().all(u8::is_ascii_digit) => format!("{} is too large", excerpt(cell)),
         _ if !digits[0].is_ascii_digit() => format!("not {}", excerpt(cell)),
         _ if digits.iter().all(|byte| byte.is_ascii_digit() || b"eE+-.,".contains(byte))
@@ -32,6 +33,11 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
         _ => format!("not {}", excerpt(cell)),
     };
     Err(anyhow!("{COUNT}; {why}"))
+}
+
+/// Whether a cell says that there is no count: it is empty, or `-` as in logs.
+pub(super) fn is_missing(cell: &[u8]) -> bool {
+    matches!(trim(cell), b"" | b"-")
 }
 
 /// The format that `dkc` writes, and the only one that versions before 0.1 accept.
@@ -73,6 +79,7 @@ mod tests {
     fn what_may_be_another_number_is_refused_with_the_reason() {
         for (cell, why) in [
             ("", "the field is empty"),
+            ("-", "not \"-\""),
             ("1,200", "in \"1,200\" a separator of thousands"),
             ("1.200", "in \"1.200\" a separator"),
             ("1 200", "a separator"),

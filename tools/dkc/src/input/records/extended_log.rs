@@ -3,8 +3,8 @@
 //! The directives are read as for `count --field`. A server repeats them when it restarts, maybe with other fields.
 
 use super::dialect::{Dialect, Row};
-use super::selection::Selection;
-use super::{LegacyResult, Note, RECORD_BYTES_MAX, ReadError, ReadOptions, Rows, Sample, count, read_line};
+use super::selection::{Selection, lacks_column};
+use super::{LegacyResult, RECORD_BYTES_MAX, ReadError, ReadOptions, Rows, Sample, count, read_line};
 use crate::args::{ColumnArgs, FileFormat, Separator};
 use crate::input::cells::{BROKEN_QUOTE, Cells};
 use crate::input::columns::{is_name, list_cells};
@@ -13,12 +13,9 @@ use crate::input::split::extended_log::{field_names, separator_of_row};
 use anyhow::{Context, anyhow, ensure};
 use std::io::BufRead;
 
-/// What such a log has in a field without a value.
-const NO_VALUE: &[u8] = b"-";
-
 /// Whether a directive names the fields before any data. A key that looks like one has a count, which is no name.
 pub(super) fn fits(start: Sample<'_>) -> bool {
-    let directives = start.lines().take_while(|line| line.is_empty() || line.starts_with(b"#"));
+    let directives = start.lines().take_while(|line| !is_row(line));
     directives.filter_map(field_names).any(|(_, names)| names.len() > 1 && names.into_iter().all(is_name))
 }
 
@@ -27,7 +24,8 @@ struct Header {
     line: u64,
     separator: Separator,
     names: Vec<Vec<u8>>,
-    selection: Selection,
+    /// `None` if the fields lack the count column that the user has chosen.
+    selection: Option<Selection>,
 }
 
 pub(super) fn read(
@@ -36,26 +34,41 @@ pub(super) fn read(
     rows: &mut Rows<'_, impl Sink>,
 ) -> Result<(), ReadError> {
     rows.note_legacy(LegacyResult::Refused);
-    let (mut text, mut line, mut header, mut is_first) = (Vec::new(), 0, None, true);
+    let mut text = Vec::new();
+    let mut line = 0;
+    let mut header = None;
+    let mut splitter = Splitter::default();
+    let mut is_first = true;
     while read_line(&mut source, &mut text, line + 1, RECORD_BYTES_MAX)? {
         line += 1;
         if let Some((separator, names)) = field_names(&text) {
-            header = Some(Header::new(line, separator, &names, reading.columns)?);
+            let header = header.insert(Header::new(line, separator, &names, reading.columns)?);
+            if header.selection.is_none() {
+                rows.skipped.require_a_count(|| header.advice());
+            }
         }
-        let Some(header) = header.as_ref().filter(|_| !text.is_empty() && !text.starts_with(b"#")) else { continue };
+        if !is_row(&text) {
+            continue;
+        }
+        let Some(header) = &header else { continue };
 
-        // The columns of the first row become a part of the session's name.
         let dialect = header.dialect_of(&text, reading);
+        let cells = splitter.split(&text, dialect, header.names.len());
+        let row = header.row(line, &cells, reading.trim)?;
+        let Some(selection) = &header.selection else {
+            rows.skip(line);
+            continue;
+        };
+
+        // The columns of the first row that has them become a part of the session's name.
         if std::mem::take(&mut is_first) {
-            rows.select(header.identity(dialect));
+            rows.select(header.identity(selection, dialect));
         }
 
-        let mut cells = Cells::new(dialect.separator, dialect.has_quotes);
-        cells.push_line(&text);
-        let row = header.row(line, &cells, reading.trim)?;
-        let pair = header.selection.pair(&row, dialect).with_context(|| format!("line {line} has no key and count"))?;
-        if pair.count == NO_VALUE {
-            rows.note(Note::NoValue, || format!("line {line} has - as its count; all such lines are skipped"));
+        // In this format, `-` is the regular mark for a field without a value, so it needs no option.
+        let pair = selection.pair(&row, dialect).with_context(|| format!("line {line} has no key and count"))?;
+        if pair.count == b"-" || (reading.columns.count_column.is_some() && count::is_missing(pair.count)) {
+            rows.skip(line);
             continue;
         }
         rows.add_field(line, &pair.key, count::parse(pair.count).with_context(|| format!("line {line}"))?)?;
@@ -63,16 +76,58 @@ pub(super) fn read(
     Ok(())
 }
 
+/// Whether a line is neither blank nor a directive.
+fn is_row(line: &[u8]) -> bool {
+    !line.trim_ascii().is_empty() && !line.starts_with(b"#")
+}
+
+/// Splits the rows of a log into cells.
+///
+/// Some servers quote fields that contain spaces. IIS does not: it writes `+` for a space, and a visitor's quotes as they came.
+#[derive(Default)]
+struct Splitter {
+    /// Whether a row has fitted only with quotes. In such a log, a row that does not fit with quotes is damaged.
+    needs_quotes: bool,
+}
+
+impl Splitter {
+    /// The cells of a row that should have `width` fields. Quotes are plain characters if the row fits only that way.
+    fn split(&mut self, text: &[u8], dialect: Dialect, width: usize) -> Cells {
+        let split = |has_quotes| {
+            let mut cells = Cells::new(dialect.separator, has_quotes);
+            cells.push_line(text);
+            cells
+        };
+        let cells = split(dialect.has_quotes);
+        if self.needs_quotes || dialect.separator != Separator::Spaces || !text.contains(&b'"') {
+            return cells;
+        }
+
+        let words = split(false);
+        if !cells.is_broken() && cells.len() == width {
+            self.needs_quotes = words.len() != width;
+            return cells;
+        }
+        if words.len() == width { words } else { cells }
+    }
+}
+
 impl Header {
     fn new(line: u64, separator: Separator, names: &[&[u8]], columns: &ColumnArgs) -> anyhow::Result<Header> {
         let names: Vec<Vec<u8>> = names.iter().map(|name| name.to_vec()).collect();
-        let selection = Selection::find(columns, &names, names.len(), Dialect::quoted(separator)).ok_or_else(|| {
-            anyhow!(
-                "line {line} names the fields {}; choose among them with --key-column and --count-column, by name or number",
-                list_cells(&names)
-            )
-        })?;
-        Ok(Header { line, separator, names, selection })
+        let selection = Selection::find(columns, &names, names.len(), Dialect::quoted(separator));
+        let lacks_count = columns.count_column.as_ref().is_some_and(|column| lacks_column(&names, column));
+        let header = Header { line, separator, names, selection };
+        if header.selection.is_some() || lacks_count { Ok(header) } else { Err(header.advice()) }
+    }
+
+    /// The error if the columns are not found.
+    fn advice(&self) -> anyhow::Error {
+        anyhow!(
+            "line {} names the fields {}; choose among them with --key-column and --count-column, by name or number",
+            self.line,
+            list_cells(&self.names)
+        )
     }
 
     fn dialect_of(&self, row: &[u8], reading: ReadOptions<'_>) -> Dialect {
@@ -82,10 +137,10 @@ impl Header {
     }
 
     /// As for any table: `None` if these columns need no options.
-    fn identity(&self, dialect: Dialect) -> Option<String> {
+    fn identity(&self, selection: &Selection, dialect: Dialect) -> Option<String> {
         let detected = Selection::find(ColumnArgs::NONE, &self.names, self.names.len(), dialect);
-        let is_detected = detected.is_some_and(|it| it.keys == self.selection.keys && it.count == self.selection.count);
-        (!is_detected).then(|| self.selection.identity(dialect))
+        let is_detected = detected.is_some_and(|it| it.keys == selection.keys && it.count == selection.count);
+        (!is_detected).then(|| selection.identity(dialect))
     }
 
     /// Checks that a row has all fields. Otherwise its values may be in the wrong columns.

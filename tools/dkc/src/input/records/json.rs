@@ -97,12 +97,14 @@ struct Fields<'a> {
     /// Empty for `key` or `key_base64`, as `dkc` writes them.
     keys: &'a [Column],
     count: Column,
+    /// Whether the user has chosen the count field. Then objects without a count are skipped.
+    is_count_chosen: bool,
 }
 
 impl Fields<'_> {
     fn new(args: &ColumnArgs) -> Fields<'_> {
         let count = args.count_column.clone().unwrap_or_else(|| Column("count".to_owned()));
-        Fields { keys: &args.key_column, count }
+        Fields { keys: &args.key_column, count, is_count_chosen: args.count_column.is_some() }
     }
 
     /// Tells these fields from others of the same file; `None` if they need no options. It becomes a part of session
@@ -112,6 +114,13 @@ impl Fields<'_> {
         let keys = if self.keys.is_empty() { vec!["key".to_owned()] } else { self.keys.iter().map(path).collect() };
         let count = path(&self.count);
         (keys != ["key"] || count != "count").then(|| format!("json key {} count {count}", keys.join("\t")))
+    }
+
+    fn lacks_count(&self, value: &Value) -> bool {
+        match json_field(value, &self.count) {
+            None | Some(Value::Null) => true,
+            Some(count) => count.as_str().is_some_and(|text| count::is_missing(text.as_bytes())),
+        }
     }
 
     fn key(&self, value: &Value, trim: bool) -> anyhow::Result<Vec<u8>> {
@@ -152,6 +161,16 @@ fn add(
     if rows.findings.columns.is_none() && value["found"] == Value::Bool(false) {
         return Ok(Ok(()));
     }
+
+    // This comes before the key, because other kinds of lines in a log lack both.
+    if fields.is_count_chosen && fields.lacks_count(value) {
+        let record = rows.record;
+        let problem = || format!("{record} {number}: field {} is missing or empty", column_name(&fields.count));
+        rows.skipped.require_a_count(|| with_fields(value, &problem()));
+        rows.skip(number);
+        return Ok(Ok(()));
+    }
+
     let key = fields.key(value, rows.trim)?;
     let count = match required(value, &fields.count)? {
         Value::String(count) => {

@@ -7,7 +7,7 @@
 use super::dialect::{Dialect, Row};
 use super::selection::Selection;
 use super::{Note, SAMPLE_BYTES, Sample};
-use crate::args::{ColumnArgs, FileFormat, Separator};
+use crate::args::{Column, ColumnArgs, FileFormat, Separator};
 use crate::input::columns::{
     column_name, is_comment, is_name, is_year, list_cells, looks_like_number, named, separator_hint, separator_name,
     trim,
@@ -254,8 +254,9 @@ impl Table {
         if is_guessed && !selection.has_names_in(&header.cells) {
             return None;
         }
-        let fit = Fit::new(self, selection, above, Some(header), data);
-        (!is_guessed || fit.fitting > 0).then_some(Fit { is_guessed, ..fit })
+        let fit = Fit::new(self, args, selection, above, Some(header), data);
+        let has_only_skipped_rows = fit.data.is_empty() && fit.has_skipped_rows;
+        (!is_guessed || fit.fitting > 0 || has_only_skipped_rows).then_some(Fit { is_guessed, ..fit })
     }
 
     /// Reads all rows after `top` comments as data.
@@ -264,13 +265,16 @@ impl Table {
         if args.header || !above.iter().all(|row| is_comment(&row.cells[0])) {
             return None;
         }
-        let width = if args.selected().next().is_none() { 2 } else { self.width() };
+        // The count column may be the last one, and be empty in the whole sample.
+        let count_end = args.count_column.as_ref().and_then(Column::index).map_or(0, |index| index + 1);
+        let width = self.width().max(count_end.min(usual_width(&self.rows)));
+        let width = if args.selected().next().is_none() { 2 } else { width };
         let selection = Selection::find(args, &[], width, self.dialect)?;
         // Rows that only look like comments are keys, unless a real comment is among them.
         if top > 0 && !above.iter().any(|row| selection.is_comment(row, self.dialect)) {
             return None;
         }
-        Some(Fit::new(self, selection, above, None, data))
+        Some(Fit::new(self, args, selection, above, None, data))
     }
 }
 
@@ -297,8 +301,10 @@ struct Fit<'a> {
     header: Option<&'a Row<Vec<u8>>>,
     /// Whether the header was only recognized because it has no count.
     is_guessed: bool,
-    /// The other rows, without comments.
+    /// The other rows, without comments and skipped rows.
     data: Vec<&'a Row<Vec<u8>>>,
+    /// Whether rows without a count are skipped.
+    has_skipped_rows: bool,
     /// Number of these rows that have a key and a count.
     fitting: usize,
 }
@@ -306,6 +312,7 @@ struct Fit<'a> {
 impl<'a> Fit<'a> {
     fn new(
         table: &'a Table,
+        args: &ColumnArgs,
         selection: Selection,
         above: &'a [Row<Vec<u8>>],
         header: Option<&'a Row<Vec<u8>>>,
@@ -317,7 +324,12 @@ impl<'a> Fit<'a> {
         let is_data = |(index, row): &(usize, &Row<Vec<u8>>)| {
             !selection.is_comment(row, dialect) || (*index == 0 && header.is_none())
         };
-        let data: Vec<_> = rows.iter().enumerate().filter(is_data).map(|(_, row)| row).collect();
+        let is_skipped = |row: &&Row<Vec<u8>>| {
+            args.count_column.is_some() && selection.lacks_count(row) && !selection.is_comment(row, dialect)
+        };
+        let (skipped, data): (Vec<_>, Vec<_>) =
+            rows.iter().enumerate().filter(is_data).map(|(_, row)| row).partition(is_skipped);
+
         let pairs = || data.iter().filter(|row| fits(row)).filter_map(|row| selection.pair(row, dialect));
         // A tab in a few keys is possible. In most rows, it separates another column.
         let with_tab = pairs().filter(|pair| pair.has_tab).count();
@@ -326,7 +338,7 @@ impl<'a> Fit<'a> {
         let has_other_separator = dialect.separator == Separator::Spaces
             && data.iter().all(|row| row.cells[0].last().is_some_and(|last| b",;|:=".contains(last)));
         let fitting = if has_more_columns || has_other_separator { 0 } else { pairs().count() };
-        Fit { table, selection, above, header, is_guessed: false, data, fitting }
+        Fit { table, selection, above, header, is_guessed: false, data, has_skipped_rows: !skipped.is_empty(), fitting }
     }
 
     fn misfits(&self) -> usize {

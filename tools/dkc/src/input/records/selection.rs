@@ -1,5 +1,6 @@
 //! The columns of key and count in a table, and which rows fit them.
 
+use super::count;
 use super::dialect::{Dialect, Row};
 use crate::args::{Column, ColumnArgs, Separator};
 use crate::input::columns::{is_comment, is_name, looks_like_number, named, trim};
@@ -99,6 +100,12 @@ impl Selection {
         })
     }
 
+    /// Whether a row has all columns, but no count. A row that is cut short may have lost its count.
+    pub(super) fn lacks_count(&self, row: &Row<impl AsRef<[u8]>>) -> bool {
+        let has_all_columns = row.width >= self.width && row.cells.len() <= self.width;
+        has_all_columns && row.cells.get(self.count).is_none_or(|cell| count::is_missing(cell.as_ref()))
+    }
+
     /// Whether a row is a comment. With a count it is not: `dkc` writes keys that begin with `#` as they are.
     pub(super) fn is_comment(&self, row: &Row<impl AsRef<[u8]>>, dialect: Dialect) -> bool {
         is_comment(row.cells[0].as_ref()) && self.pair(row, dialect).is_none_or(|pair| !looks_like_number(pair.count))
@@ -110,6 +117,11 @@ impl Selection {
         let keys: Vec<String> = self.keys.iter().map(|key| (key + 1).to_string()).collect();
         format!("separator {} key {} count {}", dialect.separator.byte(), keys.join(","), self.count + 1)
     }
+}
+
+/// Whether no column of a header has this name or number.
+pub(super) fn lacks_column(header: &[Vec<u8>], column: &Column) -> bool {
+    column.index().is_none_or(|index| index >= header.len()) && named(header, &column.0).is_empty()
 }
 
 /// The index of a column. A number beyond the last column may be a name, such as a year.

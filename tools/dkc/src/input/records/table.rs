@@ -82,6 +82,16 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         });
         return Ok(());
     }
+    if !is_shifted && layout.selection.lacks_count(row) {
+        let reason = || anyhow!("line {line}: {} has no count", excerpt(&dialect.join(&row.cells)));
+        if args.count_column.is_none() {
+            return Err(anyhow!("{}; with --count-column, such rows are skipped", reason()).into());
+        }
+        rows.skipped.require_a_count(reason);
+        rows.skip(line);
+        return Ok(());
+    }
+
     let pair = layout.selection.pair(row, dialect).filter(|_| !is_shifted);
     let Pair { key, count: cell, has_tab } = pair.ok_or_else(|| misfit(row, layout))?;
     let count = count::parse(cell).with_context(|| format!("line {line}"))?;
@@ -139,9 +149,7 @@ fn misfit(row: &Row<&[u8]>, layout: &Layout) -> anyhow::Error {
     // Empty cells at the end of the row are left out.
     let empty = row.cells.len()..row.width;
     let separator = separator_name(layout.dialect.separator);
-    if empty.contains(&selection.count) {
-        anyhow!("line {line}: {shown} has no count")
-    } else if selection.keys.iter().any(|key| empty.contains(key)) {
+    if selection.keys.iter().any(|key| empty.contains(key)) {
         anyhow!("line {line}: {shown} has no key")
     } else if selection.width > 2 {
         anyhow!("line {line}: the table has {} columns, but this row has {}: {shown}", selection.width, row.width)
