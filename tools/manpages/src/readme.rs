@@ -54,7 +54,7 @@ fn the_commands_in_the_documents_exist() {
             ["cargo", "run", "--release", "-p", program, "--", ..] => check(&[&[program], &words[6..]].concat()),
             ["cargo", "run", "--release"] => check(&["dkc-server"]),
             ["cargo", "run", "--release", "--", ..] => check(&[&["dkc-server"], &words[4..]].concat()),
-            ["dkc" | "dkc-server", ..] => check(&words),
+            ["dkc" | "dkc-bench" | "dkc-server", ..] => check(&words),
             ["cargo", "bench", "--bench", name] => {
                 assert!(MANIFEST.contains(&format!("[[bench]]\nname = \"{name}\"")), "{command}");
             }

@@ -37,12 +37,7 @@ pub(crate) struct Flags {
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     if flags.programs.is_none() {
-        // Built together, the server would get the features of the tools.
-        cargo(&["build", "--release", "--bin", "dkc-server", "--target-dir", "target"])?;
-        cargo(&["build", "--release", "--package", "dkc-bench", "--target-dir", "target"])?;
-        if flags.latency {
-            cargo(&["build", "--release", "--package", "dkc", "--target-dir", "target"])?;
-        }
+        cargo(&["build", "--release", "--target-dir", "target"])?;
     }
     let programs = flags.programs.as_deref().unwrap_or(Path::new("target/release"));
     let programs = fs::canonicalize(programs).with_context(|| format!("cannot find {}", programs.display()))?;

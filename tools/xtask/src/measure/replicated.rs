@@ -19,9 +19,7 @@ const ROUND_SECONDS: u32 = 18;
 
 pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
     if programs.is_none() {
-        // Built together, the server would get the features of the tools.
-        cargo(&["build", "--release", "--bin", "dkc-server", "--target-dir", "target"])?;
-        cargo(&["build", "--release", "--package", "dkc-bench", "--target-dir", "target"])?;
+        cargo(&["build", "--release", "--target-dir", "target"])?;
     }
     let programs = programs.unwrap_or(Path::new("target/release"));
     let folder = empty_folder("replicated")?;
