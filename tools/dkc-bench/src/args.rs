@@ -84,8 +84,9 @@ pub(crate) enum Command {
     /// Start servers, and measure the latency of a light client beside heavy loads, also in Redis if it is installed
     ///
     /// The light client sends 1,000 GET and 200 INCR a second in an open loop, for as long as the load runs. Latency
-    /// counts from the time at which a request was due. Each measurement has a new server with one store a node, whose
-    /// data is removed afterwards. The servers take turns, and ratios are taken within each round.
+    /// counts from the time at which a request was due. Each measurement has a new server with one store a node, and
+    /// begins when that has its spare log segments. Its data is removed afterwards. The servers take turns, and ratios
+    /// are taken within each round.
     #[command(after_help = EXIT_CODES)]
     Latency(LatencyArgs),
     /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
