@@ -193,10 +193,12 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         let control = control::connect(&all, &options_of(args, Contestant::Other))?;
         servers.insert(Contestant::Other, Server::of_dkc(&all, &control));
     }
+    let welcome = || Ok(control::connect(&all, &all.options)?.welcome().clone());
+    let owners = Owners::await_leaders(args.server.timeout, welcome)?;
     let mut contest = Contest {
         args,
         servers,
-        owners: Arc::new(Owners::of(control.welcome())?),
+        owners: Arc::new(owners),
         file: DurableFile::create(&args.dir)?,
         echo: Echo::start()?,
         bare_loop: BareLoop::start(&args.dir)?,

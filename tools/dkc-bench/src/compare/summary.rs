@@ -107,6 +107,7 @@ impl Table {
             self.ratio("p50, dkc / (write + echo)", Dkc, &[DurableWrite, Echo], |s| s.p50),
             self.ratio("p50, library / (write + echo)", DkcLibrary, &[DurableWrite, Echo], |s| s.p50),
             self.ratio("p50, dkc / copied write", Dkc, &[CopiedWrite], |s| s.p50),
+            self.ratio("p50, library / copied write", DkcLibrary, &[CopiedWrite], |s| s.p50),
             self.ratio("rate, dkc / bare loop", Dkc, &[BareLoop], |s| s.per_second),
         ];
         let peers = fair_peers.iter().flat_map(|&peer| {
@@ -122,6 +123,7 @@ impl Table {
         });
         let other = [
             self.ratio("rate, dkc / other", Dkc, &[Other], |s| s.per_second),
+            self.ratio("p50, dkc / other", Dkc, &[Other], |s| s.p50),
             self.ratio("p99, dkc / other", Dkc, &[Other], |s| s.p99),
             processor("processor time, dkc / other", Other),
         ];

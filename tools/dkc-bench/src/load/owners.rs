@@ -2,6 +2,10 @@
 
 use dkc::types::ids::KeyHash;
 use dkc::wire::client::Welcome;
+use std::time::{Duration, Instant};
+
+/// The pause between two looks at the leaders of a cluster.
+const LEADERS_PAUSE: Duration = Duration::from_millis(100);
 
 /// Maps keys to stores. A store is identified by its position in the server's list of addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +37,23 @@ impl Owners {
             "--route: a store of the cluster leads no shard, so a connection to it would have no keys to send"
         );
         Ok(Owners { routing_seed: welcome.routing_seed, ranges })
+    }
+
+    /// Asks for a new welcome until each store leads a shard. A new cluster needs some seconds to spread its leaders.
+    ///
+    /// # Errors
+    /// Those of `ask`, and after the timeout those of [`Owners::of`].
+    pub(crate) fn await_leaders(
+        timeout: Duration,
+        mut ask: impl FnMut() -> anyhow::Result<Welcome>,
+    ) -> anyhow::Result<Owners> {
+        let since = Instant::now();
+        loop {
+            match Owners::of(&ask()?) {
+                Err(_) if since.elapsed() < timeout => std::thread::sleep(LEADERS_PAUSE),
+                result => return result,
+            }
+        }
     }
 
     /// Number of stores. Each of them owns some keys.
@@ -91,5 +112,15 @@ pub(crate) mod tests {
         assert!(Owners::of(&welcome(&[0, 0], 2)).is_err(), "nothing could be asked of store 1");
         assert!(Owners::of(&welcome(&[2], 1)).is_err());
         assert!(Owners::of(&welcome(&[0], 0)).is_err());
+    }
+
+    #[test]
+    fn a_store_that_leads_no_shard_is_awaited_until_the_timeout() {
+        let wait = |timeout| {
+            let mut welcomes = [welcome(&[0, 0], 2), welcome(&[0, 1], 2)].into_iter();
+            Owners::await_leaders(timeout, || Ok(welcomes.next().expect("the second one fits")))
+        };
+        assert_eq!(wait(Duration::MAX).expect("a leader has moved").stores(), 2);
+        assert!(wait(Duration::ZERO).is_err_and(|error| error.to_string().contains("leads no shard")));
     }
 }

@@ -1,5 +1,5 @@
 //! `cargo xtask compare-redis --replicated`: runs `dkc-bench compare` on three nodes, beside Redis and Valkey with two
-//! replicas each.
+//! replicas each. One connection is measured beside a bare write to three files instead.
 
 use super::compare_redis::{Contestant, start_peer};
 use crate::process::{self, cargo};
@@ -14,8 +14,8 @@ use std::time::Duration;
 
 /// The longest wait for the replicas of a peer to synchronize.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
-/// The length of a round. A peer's replicas may acknowledge only once a second, so each of its nine slices is longer.
-const ROUND_SECONDS: u32 = 18;
+/// The length of a round. A peer's replicas may acknowledge only once a second, so each of its 15 slices is longer.
+const ROUND_SECONDS: u32 = 30;
 
 pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
     if programs.is_none() {
@@ -25,15 +25,16 @@ pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
     let folder = empty_folder("replicated")?;
     let data = empty_folder("replicated/data")?;
 
+    // Each store leads one shard, as on a machine with many cores. By default, such a small cluster has four for each.
     let mut local = Command::new(programs.join("dkc-server"));
-    local.args(["local", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data.join("dkc"));
+    local.args(["local", "--shards", "3", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data.join("dkc"));
     let dkc = Server::start_local(&mut local, &data.join("dkc.log"))?;
     let redis = start_with_replicas("redis-server", &data)?;
     let valkey = start_with_replicas("valkey-server", &data)?;
 
     // `WAITAOF` blocks its connection, so a second batch in flight would only help dkc.
     let compare = format!(
-        "compare --wait-replicas --loads many,batches --batch-connections 8 --batch-depth 1 --rounds {rounds} \
+        "compare --wait-replicas --replicas 3 --batch-connections 8 --batch-depth 1 --rounds {rounds} \
          --seconds {} --endpoints {} --redis {} --valkey {}",
         rounds.saturating_mul(ROUND_SECONDS),
         dkc.address,
