@@ -112,6 +112,7 @@ fn the_doctor_changes_nothing_and_works_beside_a_server() {
         let text = String::from_utf8(output.stdout).unwrap();
         assert_eq!(output.status.code(), Some(i32::from(text.contains("FAIL"))), "{text}");
         assert!(text.contains("durable writes  p50 "), "{text}");
+        assert!(text.contains(concat!("  build           ", env!("CARGO_PKG_VERSION"))), "{text}");
         text
     };
     assert!(doctor("--member").contains("FAIL  data directory"), "a node of a cluster needs a formatted one");

@@ -2,6 +2,7 @@
 //!
 //! It is safe beside a running server: it takes no lock, binds no port, and writes only to a file without a name.
 
+mod build;
 mod finding;
 mod machine;
 mod storage;
@@ -45,6 +46,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let cluster = node.map_or_else(|| ClusterShape::single(shape.stores), |node| ClusterShape::of(node, &nodes));
     let has_log = node.is_some_and(|node| node.opened);
 
+    report("build", build::of_this_program());
     report("kernel", machine::kernel(config.io));
     report("cores", machine::cores(shape.stores));
     report("locked memory", machine::locked_memory(config.io, shape.stores));

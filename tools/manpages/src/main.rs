@@ -22,9 +22,18 @@ fn main() -> Result<()> {
     write(Path::new(&folder))
 }
 
-/// The command lines of all programs.
-fn programs() -> [Command; 4] {
-    [dkc::runtime::config::command(), dkc_cli::command(), dkc_bench::command(), dkc_sim::command()]
+/// The command lines of the programs that the features choose; by default, of all.
+fn programs() -> Vec<Command> {
+    Vec::from([
+        #[cfg(feature = "server")]
+        dkc::runtime::config::command(),
+        #[cfg(feature = "tools")]
+        dkc_cli::command(),
+        #[cfg(feature = "tools")]
+        dkc_bench::command(),
+        #[cfg(feature = "simulator")]
+        dkc_sim::command(),
+    ])
 }
 
 fn write(folder: &Path) -> Result<()> {

@@ -5,10 +5,14 @@
 mod debian;
 pub(crate) mod libdkc;
 mod licenses;
+mod pgo;
+mod programs;
+mod training;
 
-use crate::process::{cargo, output, run as run_program};
+use crate::process::{output, run as run_program};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
+use pgo::Pgo;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,51 +22,77 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PROGRAMS: [&str; 3] = ["dkc", "dkc-bench", "dkc-server"];
 
 /// Builds a Debian package with the server, and a tarball with a static `dkc`, in `target/package`. Both have libdkc.
+///
+/// The server is trained on this machine, and optimized with its profile (PGO). That needs the llvm-profdata of rustc's
+/// LLVM version: from rustup's component llvm-tools, in PATH, or named by LLVM_PROFDATA.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Builds only this archive.
+    /// Builds only this.
     #[arg(long)]
-    only: Option<Archive>,
+    only: Option<Part>,
     /// Packs the slow programs of `cargo test`, which saves the release build. Only for trying the package.
     #[arg(long)]
     dev: bool,
+    /// Does not train the server. The build is faster, and the server slower.
+    #[arg(long)]
+    no_pgo: bool,
     /// Checks the Debian package with lintian and systemd-analyze, and runs the C samples with it.
     #[arg(long)]
     check: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Archive {
+enum Part {
     Deb,
     Tarball,
+    /// No archive, only the three programs in `target/package/programs`.
+    Programs,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
-    let target = target_folder();
-    let folder = target.join("package");
+    let folder = target_folder().join("package");
     let profile = if flags.dev { Profile::Dev } else { Profile::Release };
-    // With all of the workspace, the dependencies have the features with which `cargo test` has compiled them.
-    cargo(&["build", "--locked", "--workspace", "--bins", "--test", "tidy"])?;
+    let is_wanted = |part| flags.only.is_none_or(|only| only == part);
+    let has_server = flags.only != Some(Part::Tarball);
+
+    // A missing tool is reported before the long build, so that the user can stop and install it.
+    let trains = has_server && !flags.dev && !flags.no_pgo;
+    let pgo = trains.then(|| Pgo::find().inspect_err(warn_of_missing_pgo));
+
+    // The tools come first, because they train the server.
+    let programs = empty_folder(&folder.join("programs"))?;
     let manual = empty_folder(&folder.join("manual"))?;
-    run_program(&text(&target.join("debug/dkc-manpages")), &[&text(&manual)], &[])?;
-    if flags.only != Some(Archive::Tarball) {
-        if profile == Profile::Release {
-            // One at a time, so that no program gets the features of another.
-            for package in ["distributed-key-counter", "dkc", "dkc-bench"] {
-                cargo(&["build", "--locked", "--profile", profile.name(), "--package", package])?;
-            }
+    if flags.dev {
+        programs::build_for_tests(&programs, &manual)?;
+    } else {
+        programs::build_tools(&programs, &manual)?;
+        if has_server {
+            programs::build_server(pgo.as_ref().and_then(|found| found.as_ref().ok()), &programs, &manual)?;
         }
+    }
+    println!("{} written", programs.display());
+
+    if is_wanted(Part::Deb) {
         let root = empty_folder(&folder.join("debian"))?;
-        let package = debian::build(profile, &manual, &root, &folder)?;
+        let package = debian::build(profile, &programs, &manual, &root, &folder)?;
         if flags.check {
             debian::check(&package, &root)?;
         }
         println!("{} written", package.display());
     }
-    if flags.only != Some(Archive::Deb) {
-        println!("{} written", tarball(&target, profile, &manual, &folder)?.display());
+    if is_wanted(Part::Tarball) {
+        println!("{} written", tarball(profile, &manual, &folder)?.display());
+    }
+
+    // Cargo's output has pushed the first warning off the screen.
+    if let Some(Err(reason)) = &pgo {
+        warn_of_missing_pgo(reason);
     }
     Ok(())
+}
+
+fn warn_of_missing_pgo(reason: &anyhow::Error) {
+    eprintln!("warning: the server is built without a profile (PGO), so it is slower: {reason:#}");
 }
 
 /// Where cargo writes.
@@ -76,29 +106,14 @@ pub(crate) enum Profile {
     Release,
 }
 
-impl Profile {
-    fn name(self) -> &'static str {
-        if self == Profile::Dev { "dev" } else { "dist" }
-    }
-
-    fn folder(self) -> &'static str {
-        if self == Profile::Dev { "debug" } else { "dist" }
-    }
-}
-
-/// Builds `dkc` without shared libraries, so that it runs on any Linux of this architecture.
-fn tarball(target: &Path, profile: Profile, manual: &Path, folder: &Path) -> Result<PathBuf> {
-    let architecture = std::env::consts::ARCH;
-    // With `--target`, the flag does not reach build scripts and macros, which cannot be static.
-    let triple = format!("{architecture}-unknown-linux-gnu");
-    let build = ["build", "--locked", "--profile", profile.name(), "--package", "dkc", "--target", &triple];
-    run_program("cargo", &build, &[("RUSTFLAGS", "-C target-feature=+crt-static")])?;
-
-    let name = format!("dkc-{VERSION}-{architecture}-linux");
+/// Packs a `dkc` without shared libraries, so that it runs on any Linux of this architecture.
+fn tarball(profile: Profile, manual: &Path, folder: &Path) -> Result<PathBuf> {
+    let name = format!("dkc-{VERSION}-{}-linux", std::env::consts::ARCH);
     let root = empty_folder(&folder.join(&name))?;
-    install_program(&target.join(&triple).join(profile.folder()).join("dkc"), &root.join("bin/dkc"))?;
+    install_program(&programs::build_static_dkc(profile)?, &root.join("bin/dkc"))?;
     let headers = output("readelf", &["--dynamic", &text(&root.join("bin/dkc"))])?;
     ensure!(!headers.contains("(NEEDED)"), "dkc is not static:\n{headers}");
+
     install_manual(manual, "dkc", &root.join("share"), "site-functions")?;
     libdkc::install(&root, profile)?;
     strip_library(&root.join("lib"))?;

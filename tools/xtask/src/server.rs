@@ -1,5 +1,6 @@
 //! Servers that a task starts for itself on the loopback interface.
 
+use crate::process::output;
 use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -8,6 +9,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// A running server, killed when dropped.
 pub(crate) struct Server {
@@ -45,13 +48,27 @@ impl Server {
             }
             let is_starting = server.child.try_wait()?.is_none() && since.elapsed() < START_TIMEOUT;
             ensure!(is_starting, "{program} does not start; see {}", log.display());
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(POLL_PAUSE);
         }
     }
 
     /// The id of its process.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Sends SIGTERM, and waits until the server has ended normally.
+    pub(crate) fn stop(mut self) -> Result<()> {
+        output("sh", &["-c", &format!("kill -TERM {}", self.id())])?;
+        let since = Instant::now();
+        loop {
+            if let Some(status) = self.child.try_wait()? {
+                ensure!(status.success(), "the server at {} has ended with {status}", self.address);
+                return Ok(());
+            }
+            ensure!(since.elapsed() < STOP_TIMEOUT, "the server at {} does not stop", self.address);
+            std::thread::sleep(POLL_PAUSE);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     PROGRAMS, Profile, VERSION, compress, empty_folder, install, install_manual, install_program, install_samples,
-    last_commit, libdkc, licenses, strip_library, target_folder, text, write,
+    last_commit, libdkc, licenses, strip_library, text, write,
 };
 use crate::process::{install_packages, output, run as run_program};
 use crate::reserved_address::ReservedAddress;
@@ -21,11 +21,11 @@ const EXPOSURE_MAX: u32 = 20;
 const MANUAL: [&str; 4] = ["README.md", "CHANGELOG.md", "docs", "tools/monitoring/README.md"];
 
 /// Fills `root` with the files of the package, and packs it into `folder`.
-pub(super) fn build(profile: Profile, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
+pub(super) fn build(profile: Profile, programs: &Path, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
     let architecture =
         output("dpkg", &["--print-architecture"]).context("install dpkg-dev: apt-get install dpkg-dev")?;
     let architecture = architecture.trim();
-    let (sources, programs) = (Path::new(SOURCES), target_folder().join(profile.folder()));
+    let sources = Path::new(SOURCES);
     for program in PROGRAMS {
         install_program(&programs.join(program), &root.join("usr/bin").join(program))?;
         install_manual(manual, program, &root.join("usr/share"), "vendor-completions")?;
