@@ -121,6 +121,7 @@ impl Store {
             replicas: &self.replicas,
             budget: &self.budget,
             marks: &self.health.marks,
+            cluster: &self.cluster,
             timing: self.latencies.timing(),
             has_backlog: !self.backlog.is_empty(),
             is_congested: self.outbox.backlog.is_congested(),

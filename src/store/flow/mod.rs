@@ -13,7 +13,7 @@
 //! | concern | rule |
 //! |---|---|
 //! | a slow voter | while its backlog is above its limit, it is *congested*, and the shards that it replicates wait |
-//! | a voter that is sick, absent or catching up | it paces nobody |
+//! | a voter that is sick, drained, absent or catching up | it paces nobody |
 //! | a distant voter, a slow disk | entries commit in bursts, so the limit grows with the time of a commit |
 //! | a lost report | heartbeats repeat reports, and a report expires |
 //! | bursts between two reports | the `window` bounds the bulk bytes that the store has accepted and not applied |
@@ -35,6 +35,7 @@ use crate::raft::{PeerView, Timing};
 use crate::store::budget::WorkBudget;
 use crate::store::health::latencies::Latencies;
 use crate::store::health::marks::Marks;
+use crate::store::meta::cluster_view::ClusterView;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::store::peer::BacklogReport;
 use crate::store::replica::{Replica, position_of};
@@ -70,6 +71,7 @@ pub(super) struct FlowConditions<'a> {
     pub(super) replicas: &'a [Replica],
     pub(super) budget: &'a WorkBudget,
     pub(super) marks: &'a Marks,
+    pub(super) cluster: &'a ClusterView,
     pub(super) timing: Timing,
     /// Whether committed entries wait to be applied here.
     pub(super) has_backlog: bool,
@@ -230,6 +232,7 @@ impl FlowControl {
                 self.congested.iter().any(|(congested, _)| *congested == at)
                     && !self.catching_up.contains(&at)
                     && store.marks.of(store.now, at.node).is_none()
+                    && !store.cluster.is_drained(at.node)
             };
             flow.is_paced = store.is_congested || (!self.congested.is_empty() && voters(leader).any(paces));
             bulk_bytes > 0 || !flow.held.is_empty()

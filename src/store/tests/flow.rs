@@ -2,12 +2,14 @@
 
 use super::budget::{PART_KEYS, SHARD, get, group, note_light_client, part, start, start_shards};
 use crate::cluster::health::{Mark, Sickness};
+use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::health::marks::Marks;
 use crate::store::input::Input;
 use crate::store::part::{PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::store::peer::{BacklogReport, PeerMessage};
 use crate::store::tests::store::increments;
+use crate::types::cluster::{ClusterChange, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, ShardId};
@@ -180,6 +182,21 @@ fn a_sick_voter_paces_nobody() {
     let mark = Mark { node: location(follower).node, sickness: Sickness::Starved, micros_left: 60_000_000 };
     cluster.hosts[leader].store.health.marks = Marks::new(cluster.now, vec![mark]);
     assert!(!paces(&mut cluster, leader, location(follower), CONGESTED));
+}
+
+#[test]
+fn a_drained_voter_paces_nobody_until_its_drain_ends() {
+    let (mut cluster, leader, follower) = with_silent_follower();
+    let describe = |site| NodeDescription { node: location(site).node, stores: 1, ..NodeDescription::default() };
+    let mut state = ClusterState::default();
+    state.apply(&ClusterCommand::Found((0..3).map(describe).collect(), 3)).expect("the first nodes");
+    let (node, _) = state.find(location(follower).node).expect("it is a founder");
+
+    for (micros, is_pacing) in [(60_000_000, false), (0, true)] {
+        state.apply(&ClusterCommand::Change(ClusterChange::Drain { node, micros })).expect("it is present");
+        cluster.hosts[leader].store.cluster.state = state.clone().into();
+        assert_eq!(paces(&mut cluster, leader, location(follower), CONGESTED), is_pacing);
+    }
 }
 
 #[test]
