@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         "Sets scores to whole numbers.",
     ),
     entry("zscore", -3, Read(One), "sorted-set", "key, member, [AT unix-seconds]", "Returns a score."),
-    entry("zmscore", -3, Read(One), "sorted-set", "key, member...", "Returns scores."),
+    entry("zmscore", -3, Read(One), "sorted-set", "key, member..., [AT unix-seconds]", "Returns scores."),
     entry("zrem", -3, Write(One), "sorted-set", "key, member...", "Deletes members."),
     entry("zcard", -2, Read(One), "sorted-set", "key, [AT unix-seconds]", "Returns the number of members."),
     entry(

@@ -9,6 +9,8 @@ use crate::wire::resp::{WordsOf, number};
 
 /// The longest name of a command or an option.
 pub(super) const NAME_BYTES_MAX: usize = 24;
+/// Unix times have had this many digits since 2001.
+const TIME_DIGITS_MIN: usize = 10;
 
 pub(super) const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
 pub(super) const SYNTAX: &str = "ERR syntax error";
@@ -54,6 +56,15 @@ pub(super) fn checked_key(key: &[u8]) -> Result<&[u8], Refusal> {
 pub(super) fn unix_time(word: &[u8]) -> Result<UnixSeconds, Refusal> {
     let seconds = number(word).and_then(|seconds| seconds.try_into().ok());
     seconds.map(UnixSeconds).ok_or("ERR AT takes whole seconds since 1970".into())
+}
+
+/// Whether a list of members or keys ends with the option `AT`. That is also a name, such as Austria's, so it is the option
+/// only before a number that looks like a time.
+pub(super) fn ends_with_time(list: &WordsOf<'_>) -> bool {
+    let Some(before) = list.len().checked_sub(2) else { return false };
+    let mut last = list.clone().skip(before);
+    last.next().is_some_and(|word| is(word, "AT"))
+        && last.next().is_some_and(|time| time.len() >= TIME_DIGITS_MIN && time.iter().all(u8::is_ascii_digit))
 }
 
 /// The token of a session.

@@ -12,7 +12,8 @@ use super::login::Login;
 use super::reply::ReadKind;
 use super::request::checked_keys;
 use super::words::{
-    NAME_BYTES_MAX, NOT_A_NUMBER, Refusal, SYNTAX, credentials, is, is_valid_key, key, readable, wrong_arity,
+    NAME_BYTES_MAX, NOT_A_NUMBER, Refusal, SYNTAX, credentials, ends_with_time, is, is_valid_key, key, readable,
+    wrong_arity,
 };
 use super::work::Work;
 use super::{throttle, unsupported};
@@ -21,6 +22,7 @@ use crate::types::session::Credentials;
 use crate::wire::resp::{COMMAND_BYTES_MAX, INLINE_BYTES_MAX, RespVersion, Skip, WordsOf, number};
 
 pub(super) const UNBALANCED: &str = "ERR Protocol error: unbalanced quotes in request";
+const KEYS_WITH_TIME: &str = "ERR this command has no option AT; ZMSCORE and ZCARD read a past period";
 
 /// Parses a command.
 #[inline]
@@ -109,6 +111,7 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
             task(Some(keys), Work::Numbered { delta, number, credentials })
         }
         (b"GET", 1) => task(checked_keys(rest)?, Work::Read(ReadKind::Get, None)),
+        (b"MGET" | b"EXISTS" | b"DEL" | b"UNLINK", 3..) if ends_with_time(&rest) => Err(KEYS_WITH_TIME.into()),
         (b"MGET", 1..) => task(checked_keys(rest)?, Work::Read(ReadKind::MGet, None)),
         (b"EXISTS", 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::exists())),
         (b"DEL" | b"UNLINK", count @ 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::delete(count))),

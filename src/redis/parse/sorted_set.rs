@@ -5,11 +5,14 @@ use crate::redis::reply::ReadKind;
 use crate::redis::request::{Size, checked_keys};
 use crate::redis::scores::{NewScores, Replaces};
 use crate::redis::sorted_set::{MemberRank, RankRange};
-use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, is, key, readable, unix_time};
+use crate::redis::words::{NOT_A_NUMBER, Refusal, SYNTAX, ends_with_time, is, is_valid_key, key, readable, unix_time};
 use crate::redis::work::Work;
 use crate::types::ids::UnixSeconds;
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
 use crate::wire::resp::{WordsOf, number};
+
+const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM change the present period. For another \
+                               period, use DKC.INCR or `dkc --at`";
 
 /// The members of a command, and its work.
 type Parsed<'a> = Result<(Option<WordsOf<'a>>, Work), Refusal>;
@@ -24,8 +27,8 @@ pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Com
     let parsed = match (name, rest.len()) {
         (b"ZINCRBY", 2) => increment(set, rest),
         (b"ZADD", 2..) => new_scores(set, rest),
-        (b"ZSCORE", 1) => member(&rest, at).map(|keys| (keys, Work::Read(ReadKind::Score, at))),
-        (b"ZMSCORE", 1..) => checked_keys(rest).map(|keys| (keys, Work::Read(ReadKind::Scores, None))),
+        (b"ZSCORE", 1) => members(rest, at).map(|keys| (keys, Work::Read(ReadKind::Score, at))),
+        (b"ZMSCORE", 1..) => members(rest, at).map(|keys| (keys, Work::Read(ReadKind::Scores, at))),
         (b"ZREM", 1..) => checked_keys(rest).map(|keys| (keys, Work::Remove)),
         (b"ZCARD", 0) => Ok((None, Work::Size(at))),
         (b"ZREVRANGE", 2..) => range(rest, true).map(|range| (None, Work::Range(range.at(at)))),
@@ -42,6 +45,8 @@ fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Op
         b"ZCARD" => 0,
         b"ZSCORE" | b"ZREVRANK" => 1,
         b"ZREVRANGE" | b"ZRANGE" => 2,
+        b"ZMSCORE" if ends_with_time(&rest) => 0,
+        b"ZREM" | b"ZADD" | b"ZINCRBY" if ends_with_time(&rest) => return Err(WRITE_WITH_TIME.into()),
         _ => return Ok((rest, None)),
     };
     let Some(before) = rest.len().checked_sub(2).filter(|before| *before >= arguments) else { return Ok((rest, None)) };
@@ -52,12 +57,12 @@ fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Op
     }
 }
 
-/// The member of a read. One that cannot exist is missing without a request, but only a request checks the period of `AT`.
-fn member<'a>(rest: &WordsOf<'a>, at: Option<UnixSeconds>) -> Result<Option<WordsOf<'a>>, Refusal> {
-    if at.is_some() {
-        key(&mut rest.clone())?;
+/// The members of a read. One that cannot exist is missing without a request, but only a request checks the period of `AT`.
+fn members(words: WordsOf<'_>, at: Option<UnixSeconds>) -> Result<Option<WordsOf<'_>>, Refusal> {
+    if at.is_some() && !words.clone().any(is_valid_key) {
+        key(&mut words.clone())?;
     }
-    checked_keys(rest.first_only())
+    checked_keys(words)
 }
 
 /// `increment member`.
@@ -125,7 +130,7 @@ fn check_name(set: &[u8]) -> Result<(), Refusal> {
 
 /// `member [WITHSCORE]`.
 fn rank(mut rest: WordsOf<'_>, at: Option<UnixSeconds>) -> Parsed<'_> {
-    let member = member(&rest, at)?;
+    let member = members(rest.first_only(), at)?;
     match rest.nth(1) {
         Some(option) if !is(option, "WITHSCORE") => Err(SYNTAX.into()),
         option => Ok((member, Work::Rank(MemberRank::new(option.is_some(), at)))),

@@ -124,6 +124,44 @@ fn each_request_of_a_read_has_the_start_of_its_period() {
     assert_eq!(rounds("zscore hourly a at 3600\nzscore hourly b at 3601\n"), [[Some(3_600)]]);
 }
 
+#[test]
+fn a_time_behind_a_list_is_never_taken_for_members() {
+    assert_eq!(rounds("zmscore hourly a AT b at 1800000001\n"), [[Some(1_800_000_000)]]);
+    let mut subject = subject_with_periods();
+    assert_eq!(subject.say("zmscore hourly AT b AT 1800000001\n"), "*2 $1 1 $-1 ");
+
+    let writes = subject.writes;
+    for (command, error) in [
+        ("zmscore plain AT", "AT needs a sorted set with periods"),
+        ("zmscore hourly ''", "the key is empty"),
+        ("zmscore hourly", "wrong number of arguments"),
+        ("zrem hourly AT", "AT is only for reads"),
+        ("zrem hourly", "AT is only for reads"),
+        ("zadd hourly 1 a", "AT is only for reads"),
+        ("zincrby hourly 1 a", "AT is only for reads"),
+        ("mget a", "this command has no option AT"),
+        ("exists hourly", "this command has no option AT"),
+        ("del plain", "this command has no option AT"),
+        ("unlink a b", "this command has no option AT"),
+    ] {
+        let said = subject.say(format!("{command} AT 1800000001\n"));
+        assert!(said.starts_with(&format!("-ERR {error}")), "{command}: {said}");
+    }
+    assert_eq!(subject.writes, writes);
+}
+
+#[test]
+fn a_member_may_be_named_at() {
+    let mut subject = subject_with_periods();
+    for last in ["FR", "999999999", "1800000001x", "1800000001 FR"] {
+        assert!(subject.say(format!("zmscore plain DE AT {last}\n")).contains(" $-1 $1 1 $-1 "), "{last}");
+    }
+    assert_eq!(
+        subject.say("zadd plain 2 AT 1800000001 FR\nzrem plain AT FR\nmget DE AT FR\n"),
+        ":1 :2 *3 $-1 $-1 $-1 "
+    );
+}
+
 /// `AT` may name the present period.
 #[test]
 fn reads_with_and_without_a_time_do_not_overtake_each_other() {

@@ -162,6 +162,8 @@ fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week(
         (format!("DKC.INCR bolt 25 ID e2 IN usage AT {last_month}"), "*2 :25 :1"),
         ("ZSCORE usage acme".to_owned(), "$-1"),
         (format!("ZSCORE usage acme AT {last_month}"), "$3 650"),
+        (format!("ZREM usage acme AT {last_month}"), "-ERR AT is only for reads"),
+        (format!("ZMSCORE usage acme bolt AT {last_month}"), "*2 $3 650 $2 25"),
         (format!("ZCARD usage AT {}", last_month - 20 * 86_400), ":2"),
         (format!("ZREVRANGE usage 0 -1 WITHSCORES AT {last_month}"), "*4 $4 acme $3 650 $4 bolt $2 25"),
         (format!("DKC.INCR ann 70 ID g1 IN best AT {last_week}"), "*2 :70 :1"),
