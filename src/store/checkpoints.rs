@@ -26,6 +26,8 @@ pub(super) struct Checkpoints {
     pub(super) scheduler: CheckpointScheduler,
     pub(super) transfers: Transfers,
     purge: PurgeTimer,
+    /// Whether the last process has left a purge unfinished, and this one has not taken it up yet.
+    has_interrupted_purge: bool,
     /// How much the log has to have laid out on disk before a checkpoint may be due again.
     next_checkpoint_at_bytes: u64,
     /// Memory in use when disk space was last reserved for checkpoints.
@@ -40,6 +42,7 @@ pub(super) struct Checkpoints {
 impl Checkpoints {
     pub(super) fn new(scheduler: CheckpointScheduler, transfers: Transfers, purge: PurgeTimer) -> Checkpoints {
         Checkpoints {
+            has_interrupted_purge: scheduler.is_purging(),
             scheduler,
             transfers,
             purge,
@@ -83,10 +86,14 @@ impl Checkpoints {
     }
 
     /// Begins a purge of deleted keys, if one is due. `plain_bytes` is the size of all states.
-    fn purge_if_due(&mut self, now: Micros, plain_bytes: u64, replicas: &mut [Replica]) {
-        if !self.purge.observe(now, plain_bytes) {
+    fn purge_if_due(&mut self, now: Micros, plain_bytes: u64, wal: &mut Wal, replicas: &mut [Replica]) {
+        let is_interrupted = std::mem::take(&mut self.has_interrupted_purge);
+        if !self.purge.observe(now, plain_bytes) && !is_interrupted {
             return;
         }
+
+        self.scheduler.begin_purge();
+        wal.purge();
         for replica in replicas {
             // Every shard takes part, because its entries keep the log of all shards on disk.
             self.scheduler.request_purge(replica.shard, replica.group.applied());
@@ -95,6 +102,25 @@ impl Checkpoints {
             if replica.machine.counting().is_some() {
                 replica.group.forget(replica.machine.plain_bytes() as usize);
             }
+        }
+    }
+
+    /// Requests the checkpoints that a purge still needs, or ends it.
+    fn continue_purge(&mut self, wal: &Wal, replicas: &[Replica]) {
+        if !self.scheduler.is_purge_waiting() {
+            return;
+        }
+
+        // The abandoned segments may end with entries that were not applied when the purge began.
+        for last in wal.entries_to_release() {
+            if position_of(replicas, last.shard).is_some_and(|at| last.index <= replicas[at].group.applied()) {
+                self.scheduler.request_purge(last.shard, last.index);
+            }
+        }
+
+        // On a full disk, the log could take the space of the reserve while that is replaced.
+        if !wal.has_abandoned() && !wal.is_disk_full() {
+            self.scheduler.finish_purge();
         }
     }
 
@@ -145,7 +171,7 @@ impl Checkpoints {
     /// Reserves disk space for a checkpoint of the largest shard, when the store has grown or lost a replica. `plain_bytes` is
     /// the memory that all replicas would use without compression.
     fn request_reserve(&mut self, plain_bytes: u64, replicas: &[Replica]) {
-        if plain_bytes.abs_diff(self.reserve_for_bytes) <= plain_bytes / 16 {
+        if plain_bytes.abs_diff(self.reserve_for_bytes) <= plain_bytes / 16 && !self.has_interrupted_purge {
             return;
         }
         let largest = replicas.iter().map(|replica| replica.machine.plain_bytes()).max().unwrap_or(0);
@@ -250,7 +276,8 @@ impl Store {
         checkpoints.transfers.give_up_idle(self.now);
         let plain_bytes = self.memory.replica_bytes() + self.memory.saved_bytes();
         checkpoints.request_reserve(plain_bytes, &self.replicas);
-        checkpoints.purge_if_due(self.now, plain_bytes, &mut self.replicas);
+        checkpoints.purge_if_due(self.now, plain_bytes, &mut self.wal, &mut self.replicas);
+        checkpoints.continue_purge(&self.wal, &self.replicas);
         checkpoints.begin(&self.wal, self.now, &self.replicas);
         checkpoints.scheduler.refill(self.now, self.wal.total_disk_bytes(), self.wal.is_disk_full());
     }

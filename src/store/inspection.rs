@@ -14,6 +14,12 @@ use crate::types::namespace::{PartScope, Periods};
 use crate::types::update::Update;
 
 impl Store {
+    /// Whether a purge of deleted keys is under way.
+    #[must_use]
+    pub fn is_purging(&self) -> bool {
+        self.checkpoints.scheduler.is_purging()
+    }
+
     /// Changes `--scrub-every` while the store runs.
     pub fn set_scrub_every(&mut self, micros: u64) {
         self.config.scrub_every_micros = micros;

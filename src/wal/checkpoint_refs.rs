@@ -116,7 +116,23 @@ impl CheckpointPair {
     }
 }
 
+/// No shard has this number.
+const PURGE_MARKER_SHARD: ShardId = ShardId(u32::MAX);
+
 impl CheckpointFile {
+    /// The empty file that exists while a purge is under way. The log never names it, so programs before 0.5.0 remove it
+    /// like an incomplete checkpoint.
+    #[must_use]
+    pub fn purge_marker(number: CheckpointNumber) -> CheckpointFile {
+        CheckpointFile { shard: PURGE_MARKER_SHARD, number }
+    }
+
+    /// Whether it is a [purge marker](CheckpointFile::purge_marker), and so holds no checkpoint.
+    #[must_use]
+    pub fn is_purge_marker(&self) -> bool {
+        self.shard == PURGE_MARKER_SHARD
+    }
+
     /// The file's name.
     #[must_use]
     pub fn name(&self) -> String {

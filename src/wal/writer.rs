@@ -65,7 +65,7 @@ pub struct Wal {
     freed: VecDeque<SegmentEpoch>,
     /// Segments that are no longer needed and will be removed.
     to_remove: VecDeque<SegmentEpoch>,
-    /// The newest segment that has to leave the log because of damage (`abandon.rs`).
+    /// The newest segment that has to leave the log because of damage or a purge (`abandon.rs`).
     abandoned: Option<SegmentEpoch>,
     /// For each group, the index up to which its entries are no longer needed.
     released: BTreeMap<ShardId, Index>,
@@ -446,7 +446,12 @@ impl Wal {
                 let queue = if reusable { &mut self.freed } else { &mut self.to_remove };
                 queue.push_back(segment.epoch);
             }
-            self.abandoned.take_if(|abandoned| *abandoned < oldest);
+
+            // Older files may still wait for recycling. In a quiet log they would keep their deleted keys.
+            if let Some(abandoned) = self.abandoned.take_if(|abandoned| *abandoned < oldest) {
+                let older = self.freed.partition_point(|epoch| *epoch < abandoned);
+                self.to_remove.extend(self.freed.drain(..older));
+            }
         }
     }
 
@@ -564,14 +569,14 @@ impl Wal {
     }
 
     fn start_write(&mut self) {
-        let leaves_damage = self.abandoned.is_some() && self.must_rotate_past_damage();
+        let leaves_abandoned = self.abandoned.is_some() && self.must_rotate_past_abandoned();
         let fits = |current: &CurrentSegment, record: &Record| {
             let bytes = disk_bytes(WRITE_START_BYTES + record.stream_bytes()) as u64;
             current.offset + bytes <= self.config.segment_bytes
         };
         match (&self.current, self.pending.front()) {
-            (Some(_), None) if !leaves_damage && !self.must_rotate() => {}
-            (Some(current), Some(record)) if !leaves_damage && fits(current, record) => self.write_records(),
+            (Some(_), None) if !leaves_abandoned && !self.must_rotate() => {}
+            (Some(current), Some(record)) if !leaves_abandoned && fits(current, record) => self.write_records(),
             // The segment is full, or there is none yet. The first write of the next one holds nothing but its header.
             _ => {
                 if let Some(epoch) = self.prepared.pop_front() {

@@ -5,6 +5,7 @@
 //! Reserve          OpenReserve ──► Allocate ──► done          (if it is too large: Free ──► Allocate)
 //!   far too large  OpenReserve ──► Replace ──► OpenReserve …  (the old one is freed in the background)
 //!   no room        … Allocate ──► Truncate ──► failed
+//! ReplaceReserve   as "far too large"
 //! Create           Clear ──► Open(new file)
 //!   from reserve   Clear ──► Take ──► Open           (no reserve: as without)
 //! Write            Write … Write ──► done
@@ -43,8 +44,8 @@ pub(super) struct CheckpointDirHandle {
 /// One request to the kernel, with all memory that it refers to.
 pub(super) enum CheckpointStep {
     /// Open the reserve, or create it.
-    OpenReserve { name: CString, bytes: u64 },
-    /// Remove the reserve, to create a smaller one.
+    OpenReserve { name: CString, bytes: u64, replaces: bool },
+    /// Remove the reserve, to create a new one.
     Replace { name: CString, bytes: u64 },
     /// Allocate blocks.
     Allocate { file: Rc<OpenFile>, before: u64, bytes: u64 },
@@ -93,7 +94,10 @@ impl CheckpointDirHandle {
         let not_open = |file: CheckpointFile| DiskError::Failed(format!("{} is not open", file.name()));
         Ok(match action {
             FileAction::Reserve { bytes } => {
-                CheckpointStep::OpenReserve { name: c_name(RESERVE_FILE_NAME.into()), bytes }
+                CheckpointStep::OpenReserve { name: c_name(RESERVE_FILE_NAME.into()), bytes, replaces: false }
+            }
+            FileAction::ReplaceReserve { bytes } => {
+                CheckpointStep::OpenReserve { name: c_name(RESERVE_FILE_NAME.into()), bytes, replaces: true }
             }
             FileAction::Create { file, from_reserve } => {
                 CheckpointStep::Clear { name: c_name(file.name()), then: Some((file, from_reserve)) }
@@ -198,15 +202,18 @@ impl CheckpointStep {
     ) -> CheckpointProgress {
         let what = self.to_string();
         match (self, answer(result)) {
-            (CheckpointStep::OpenReserve { name, bytes }, Ok(number)) => {
+            (CheckpointStep::OpenReserve { name, bytes, replaces }, Ok(number)) => {
                 let file = opened(number);
                 // A file may be longer than what it has on disk, see `Free`.
                 let before = file.status.bytes.min(file.status.allocated_bytes);
                 if !file.status.has_room(bytes.saturating_sub(before)) {
                     return CheckpointProgress::Done(Err(DiskError::Full), None);
                 }
-                if before / 2 > bytes && removed.is_none() && freeing.accepts(file.status) {
-                    *removed = Some(file);
+                let frees_later = removed.is_none() && freeing.accepts(file.status);
+                if (before / 2 > bytes && frees_later) || (replaces && file.status.has_room(bytes)) {
+                    if frees_later {
+                        *removed = Some(file);
+                    }
                     return CheckpointProgress::Next(CheckpointStep::Replace { name, bytes });
                 }
                 let file = Rc::new(file);
@@ -215,7 +222,7 @@ impl CheckpointStep {
             }
             // If it is still there, it is made smaller instead.
             (CheckpointStep::Replace { name, bytes }, _) => {
-                CheckpointProgress::Next(CheckpointStep::OpenReserve { name, bytes })
+                CheckpointProgress::Next(CheckpointStep::OpenReserve { name, bytes, replaces: false })
             }
             // Some file systems cannot. Then the file keeps its space until it is removed.
             (CheckpointStep::Free { then, .. }, _) => CheckpointProgress::Next(*then),

@@ -443,6 +443,21 @@ fn a_checkpoint_keeps_no_disk_space_of_the_reserve_that_it_does_not_need() {
 }
 
 #[test]
+fn a_replaced_reserve_has_its_space_and_none_of_the_old_content() {
+    const BYTES: usize = 1 << 20;
+    let data = tempfile::tempdir().expect("a temporary directory");
+    let directory = StoreDirectory::open(data.path(), StoreId(0)).expect("the directory can be made");
+    let mut bench = Bench::new(&directory.log);
+    bench.disk.attach(&directory.checkpoints).expect("a handle");
+    let reserve = directory.log.path().with_file_name("checkpoint").join(RESERVE_FILE_NAME);
+    std::fs::write(&reserve, vec![7; BYTES]).expect("written");
+
+    assert_eq!(bench.perform_file(FileAction::ReplaceReserve { bytes: BYTES as u64 }), Ok(()));
+    assert!(std::fs::read(&reserve).expect("it is there") == vec![0; BYTES]);
+    assert!(512 * reserve.metadata().expect("it is there").blocks() >= BYTES as u64);
+}
+
+#[test]
 fn removed_files_are_freed_piece_by_piece_and_hard_links_keep_their_content() {
     const BYTES: usize = 4 << 20;
     let data = tempfile::tempdir().expect("a temporary directory");

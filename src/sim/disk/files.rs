@@ -49,6 +49,12 @@ impl SimDisk {
                 return (read, Some(buffer));
             }
             FileAction::Reserve { bytes } => self.reserve(bytes),
+            FileAction::ReplaceReserve { bytes } => {
+                if !self.full {
+                    self.checkpoints.unlink(RESERVE_FILE_NAME);
+                }
+                self.reserve(bytes)
+            }
             FileAction::Create { file, from_reserve } => {
                 self.create(&file.name(), from_reserve);
                 true

@@ -122,6 +122,12 @@ impl MemoryDir {
                     return (Err(DiskError::Full), None);
                 }
             }
+            FileAction::ReplaceReserve { bytes } => {
+                if !(self.full || self.reserve_full) {
+                    self.checkpoints.remove(&reserve);
+                }
+                return self.perform_file(FileAction::Reserve { bytes });
+            }
             FileAction::Create { file, from_reserve } => {
                 let content = from_reserve.then(|| self.checkpoints.remove(&reserve)).flatten();
                 self.checkpoints.insert(file.name(), content.unwrap_or_default());

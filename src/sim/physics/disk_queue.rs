@@ -46,6 +46,7 @@ impl DiskQueue {
             }
             FileAction::Sync { .. } | FileAction::SyncDirectory => self.transfer(now, 0).plus(self.speed.sync_micros),
             FileAction::Reserve { .. }
+            | FileAction::ReplaceReserve { .. }
             | FileAction::Create { .. }
             | FileAction::Retire { .. }
             | FileAction::Remove { .. } => now,

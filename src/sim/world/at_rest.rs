@@ -4,7 +4,8 @@
 //! - no shard keeps the deduplication window of a session that is over;
 //! - there is no *orphan*, a replica that is no member of its group;
 //! - there is no *ghost*, a member that has no replica or whose node was removed;
-//! - no store has a replica, the log or a checkpoint of a shard that was split.
+//! - no store has a replica, the log or a checkpoint of a shard that was split;
+//! - every purge has ended.
 
 use super::World;
 use crate::raft::Group;
@@ -22,6 +23,7 @@ impl World {
         let check = |world: &World| {
             world.check_rosters()?;
             world.check_windows(&over)?;
+            world.check_purges()?;
             world.shards().try_for_each(|shard| world.check_members(shard))?;
             world.present_stores().try_for_each(|(site, store)| world.check_parents_are_gone(site, store))
         };
@@ -72,6 +74,13 @@ impl World {
     fn check_windows(&self, over: &[SessionRange]) -> Result<(), String> {
         match self.present_stores().find(|(_, store)| store.keeps_windows(over)) {
             Some((site, _)) => Err(format!("store {site} keeps a window of the sessions {over:?}, which are over")),
+            None => Ok(()),
+        }
+    }
+
+    fn check_purges(&self) -> Result<(), String> {
+        match self.present_stores().find(|(_, store)| store.is_purging()) {
+            Some((site, _)) => Err(format!("store {site} has not finished its purge")),
             None => Ok(()),
         }
     }

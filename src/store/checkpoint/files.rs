@@ -3,6 +3,7 @@
 //! ```text
 //!  checkpoint/0000001f-000000000000002a.checkpoint    shard, number
 //!  checkpoint/reserve                                 disk space for the next one
+//!  checkpoint/ffffffff-000000000000002b.checkpoint    empty; a purge is under way
 //! ```
 //!
 //! The *reserve* is a file whose blocks are allocated and whose content has no meaning. The next checkpoint is written
@@ -39,6 +40,11 @@ pub struct FileOp {
 pub enum FileAction {
     /// Give the reserve this size, with allocated blocks. Create it if it does not exist.
     Reserve {
+        /// Its size; a multiple of the block.
+        bytes: u64,
+    },
+    /// Like `Reserve`, with a new file that has none of the old content. Without disk space for both, the old file stays.
+    ReplaceReserve {
         /// Its size; a multiple of the block.
         bytes: u64,
     },

@@ -6,7 +6,7 @@
 //! | `scheduler` | schedules checkpoints, and knows which of them are valid |
 //! | `builder` | writes one checkpoint, piece by piece |
 //! | `rate_limit` | rate limit |
-//! | `purge` | when deleted keys are worth new checkpoints |
+//! | `purge` | when and how deleted keys leave the disk |
 //! | `crate::archive` | the content: rkyv archives |
 //! | `envelope` | the file format around it: checksums, compression, size limits |
 //! | `crate::wal::CheckpointRef` | how the log refers to a checkpoint |

@@ -1,14 +1,23 @@
-//! Decides when a store *purges* its disk of deleted keys: every shard then gets two new checkpoints, which replace the old
-//! ones and free the log.
+//! A *purge* removes deleted keys from a store's files.
 //!
 //! Checkpoints usually follow the growth of the log. But a drop, a clear or an expired period is one small entry. In a quiet
 //! cluster the keys would stay on disk, and each start would load them.
 //!
 //! So a purge is due when the state has shrunk to half of its peak, and has then kept its size for a while. A state that
-//! grows again, as after the end of a short period, needs no purge. A purge writes at most twice the deleted bytes.
+//! grows again, as after the end of a short period, needs no purge. A purge writes about twice the state that is left.
+//!
+//! ```text
+//! 1. a marker file is created                           a start that finds it begins again at step 2
+//! 2. the log abandons its segments                      wal/writer/abandon.rs
+//! 3. every shard gets two new checkpoints               they replace the old ones, and release the segments
+//! 4. the reserve is replaced                            it is an old checkpoint
+//! 5. the marker is removed
+//! ```
 
 use super::CheckpointConfig;
+use super::files::FileAction;
 use crate::types::ids::Micros;
+use crate::wal::CheckpointFile;
 
 /// A state has shrunk if it was this many times as large.
 const SHRINK_FACTOR: u64 = 2;
@@ -59,6 +68,44 @@ impl PurgeTimer {
     /// When a purge begins, if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Micros> {
         self.due.map(|(at, _)| at)
+    }
+}
+
+/// A purge that is under way.
+#[derive(Clone, Copy)]
+pub(super) struct Purge {
+    pub(super) marker: CheckpointFile,
+    pub(super) step: PurgeStep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PurgeStep {
+    CreateMarker,
+    SyncMarker,
+    SyncDirectory,
+    /// Wait until no checkpoint and no segment from before the purge is needed.
+    ReplaceFiles,
+    ReplaceReserve,
+}
+
+impl Purge {
+    /// The next operation that makes its marker durable, if any is left.
+    pub(super) fn marker_action(self) -> Option<FileAction> {
+        match self.step {
+            PurgeStep::CreateMarker => Some(FileAction::Create { file: self.marker, from_reserve: false }),
+            PurgeStep::SyncMarker => Some(FileAction::Sync { file: self.marker, bytes: 0 }),
+            PurgeStep::SyncDirectory => Some(FileAction::SyncDirectory),
+            PurgeStep::ReplaceFiles | PurgeStep::ReplaceReserve => None,
+        }
+    }
+
+    /// That operation has ended. After a failure the purge goes on without a marker, because it may free a full disk.
+    pub(super) fn marker_action_done(&mut self, is_ok: bool) {
+        self.step = match self.step {
+            PurgeStep::CreateMarker if is_ok => PurgeStep::SyncMarker,
+            PurgeStep::SyncMarker if is_ok => PurgeStep::SyncDirectory,
+            _ => PurgeStep::ReplaceFiles,
+        };
     }
 }
 

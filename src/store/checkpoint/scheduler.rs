@@ -18,6 +18,7 @@ use super::CheckpointConfig;
 use super::builder::CheckpointBuilder;
 use super::envelope::Preamble;
 use super::files::{FileAction, FileDone, FileOp, FileOpId};
+use super::purge::{Purge, PurgeStep};
 use super::rate_limit::RateLimit;
 use crate::mutant::mutant;
 use crate::raft::configuration::Configuration;
@@ -100,6 +101,7 @@ pub struct CheckpointScheduler {
     repairs: BTreeMap<ShardId, Index>,
     /// The same for a purge of deleted keys. Nobody waits for it, so it has the usual rate.
     purges: BTreeMap<ShardId, Index>,
+    purge: Option<Purge>,
     /// Files of an earlier process that a late log record might still name.
     leftovers: Vec<CheckpointFile>,
     reserve: Reserve,
@@ -145,6 +147,10 @@ enum FileTask {
     RunningCheckpoint,
     /// Giving the reserve this size.
     Reserving(u64),
+    /// Replacing the reserve by a new one of this size, at the end of a purge.
+    ReplacingReserve(u64),
+    /// Making the marker of a purge durable.
+    MarkingPurge,
     /// Turning a file with this much disk space into the reserve.
     Retiring(CheckpointFile, u64),
     /// Removing a file.
@@ -222,9 +228,10 @@ impl CheckpointScheduler {
         store: WalIdentity,
         config: CheckpointConfig,
         next_number: CheckpointNumber,
-        leftovers: Vec<CheckpointFile>,
+        mut leftovers: Vec<CheckpointFile>,
         now: Micros,
     ) -> CheckpointScheduler {
+        let marker = leftovers.iter().position(CheckpointFile::is_purge_marker).map(|at| leftovers.remove(at));
         CheckpointScheduler {
             store,
             config,
@@ -242,6 +249,7 @@ impl CheckpointScheduler {
             children: BTreeSet::new(),
             repairs: BTreeMap::new(),
             purges: BTreeMap::new(),
+            purge: marker.map(|marker| Purge { marker, step: PurgeStep::ReplaceFiles }),
             leftovers,
             reserve: Reserve::default(),
             rate_limit: RateLimit::new(config.bytes_per_second, now),
@@ -445,6 +453,38 @@ impl CheckpointScheduler {
         self.repairs = repairs;
     }
 
+    /// Begins a purge, or extends the one under way.
+    pub(crate) fn begin_purge(&mut self) {
+        match &mut self.purge {
+            Some(purge) if purge.step == PurgeStep::ReplaceReserve => purge.step = PurgeStep::ReplaceFiles,
+            Some(_) => {}
+            None => {
+                let marker = CheckpointFile::purge_marker(self.number());
+                self.purge = Some(Purge { marker, step: PurgeStep::CreateMarker });
+            }
+        }
+    }
+
+    /// Whether a purge is under way.
+    #[must_use]
+    pub fn is_purging(&self) -> bool {
+        self.purge.is_some()
+    }
+
+    /// Whether a purge has got all checkpoints that it has requested, and waits for more requests or for its end.
+    pub(crate) fn is_purge_waiting(&self) -> bool {
+        self.purge.is_some_and(|purge| purge.step == PurgeStep::ReplaceFiles) && self.purges.is_empty()
+    }
+
+    /// Lets a waiting purge do its last steps, unless an old checkpoint can still become the reserve.
+    pub(crate) fn finish_purge(&mut self) {
+        if let Some(purge) = &mut self.purge
+            && self.awaiting_fsync.is_empty()
+        {
+            purge.step = PurgeStep::ReplaceReserve;
+        }
+    }
+
     /// The shard is due until both of its checkpoints contain this applied entry.
     pub fn request_purge(&mut self, shard: ShardId, applied: Index) {
         if self.kept(shard).released() < applied {
@@ -639,6 +679,10 @@ impl CheckpointScheduler {
     }
 
     fn next_action(&mut self, now: Micros) -> Option<(FileTask, FileAction)> {
+        // The marker comes first: after the next checkpoint, a start may no longer see that the state has shrunk.
+        if let Some(action) = self.purge.and_then(Purge::marker_action) {
+            return Some((FileTask::MarkingPurge, action));
+        }
         if let Some(running) = &mut self.running {
             let file = running.file;
             let action = match running.phase {
@@ -672,6 +716,9 @@ impl CheckpointScheduler {
         let Reserve { bytes: reserved, wanted, retry_at, .. } = self.reserve;
         // Reserve a quarter more, so that it need not be enlarged by a little each time.
         let bytes = (wanted + wanted / 4).next_multiple_of(WAL_BLOCK_BYTES as u64);
+        if self.purge.is_some_and(|purge| purge.step == PurgeStep::ReplaceReserve) && retry_at <= now {
+            return Some((FileTask::ReplacingReserve(bytes), FileAction::ReplaceReserve { bytes }));
+        }
         let is_right = (wanted..=bytes.saturating_mul(CHECKPOINT_RESERVE_EXCESS_MAX)).contains(&reserved);
         (!is_right && retry_at <= now).then_some((FileTask::Reserving(bytes), FileAction::Reserve { bytes }))
     }
@@ -692,17 +739,19 @@ impl CheckpointScheduler {
                 }
                 self.abandon(now, error.to_string(), error != DiskError::Full);
             }
-            (FileTask::Reserving(bytes), Ok(())) => {
-                self.reserve.bytes = bytes;
-                self.reserve.short = false;
+            (FileTask::Reserving(bytes), result) => self.reserved(now, bytes, result),
+            (FileTask::ReplacingReserve(bytes), result) => {
+                // The old file may be gone, also after an error.
+                self.reserve.bytes = 0;
+                self.reserved(now, bytes, result);
+
+                // A lack of space or descriptors passes, so the purge tries again.
+                let is_over = |purge: &mut Purge| purge.step == PurgeStep::ReplaceReserve && !self.reserve.short;
+                self.obsolete.extend(self.purge.take_if(is_over).map(|purge| (purge.marker, 0)));
             }
-            (FileTask::Reserving(_), Err(error)) => {
-                self.reserve.short = matches!(error, DiskError::Full | DiskError::TooManyFiles);
-                self.reserve.retry_at = now.plus(CHECKPOINT_RETRY_MICROS_MIN);
-                if let DiskError::Failed(why) = error
-                    && !std::mem::replace(&mut self.reserve.is_refusal_told, true)
-                {
-                    self.notices.push(CheckpointNotice::ReserveFailed { why });
+            (FileTask::MarkingPurge, result) => {
+                if let Some(purge) = &mut self.purge {
+                    purge.marker_action_done(result.is_ok());
                 }
             }
             (FileTask::Retiring(_, bytes), Ok(())) => {
@@ -711,6 +760,22 @@ impl CheckpointScheduler {
             }
             (FileTask::Removing(_), Ok(())) => {}
             (FileTask::Retiring(file, _) | FileTask::Removing(file), Err(_)) => self.retry_removal(now, file),
+        }
+    }
+
+    /// The attempt to give the reserve this size has ended.
+    fn reserved(&mut self, now: Micros, bytes: u64, result: Result<(), DiskError>) {
+        let Err(error) = result else {
+            self.reserve.bytes = bytes;
+            self.reserve.short = false;
+            return;
+        };
+        self.reserve.short = matches!(error, DiskError::Full | DiskError::TooManyFiles);
+        self.reserve.retry_at = now.plus(CHECKPOINT_RETRY_MICROS_MIN);
+        if let DiskError::Failed(why) = error
+            && !std::mem::replace(&mut self.reserve.is_refusal_told, true)
+        {
+            self.notices.push(CheckpointNotice::ReserveFailed { why });
         }
     }
 

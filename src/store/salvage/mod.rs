@@ -294,7 +294,7 @@ fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -
     });
     if damage.may_lack_records() {
         // A complete checkpoint holds only committed entries, so it is safe to use whether it was named or not.
-        for file in dir.checkpoints().list().unwrap_or_default() {
+        for file in dir.checkpoints().list().unwrap_or_default().into_iter().filter(|file| !file.is_purge_marker()) {
             let replica = replicas.entry(file.shard).or_default();
             if replica.kept.iter().all(|named| named.number != file.number) {
                 let bytes = file_bytes(dir.checkpoints(), file);

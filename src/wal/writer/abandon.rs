@@ -1,4 +1,4 @@
-//! Leaving a damaged segment behind. Its bytes cannot be restored, but the log can stop needing them:
+//! Leaving a segment behind, because it is damaged or holds deleted keys. The log stops needing it in three steps:
 //!
 //! ```text
 //! 1. if it is the current segment, a new one begins
@@ -31,6 +31,19 @@ impl Wal {
         self.abandoned = self.abandoned.max(Some(epoch));
     }
 
+    /// Leaves all records so far behind, unless the log keeps all.
+    pub fn purge(&mut self) {
+        if !self.config.keeps_all {
+            self.abandon(self.segment());
+        }
+    }
+
+    /// Whether abandoned segments are still part of the log.
+    #[must_use]
+    pub fn has_abandoned(&self) -> bool {
+        self.abandoned.is_some()
+    }
+
     /// The last entry of each group that has to be released before the abandoned segments can be freed.
     pub fn entries_to_release(&self) -> impl Iterator<Item = &LastEntry> {
         let last_entries = self.abandoned_segment().into_iter().flat_map(|segment| &segment.last);
@@ -42,7 +55,7 @@ impl Wal {
     }
 
     /// Whether to begin the next segment now, for step 1 or 3.
-    pub(super) fn must_rotate_past_damage(&mut self) -> bool {
+    pub(super) fn must_rotate_past_abandoned(&mut self) -> bool {
         // Entries that were truncated since are never applied, so no checkpoint of an idle shard would release them.
         // The segment with the truncation ends with entries that can be released.
         let is_truncated = |last: &LastEntry| self.groups[&last.shard].last_index < last.index;
@@ -54,7 +67,7 @@ impl Wal {
             && (self.abandoned == Some(self.segment()) || self.entries_to_release().next().is_none())
     }
 
-    /// The newest segment that the next header frees because of damage. All segments must be complete.
+    /// The newest segment that the next header frees because it was abandoned. All segments must be complete.
     pub(super) fn abandoned_and_released(&self) -> Option<SegmentEpoch> {
         self.abandoned.filter(|_| self.entries_to_release().next().is_none())
     }
@@ -65,7 +78,7 @@ mod tests {
     use crate::types::ids::{EntryId, Index, Micros, ShardId, Term};
     use crate::wal::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard};
     use crate::wal::writer::abandon::*;
-    use crate::wal::{Record, WalConfig, segment_file_name};
+    use crate::wal::{DiskDone, Record, WalConfig, segment_file_name};
 
     const NOW: Micros = Micros(0);
     const FIRST: SegmentEpoch = SegmentEpoch(1);
@@ -105,6 +118,59 @@ mod tests {
             assert_eq!(wal.segment(), SegmentEpoch(3), "no further segment begins");
             dir.recover(true).expect("the rest is a log");
         }
+    }
+
+    /// Like [`MemoryDir::drive`], but the next segment is prepared while a header is written, as in a server.
+    fn drive_with_overlap(dir: &mut MemoryDir, wal: &mut Wal) {
+        let mut ops = Vec::new();
+        loop {
+            (0..2).for_each(|_| wal.take_ops(NOW, &mut ops));
+            if ops.is_empty() {
+                return;
+            }
+            for op in ops.drain(..) {
+                let (result, buffer) = dir.perform(op.action);
+                wal.done(NOW, DiskDone { id: op.id, result, buffer });
+            }
+        }
+    }
+
+    #[test]
+    fn a_purge_also_removes_the_files_that_wait_for_recycling() {
+        let mut dir = MemoryDir::default();
+        let mut wal = Wal::new(IDENTITY, CONFIG, &dir.recover(false).expect("it is empty").0);
+        let mut shard = Shard { shard: SHARD, last: 0 };
+        wal.append(shard.hard_state(1));
+        let mut fill_until = |wal: &mut Wal, dir: &mut MemoryDir, epoch| {
+            while wal.segment() < SegmentEpoch(epoch) {
+                wal.append(shard.entry(1, 4_000));
+                drive_with_overlap(dir, wal);
+            }
+            wal.release(SHARD, Index(shard.last));
+        };
+        fill_until(&mut wal, &mut dir, 5);
+        fill_until(&mut wal, &mut dir, 6);
+        assert_eq!(wal.freed.len(), WAL_SEGMENTS_AHEAD);
+
+        // All entries are released, so one rotation ends the purge. It can recycle only one file.
+        wal.purge();
+        drive_with_overlap(&mut dir, &mut wal);
+        assert!(!wal.has_abandoned());
+        assert_eq!(
+            Vec::from_iter(dir.files.into_keys()),
+            [7, 8, 9].map(|epoch| segment_file_name(SegmentEpoch(epoch)))
+        );
+    }
+
+    #[test]
+    fn a_purge_leaves_a_log_that_keeps_all_as_it_is() {
+        let (mut dir, mut wal) = abandoned(WalConfig { keeps_all: true, ..CONFIG });
+        wal.release(SHARD, Index(3));
+        dir.drive(&mut wal, NOW);
+        let segment = wal.segment();
+        wal.purge();
+        dir.drive(&mut wal, NOW);
+        assert!(wal.has_file(segment));
     }
 
     #[test]

@@ -168,6 +168,7 @@ fn print_folder(
         Some(file) => vec![file],
         None => CheckpointDir::list(&mut folder).map_err(|error| anyhow::anyhow!("{error}"))?,
     };
+    files.retain(|file| !file.is_purge_marker());
     if only.is_none()
         && let Some(Ok(referenced)) = &context.referenced
     {
