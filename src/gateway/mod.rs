@@ -366,6 +366,13 @@ impl Gateway {
         self.access.caller(self.now, &self.view, connection).may(right, namespace)
     }
 
+    /// The name of the only namespace of a connection's user, if there is such a name.
+    #[must_use]
+    pub fn sole_namespace(&self, connection: ConnectionId) -> Option<&str> {
+        let Login::User(user) = self.access.login_of(connection) else { return None };
+        user.rights.sole_namespace()
+    }
+
     /// The namespace with this name, as far as this node knows. It knows all that were listed or created through it.
     #[must_use]
     pub fn namespace_named(&self, name: &str) -> Option<&Namespace> {

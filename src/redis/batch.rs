@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::{iter, mem};
 
 use super::counter::cache::OperationCache;
@@ -102,8 +103,9 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    fn arguments<'a>(&self, words: &'a PackedKeys) -> Arguments<'a> {
-        Arguments { set: self.set.map(|at| words.key(at as usize)), words, keys: self.keys.clone() }
+    fn arguments<'a>(&self, words: &'a PackedKeys, login_namespace: Option<&'a str>) -> Arguments<'a> {
+        let set = self.set.map(|at| words.key(at as usize));
+        Arguments { set, login_namespace: login_namespace.map(str::as_bytes), words, keys: self.keys.clone() }
     }
 }
 
@@ -120,6 +122,7 @@ pub(super) struct Batch {
     entries: Vec<Entry>,
     /// Keys and names of sets. One that cannot exist is empty.
     words: PackedKeys,
+    login_namespace: Option<Arc<str>>,
     /// What its commands take of a request.
     size: Size,
     /// Whether any command is an operation that writes a counter.
@@ -215,7 +218,8 @@ impl Batch {
     }
 
     /// Assigns the waves, once all commands are added.
-    pub(super) fn plan(&mut self, cache: &mut OperationCache) {
+    pub(super) fn plan(&mut self, login_namespace: Option<Arc<str>>, cache: &mut OperationCache) {
+        self.login_namespace = login_namespace;
         if self.has_operations {
             self.convert_writes_to_operations(cache);
         }
@@ -230,7 +234,8 @@ impl Batch {
         for (position, entry) in self.entries.iter_mut().enumerate() {
             let Entry::Unfinished(command) = entry else { continue };
             if !is_one_wave {
-                command.wave = waves.assign(&command.task.work, &command.arguments(&self.words));
+                let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
+                command.wave = waves.assign(&command.task.work, &arguments);
             }
             if !command.task.work.has_long_reply() {
                 self.planned.push((command.wave, position as u32));
@@ -276,7 +281,8 @@ impl Batch {
             scratch.clear();
             for position in request.commands.iter().filter(|_| request.call.has_keys()) {
                 let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
-                let (work, keys) = (&command.task.work, command.arguments(&self.words).valid_keys());
+                let work = &command.task.work;
+                let keys = command.arguments(&self.words, self.login_namespace.as_deref()).valid_keys();
                 match request.call {
                     Call::Operate(_) => work.push_operations(keys, &mut scratch.operations),
                     _ => keys.for_each(|key| scratch.push(key, work.delta())),
@@ -377,7 +383,8 @@ impl Batch {
         let Entry::Unfinished(command) = &mut self.entries[position as usize] else { return None };
         let mut held = Vec::new();
         let target = if position as usize == self.oldest { &mut *out } else { &mut held };
-        let (arguments, version) = (command.arguments(&self.words), command.version);
+        let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
+        let version = command.version;
         let result = step(&mut command.task, arguments, &mut Replies { out: target, version });
         if result.is_none() {
             self.entries[position as usize] = Entry::Finished(held);

@@ -112,8 +112,15 @@ impl InfoQuery {
     }
 
     pub(super) fn call(&mut self, node: &dyn Node) -> Call {
-        if std::mem::take(&mut self.lacks_keys) {
-            return Call::size_of(NamespaceId::DEFAULT, None);
+        // Libraries send `INFO` when they connect, so it is also answered without the login namespace.
+        let namespace = match node.login_namespace() {
+            Some(name) => node.namespace(name).map(|namespace| namespace.id),
+            None => Some(NamespaceId::DEFAULT),
+        };
+        if std::mem::take(&mut self.lacks_keys)
+            && let Some(namespace) = namespace
+        {
+            return Call::counters_in(namespace);
         }
         self.statistics = node.statistics();
         Call::Status

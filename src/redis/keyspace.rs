@@ -4,7 +4,8 @@
 //! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses it
 //! before it deletes any key, and the meta shard checks that again.
 //!
-//! Sets that the user may not read do not exist here. For a user without the default namespace, names mean only sets.
+//! Sets that the user may not read do not exist here. For a user without counters, names mean only sets. So does the
+//! name of the login namespace, unless the command has other keys.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -59,22 +60,30 @@ impl Keyspace {
         Keyspace { deletes: true, stage: if keys > 1 { Stage::Check } else { Stage::Counters }, ..Keyspace::exists() }
     }
 
-    /// The next call. `None` if it has written its reply instead.
+    /// Whether it has yet to look at the counters.
+    pub(super) fn needs_counters(&self) -> bool {
+        matches!(self.stage, Stage::Check | Stage::Verify | Stage::Counters)
+    }
+
+    /// The next call, with the counters in `namespace`. `None` if it has written its reply instead.
     pub(super) fn call(
         &mut self,
+        namespace: NamespaceId,
         arguments: &Arguments<'_>,
         context: &Context<'_>,
         replies: &mut Replies<'_>,
     ) -> Option<Call> {
         let refusal_of = |key: &[u8]| context.set(key).and_then(|set| refusal(set, context));
         let counters = match self.deletes {
-            true if self.is_operation => Call::Operate(NamespaceId::DEFAULT),
-            true => Call::Write(NamespaceId::DEFAULT, Update::Delete),
-            false => Call::Read(NamespaceId::DEFAULT, None),
+            true if self.is_operation => Call::Operate(namespace),
+            true => Call::Write(namespace, Update::Delete),
+            false => Call::Read(namespace, None),
         };
         let right = if self.deletes { Right::Count } else { Right::Read };
         match self.stage {
-            Stage::Check | Stage::Counters if !context.node.may(Right::Read, None) => {
+            Stage::Check | Stage::Counters
+                if namespace == NamespaceId::DEFAULT && !context.node.may(Right::Read, None) =>
+            {
                 let failure = match arguments.keys().all(|key| context.may(right, key)) {
                     true if !context.has_looked_up => return Some(Call::Lookup),
                     true => arguments.keys().find_map(refusal_of).filter(|_| self.deletes),
@@ -88,7 +97,7 @@ impl Keyspace {
             }
             Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
             Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
-                return Some(Call::Read(NamespaceId::DEFAULT, None));
+                return Some(Call::Read(namespace, None));
             }
             Stage::Verify
                 if let Some(why) = self.unmatched.iter().find_map(|at| refusal_of(arguments.key(*at as usize))) =>
@@ -125,7 +134,6 @@ impl Keyspace {
         replies: &mut Replies<'_>,
     ) -> ControlFlow<()> {
         match (call, outcome) {
-            (Call::Lookup, Outcome::Reply(_)) => return ControlFlow::Continue(()),
             (_, Outcome::Keys(results, _)) if self.stage == Stage::Check => {
                 (self.unmatched, self.stage) = (unmatched(results, arguments), Stage::Verify);
             }
@@ -177,7 +185,12 @@ impl Keyspace {
 fn unmatched(results: &[KeyResult], arguments: &Arguments<'_>) -> Vec<u32> {
     let with = |code| (0..results.len()).filter(move |at| results[*at].code == code);
     let counters: BTreeSet<&[u8]> = with(ErrorCode::Ok).map(|at| arguments.key(at)).collect();
-    let may_be_set = |key: &[u8]| (1..=NAMESPACE_NAME_BYTES_MAX).contains(&key.len()) && !counters.contains(key);
+    // A user with a login namespace has no other set, so its missing keys need no lookup.
+    let is_name = |key: &[u8]| match arguments.login_namespace {
+        Some(name) => key == name,
+        None => (1..=NAMESPACE_NAME_BYTES_MAX).contains(&key.len()),
+    };
+    let may_be_set = |key: &[u8]| is_name(key) && !counters.contains(key);
     with(ErrorCode::NoKey).filter(|at| may_be_set(arguments.key(*at))).map(|at| at as u32).collect()
 }
 

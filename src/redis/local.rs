@@ -1,5 +1,7 @@
 //! The state of a connection, and the commands that concern nothing else.
 
+use std::sync::Arc;
+
 use super::command::{Command, Local};
 use super::facts::REDIS_VERSION;
 use super::login::NO_LOGIN;
@@ -24,6 +26,9 @@ pub(super) struct ConnectionState {
     pub(super) transaction: Option<Transaction>,
     /// The port is secure, and the client has not logged in.
     pub(super) lacks_login: bool,
+    /// See [`Node::login_namespace`](super::Node::login_namespace). The rights of a user never change, so it holds until the
+    /// next login.
+    pub(super) login_namespace: Option<Arc<str>>,
 }
 
 impl ConnectionState {
@@ -31,8 +36,9 @@ impl ConnectionState {
         ConnectionState { id, ..ConnectionState::default() }
     }
 
-    pub(super) fn may_count(&self) -> bool {
-        !(self.has_other_database || self.transaction.is_some() || self.lacks_login)
+    /// Whether a plain increment counts at once, in the default namespace.
+    pub(super) fn counts_in_default_namespace(&self) -> bool {
+        !(self.has_other_database || self.transaction.is_some() || self.lacks_login || self.login_namespace.is_some())
     }
 
     /// The command, or a refusal if nothing may be counted in this state.

@@ -26,6 +26,9 @@
 //! **One batch at a time.** The commands that have arrived become a batch, and the next ones wait until it is answered.
 //! If all of them are plain increments, or all are `GET`, they become one request at once, without any state for each command.
 //!
+//! **A login can select the namespace.** Counters are in the default namespace, unless the user has only one other. Then its
+//! commands find that *login namespace* by name, as those on sorted sets do, so they never take the fast path.
+//!
 //! **No reply may make a library repeat what was counted.** Many libraries send a whole pipeline again after an error
 //! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain commands
 //! get errors that no library knows, and the time between two replies is limited. A bad command closes the
@@ -61,6 +64,7 @@ mod words;
 mod work;
 
 use std::mem;
+use std::sync::Arc;
 
 use crate::mutant::mutant;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
@@ -245,7 +249,11 @@ impl Session {
         words: &mut Words,
         request: &mut RequestScratch,
     ) -> Option<(usize, Effect)> {
-        if !self.has_commands || self.skipping.is_some() || !self.connection.may_count() || node.is_cut_off() {
+        if !self.has_commands
+            || self.skipping.is_some()
+            || !self.connection.counts_in_default_namespace()
+            || node.is_cut_off()
+        {
             return None;
         }
         request.clear();
@@ -330,7 +338,8 @@ impl Session {
         }
         self.steps = self.steps.saturating_add(steps);
         if !batch.is_empty() {
-            batch.plan(&mut shared.operations);
+            // The user changes only while the batch is empty, so all its commands have the last login.
+            batch.plan(self.connection.login_namespace.clone(), &mut shared.operations);
             self.running = Running::Batch(Box::new(batch));
         }
         taken
@@ -394,7 +403,10 @@ impl Session {
         if let Some(login) = local.login() {
             let mut replies = Replies { out, version: self.connection.version };
             match login.run(node) {
-                Ok(()) => self.connection.lacks_login = false,
+                Ok(()) => {
+                    self.connection.lacks_login = false;
+                    self.connection.login_namespace = node.login_namespace().map(Arc::from);
+                }
                 Err(LoginFailure::Refused(text)) => return replies.error(text),
                 Err(LoginFailure::Later(text)) => {
                     self.farewell = Some(Vec::new());

@@ -32,7 +32,11 @@ pub trait Node {
     fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError>;
     /// Logs the connection out.
     fn log_out(&mut self);
-    /// Whether the connection has a right in a sorted set; `None` stands for the counters. The gateway checks each
+    /// The name of the namespace that the login selects for the counters. `None` if they are in the default namespace.
+    fn login_namespace(&self) -> Option<&str> {
+        None
+    }
+    /// Whether the connection has a right in a namespace; `None` is the default one. The gateway checks each
     /// request anyway. This serves the commands that would be answered without one.
     fn may(&self, right: Right, set: Option<&str>) -> bool;
 }

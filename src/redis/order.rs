@@ -25,7 +25,7 @@ use super::work::{SharedWrite, Work};
 use crate::mutant::mutant;
 use crate::types::ids::UnixSeconds;
 
-/// What a command locks. A table is named by its sorted set; `None` is the table of counters.
+/// What a command locks. A table is named by its namespace; `None` is the default one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Resource<'a> {
     Table(Option<&'a [u8]>),
@@ -67,6 +67,8 @@ enum SharedRequest {
     /// Reads with different times in `AT` may be about one period, but not share a request.
     Get(Option<UnixSeconds>),
     Size(Option<UnixSeconds>),
+    /// `DBSIZE`. It does not share a request with a `ZCARD` of the login namespace.
+    Counters,
     /// The size of a set for `EXISTS`, which reads it in a later round than `ZCARD` does.
     SetExists,
 }
@@ -77,6 +79,7 @@ impl SharedRequest {
         match (lock, work) {
             ((Resource::Key(..), Mode::Write), _) => work.shared_write().map(SharedRequest::Write),
             ((Resource::Key(..), Mode::Read), _) => Some(SharedRequest::Get(work.read_time())),
+            ((_, Mode::Read), Work::Size(_)) if arguments.set.is_none() => Some(SharedRequest::Counters),
             ((_, Mode::Read), Work::Size(at)) => Some(SharedRequest::Size(*at)),
             // With several keys, the round of each set depends on the other keys.
             ((_, Mode::Read), Work::Keyspace(_)) if arguments.keys.len() == 1 => Some(SharedRequest::SetExists),
@@ -150,7 +153,7 @@ impl<'a> Waves<'a> {
     }
 
     fn list_locks(&mut self, work: &Work, arguments: &Arguments<'a>) {
-        let table = Resource::Table(arguments.set);
+        let table = Resource::Table(arguments.namespace());
         let (intent, mode) = match work {
             Work::Read(..) => (Mode::IntentRead, Mode::Read),
             Work::Add(_)
@@ -181,6 +184,6 @@ impl<'a> Waves<'a> {
             Work::OpenSession | Work::Info(_) | Work::Config(_) | Work::Commands(_) => return,
         };
         self.locks.push((table, intent));
-        self.locks.extend(arguments.valid_keys().map(|key| (Resource::Key(key, arguments.set), mode)));
+        self.locks.extend(arguments.valid_keys().map(|key| (Resource::Key(key, arguments.namespace()), mode)));
     }
 }

@@ -155,7 +155,11 @@ impl Preparer<'_> {
         self.check_level()?;
         if entry.name == "script" {
             let flushes = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FLUSH"));
-            self.check_right(if flushes { Right::Count } else { Right::Read })?;
+            if flushes {
+                // All users share the cache, so a login namespace is not enough.
+                self.check_right(Right::Count, None)?;
+            }
+            self.check_right(Right::Read, self.node.login_namespace())?;
             return Ok(Command::Reply(self.shared.scripts.command(&words)?));
         }
         match self.plan(entry, &words) {
@@ -202,7 +206,7 @@ impl Preparer<'_> {
             let why = "a transaction can only count, set and expire one counter";
             return Err(Rejection::Unsupported(format!("UNSUPPORTED {name} in MULTI: {why}; {USE_A_PIPELINE}").into()));
         }
-        self.check_right(Right::Read).map_err(Rejection::Unsupported)?;
+        self.check_right(Right::Read, self.node.login_namespace()).map_err(Rejection::Unsupported)?;
         let call = ScriptCall::parse(entry.name == "evalsha", words, &self.shared.scripts)?;
         self.shared.operations.script(&call, self.steps).map_err(Rejection::Unsupported)
     }
@@ -227,7 +231,7 @@ impl Preparer<'_> {
     }
 
     /// The gateway checks the rights of requests. This is for the script cache, which is changed without one.
-    fn check_right(&self, right: Right) -> Result<(), Refusal> {
-        if self.node.may(right, None) { Ok(()) } else { Err(Failure::lacks(right).text(Effect::Reads)) }
+    fn check_right(&self, right: Right, namespace: Option<&str>) -> Result<(), Refusal> {
+        if self.node.may(right, namespace) { Ok(()) } else { Err(Failure::lacks(right).text(Effect::Reads)) }
     }
 }

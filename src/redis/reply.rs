@@ -176,6 +176,15 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     text.into()
 }
 
+/// The error for a count that would leave its bounds. `limit` is that of the namespace.
+pub(super) fn refused_count(count: i64, limit: Option<Limit>) -> String {
+    let cause = ErrorCode::OutOfBounds.cause();
+    match limit {
+        Some(limit) => format!("ERR {cause}: {}", limit.explain(count)),
+        None => format!("ERR {cause}"),
+    }
+}
+
 /// The error of a delete that may have been applied in part.
 pub(super) fn partly_deleted(failure: &Failure) -> Cow<'static, str> {
     format!("UNKNOWN some keys may have been deleted: {}", failure.cause()).into()

@@ -50,12 +50,19 @@ pub enum Next<'a> {
 /// The set and the keys of a command. A name or key that cannot exist is empty.
 pub(super) struct Arguments<'a> {
     pub(super) set: Option<&'a [u8]>,
+    /// Where the counters are, unless they are in the default namespace.
+    pub(super) login_namespace: Option<&'a [u8]>,
     pub(super) words: &'a PackedKeys,
     /// Where the keys are in `words`.
     pub(super) keys: Range<u32>,
 }
 
 impl<'a> Arguments<'a> {
+    /// The name of the namespace of its keys. `None` is the default namespace.
+    pub(super) fn namespace(&self) -> Option<&'a [u8]> {
+        self.set.or(self.login_namespace)
+    }
+
     pub(super) fn key(&self, position: usize) -> &'a [u8] {
         self.words.key(self.keys.start as usize + position)
     }
@@ -122,7 +129,7 @@ pub(super) enum Call {
     Write(NamespaceId, Update),
     /// Conditional operations.
     Operate(NamespaceId),
-    Numbered(Credentials, u64),
+    Numbered(NamespaceId, Credentials, u64),
     Events {
         namespace: NamespaceId,
         /// The start of the period.
@@ -150,11 +157,14 @@ pub(super) enum Call {
 }
 
 impl Call {
-    /// The call for the number of keys in a namespace. It is exact for a sorted set. For `DBSIZE` and `INFO` it may include
-    /// due keys, so that monitors get replies while many keys expire.
+    /// The call for the exact number of members of a sorted set.
     pub(super) fn size_of(namespace: NamespaceId, at: Option<UnixSeconds>) -> Call {
-        let k = u32::from(namespace != NamespaceId::DEFAULT);
-        Call::Top { namespace, at, k, last_seconds: None, keys_only: false }
+        Call::Top { namespace, at, k: 1, last_seconds: None, keys_only: false }
+    }
+
+    /// The call for `DBSIZE` and `INFO`. Its number may include due keys, so that monitors get replies while many keys expire.
+    pub(super) fn counters_in(namespace: NamespaceId) -> Call {
+        Call::Top { namespace, at: None, k: 0, last_seconds: None, keys_only: false }
     }
 
     pub(super) fn has_keys(&self) -> bool {
@@ -230,7 +240,9 @@ impl RequestScratch {
             Call::Read(namespace, at) | Call::Top { namespace, at, .. } | Call::Events { namespace, at, .. } => {
                 Scope { namespace, at }
             }
-            Call::Write(namespace, _) | Call::Operate(namespace) => Scope { namespace, at: None },
+            Call::Write(namespace, _) | Call::Operate(namespace) | Call::Numbered(namespace, ..) => {
+                Scope { namespace, at: None }
+            }
             _ => Scope::default(),
         };
         let deltas = || -> Vec<i64> { self.deltas.iter().copied().map(i64::from_le_bytes).collect() };
@@ -251,7 +263,7 @@ impl RequestScratch {
             Call::Read(..) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
             Call::Operate(_) => encoder.operate(frame, id, &self.operations, OperateOptions::default()),
-            Call::Numbered(credentials, number) => {
+            Call::Numbered(_, credentials, number) => {
                 let stamp = stamp(credentials, number, NUMBERED_MAX as u64);
                 encoder.increment(frame, id, &self.keys, &deltas(), true, Some(&stamp));
             }

@@ -3,7 +3,7 @@
 //! A command names a sorted set, and requests name a namespace by its number. If this node knows no namespace with that
 //! name, another node may have created it a moment ago, so the namespaces are looked up first. `ZINCRBY` and `ZADD` then
 //! create the namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing was applied, and the
-//! task starts again with a lookup.
+//! task starts again with a lookup. Commands on counters find a login namespace in the same way, but never create it.
 
 use std::ops::ControlFlow;
 
@@ -17,6 +17,7 @@ use super::words::session_word;
 use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
+use crate::types::namespace::Namespace;
 use crate::types::update::Update;
 use crate::types::user::Right;
 use crate::wire::client::Reply;
@@ -42,6 +43,57 @@ impl Task {
         Task { work, is_stale: false, restarts: 0 }
     }
 
+    /// The name of the namespace that its next call needs. `None` for the default namespace, and if it needs none.
+    fn namespace_name<'a>(&self, arguments: &Arguments<'a>) -> Option<&'a [u8]> {
+        let needs_counters = |name: &&[u8]| match &self.work {
+            Work::Plan(_) => !arguments.keys.is_empty(),
+            Work::Keyspace(keyspace) => keyspace.needs_counters() && arguments.keys().any(|key| key != *name),
+            Work::OpenSession | Work::Resolve { .. } => false,
+            work => !work.is_about_node(),
+        };
+        arguments.set.or_else(|| arguments.login_namespace.filter(needs_counters))
+    }
+
+    /// Finds the namespace with this name. Otherwise breaks with the call that comes first, or with `None` after its reply.
+    fn find_namespace<'c>(
+        &self,
+        name: &[u8],
+        arguments: &Arguments<'_>,
+        context: &'c Context<'_>,
+        replies: &mut Replies<'_>,
+    ) -> ControlFlow<Option<Call>, &'c Namespace> {
+        let right = if self.work.effect() == Effect::Reads { Right::Read } else { Right::Count };
+        if !context.may(right, name) {
+            replies.error(&Failure::lacks(right).text(self.work.effect()));
+            return ControlFlow::Break(None);
+        }
+
+        match context.set(name) {
+            _ if self.is_stale => return ControlFlow::Break(Some(Call::Lookup)),
+            Some(namespace) => return ControlFlow::Continue(namespace),
+            None if !context.has_looked_up => return ControlFlow::Break(Some(Call::Lookup)),
+            None => {}
+        }
+
+        // The namespace does not exist. A missing sorted set is empty, as in Redis.
+        let name = String::from_utf8_lossy(name);
+        match self.work {
+            _ if arguments.set.is_none() => replies.error(&format!(
+                "ERR the namespace of this login does not exist: '{name}'; `dkc namespace create` creates it"
+            )),
+            Work::Add(_) | Work::SetScores(_) if self.work.creates() => {
+                return ControlFlow::Break(Some(Call::Create(name.into_owned())));
+            }
+            _ if self.work.read_time().is_some() => replies.error(NO_PERIODS),
+            Work::Read(kind, _) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
+            Work::Range(_) => replies.array(0),
+            Work::Rank(ref rank) => rank.reply(None, replies),
+            Work::Event(_) => replies.error(NO_NAMESPACE),
+            _ => replies.integer(0),
+        }
+        ControlFlow::Break(None)
+    }
+
     /// The next call. `None` if it has written its reply instead.
     pub(super) fn call(
         &mut self,
@@ -49,31 +101,18 @@ impl Task {
         context: &Context<'_>,
         replies: &mut Replies<'_>,
     ) -> Option<Call> {
-        let right = if self.work.effect() == Effect::Reads { Right::Read } else { Right::Count };
-        if arguments.set.is_some_and(|name| !context.may(right, name)) {
-            replies.error(&Failure::lacks(right).text(self.work.effect()));
+        let name = self.namespace_name(arguments);
+        let set = match name.map(|name| self.find_namespace(name, arguments, context, replies)) {
+            None => None,
+            Some(ControlFlow::Continue(namespace)) => Some(namespace),
+            Some(ControlFlow::Break(call)) => return call,
+        };
+        if set.is_some_and(|set| set.periods.is_some())
+            && let Some(refusal) = self.work.refusal_with_periods()
+        {
+            replies.error(refusal);
             return None;
         }
-        let set = match arguments.set.map(|name| (name, context.set(name))) {
-            None => None,
-            Some(_) if self.is_stale => return Some(Call::Lookup),
-            Some((_, Some(namespace))) => Some(namespace),
-            Some((_, None)) if !context.has_looked_up => return Some(Call::Lookup),
-            Some((name, None)) if matches!(self.work, Work::Add(_) | Work::SetScores(_)) && self.work.creates() => {
-                return Some(Call::Create(String::from_utf8_lossy(name).into_owned()));
-            }
-            Some((_, None)) => {
-                match self.work {
-                    _ if self.work.read_time().is_some() => replies.error(NO_PERIODS),
-                    Work::Read(kind, _) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
-                    Work::Range(_) => replies.array(0),
-                    Work::Rank(ref rank) => rank.reply(None, replies),
-                    Work::Event(_) => replies.error(NO_NAMESPACE),
-                    _ => replies.integer(0),
-                }
-                return None;
-            }
-        };
         let namespace = set.map_or(NamespaceId::DEFAULT, |set| set.id);
 
         // A call has the start of its period, so that the reads of one period share a request.
@@ -88,7 +127,7 @@ impl Task {
             Work::Add(_) => Call::Write(namespace, Update::Add),
             Work::Plan(plan) => {
                 let Some(key) = arguments.keys().next() else {
-                    plan.reply(&[KeyResult::MISSING], replies);
+                    plan.reply(&[KeyResult::MISSING], None, replies);
                     return None;
                 };
                 // No lookup: a rate limiter would then need the meta shard for each missing key.
@@ -98,13 +137,14 @@ impl Task {
             Work::Throttle(_) | Work::SetScores(_) => Call::Operate(namespace),
             Work::Bounded { update, .. } => Call::Write(namespace, *update),
             Work::Remove => Call::Write(namespace, Update::Delete),
-            Work::Numbered { number, credentials, .. } => Call::Numbered(**credentials, *number),
+            Work::Numbered { number, credentials, .. } => Call::Numbered(namespace, **credentials, *number),
             Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
             Work::Read(..) => Call::Read(namespace, period),
-            Work::Keyspace(keyspace) => return keyspace.call(arguments, context, replies),
+            Work::Keyspace(keyspace) => return keyspace.call(namespace, arguments, context, replies),
             Work::Top { k, last_seconds } => {
                 Call::Top { namespace, at: None, k: *k, last_seconds: *last_seconds, keys_only: true }
             }
+            Work::Size(_) if arguments.set.is_none() => Call::counters_in(namespace),
             Work::Size(_) => Call::size_of(namespace, period),
             Work::Range(range) => range.call(namespace, period),
             Work::Rank(rank) => rank.call(namespace, period),
@@ -130,18 +170,17 @@ impl Task {
         if matches!(call, Call::Operate(_)) && self.retries_without_room(outcome) {
             return ControlFlow::Continue(());
         }
-        if let Work::Keyspace(keyspace) = &mut self.work {
-            return keyspace.take(call, outcome, arguments, replies);
-        }
-        if arguments.set.is_some() && self.must_restart(call, outcome) {
+        if self.namespace_name(arguments).is_some() && self.must_restart(call, outcome) {
             return ControlFlow::Continue(());
         }
+
         let effect = self.work.effect();
         match (&mut self.work, outcome) {
             (_, Outcome::Reply(Reply::Namespaces(_))) if *call == Call::Lookup => {
                 self.is_stale = false;
                 return ControlFlow::Continue(());
             }
+            (Work::Keyspace(keyspace), outcome) => return keyspace.take(call, outcome, arguments, replies),
             (_, Outcome::Reply(Reply::Namespaces(_))) => {
                 replies.error(&Failure::Code(ErrorCode::NoNamespace).text(effect));
             }
@@ -206,15 +245,13 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         (Work::Add(_) | Work::Numbered { .. }, Outcome::Keys(&[KeyResult { code, value, .. }], limit)) => match code {
             ErrorCode::Ok if is_score => replies.score(value),
             ErrorCode::Ok => replies.integer(value),
-            ErrorCode::OutOfBounds if let Some(limit) = limit => {
-                replies.error(&format!("ERR {}: {}", code.cause(), limit.explain(value)));
-            }
+            ErrorCode::OutOfBounds => replies.error(&reply::refused_count(value, limit)),
             code => replies.error(&Failure::Code(code).text(work.effect())),
         },
         (Work::Bounded { delta, update }, Outcome::Keys(&[result], _)) => {
             reply::bounded(*delta, *update, result, replies);
         }
-        (Work::Plan(plan), Outcome::Keys(results, _)) => plan.reply(results, replies),
+        (Work::Plan(plan), Outcome::Keys(results, limit)) => plan.reply(results, limit, replies),
         (Work::Throttle(throttle), Outcome::Keys(&[result], _)) => throttle::reply(*throttle, result, replies),
         (Work::SetScores(scores), Outcome::Keys(results, limit)) => scores.reply(results, limit, replies),
         (Work::Read(kind, _), Outcome::Keys(results, _)) => reply::read(*kind, results, replies),

@@ -120,6 +120,22 @@ impl Work {
         }
     }
 
+    /// Why it cannot run in a namespace with periods, if it cannot. The gateway would refuse all commands of its request.
+    pub(super) fn refusal_with_periods(&self) -> Option<&'static str> {
+        match self {
+            Work::Plan(plan) if plan.operations().flatten().any(Case::sets_deadline) => Some(
+                "ERR the namespace of this login has periods, so keys cannot have a TTL; they end with their period",
+            ),
+            Work::Throttle(_) => Some(
+                "ERR the namespace of this login has periods, so it cannot have token buckets; use one without periods",
+            ),
+            Work::Top { last_seconds: Some(_), .. } => {
+                Some("ERR the namespace of this login has periods, so it has no trending keys; leave out LAST")
+            }
+            _ => None,
+        }
+    }
+
     /// The kind of write that its first request is, if other commands can share that request.
     pub(super) fn shared_write(&self) -> Option<SharedWrite> {
         match self {

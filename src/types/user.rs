@@ -110,6 +110,16 @@ impl Rights {
         self.has(right) && self.namespaces.as_ref().is_none_or(matches_all)
     }
 
+    /// The name of the namespace, if the rights are limited to exactly one that is not the default one. The Redis strings of
+    /// such a user live there.
+    #[must_use]
+    pub fn sole_namespace(&self) -> Option<&str> {
+        let NamespaceFilter { patterns, has_default } = self.namespaces.as_ref()?;
+        let name = patterns.first()?;
+        let is_sole = !has_default && !name.ends_with('*') && patterns.iter().all(|other| other == name);
+        is_sole.then_some(name.as_str())
+    }
+
     /// Checks that a user can have these rights.
     ///
     /// # Errors
@@ -259,6 +269,22 @@ mod tests {
     fn the_hash_of_a_token_never_changes() {
         let hash = Token { revision: Revision(5), secret: 0 }.hash();
         assert_eq!(hash.0[..8], [0x37, 0x47, 0x08, 0xff, 0xf7, 0x71, 0x9d, 0xd5]);
+    }
+
+    #[test]
+    fn a_sole_namespace_is_one_name_without_a_wildcard_and_without_the_default_one() {
+        for (patterns, has_default, sole) in [
+            (&["api"][..], false, Some("api")),
+            (&["api", "api"], false, Some("api")),
+            (&["api"], true, None),
+            (&["api*"], false, None),
+            (&["api", "web"], false, None),
+            (&[], true, None),
+        ] {
+            let filter = NamespaceFilter { patterns: patterns.iter().map(|&one| one.into()).collect(), has_default };
+            assert_eq!(Rights { namespaces: Some(filter), ..Rights::of(Right::Count) }.sole_namespace(), sole);
+        }
+        assert_eq!(Rights::of(Right::Count).sole_namespace(), None);
     }
 
     #[test]

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use super::command::{KeyCommand, Returned};
 use super::operation::{Operation, Paths, Program};
-use crate::redis::reply::{Effect, Failure, KeyResult};
+use crate::redis::reply::{Effect, Failure, KeyResult, refused_count};
 use crate::redis::request::Size;
 use crate::redis::script::Invocation;
 use crate::types::error::ErrorCode;
+use crate::types::namespace::Limit;
 use crate::types::operation::{Case, Operations};
 use crate::wire::resp::Replies;
 
@@ -132,10 +133,12 @@ impl Plan {
         }
     }
 
-    /// Writes the reply. A write has a result for each operation, and a read has one for all.
-    pub(in crate::redis) fn reply(&self, results: &[KeyResult], replies: &mut Replies<'_>) {
-        // A shard takes or refuses all operations of a key together.
-        if let Some(failed) = results.iter().find(|result| !matches!(result.code, ErrorCode::Ok | ErrorCode::NoKey)) {
+    /// Writes the reply. A write has a result for each operation, and a read has one for all. `limit` is that of the namespace, if
+    /// it has refused a count.
+    pub(in crate::redis) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
+        // A shard takes or refuses all operations of a key together. Only the bounds of a namespace refuse single ones.
+        let was_taken = |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds);
+        if let Some(failed) = results.iter().find(|result| !was_taken(result.code)) {
             return replies.error(&Failure::Code(failed.code).text(self.effect()));
         }
         if let Body::Transaction(operations) = &self.body {
@@ -143,6 +146,7 @@ impl Plan {
         }
         for (operation, result) in self.body.operations().iter().zip(results.iter().cycle()) {
             match result.state() {
+                _ if result.code == ErrorCode::OutOfBounds => replies.error(&refused_count(result.value, limit)),
                 None if self.names_set && operation.applies_to_sets() => replies.error(NAMES_A_SET),
                 before => operation.returned(before, result.time).write(replies),
             }

@@ -1,6 +1,6 @@
 //! Requests that fail or get no answer, and a node that is cut off.
 
-use super::Subject;
+use super::{Subject, named};
 use crate::redis::request::whole;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::Micros;
@@ -218,4 +218,26 @@ fn a_refusal_for_lack_of_time_names_the_clock() {
     Encoder::new().error(&mut frame, whole(&subject.requests[0]).request_id, ErrorCode::Unavailable, NO_CLUSTER_TIME);
     subject.session.answered(subject.now, &frame, &mut subject.out);
     assert!(subject.take().starts_with("-UNAVAILABLE the cluster's time is not known"));
+}
+
+#[test]
+fn commands_find_a_login_namespace_that_another_node_has_created_again() {
+    for (command, reply) in [
+        ("incr a", ":8 "),
+        ("get a", "$1 7 "),
+        ("exists a", ":1 "),
+        ("del a b", ":1 "),
+        ("getdel a", "$1 7 "),
+        ("dbsize", ":1 "),
+    ] {
+        let mut subject = Subject::new();
+        subject.view.login_namespace = Some("api");
+        subject.create(named("api"));
+        assert_eq!(subject.say("auth default x\nincr a\n"), "+OK :1 ");
+
+        subject.sets.clear();
+        subject.create(named("api")).insert(b"a".to_vec(), 7);
+        assert_eq!(subject.say(format!("{command}\n")), reply, "{command}");
+        assert!(subject.counts.is_empty());
+    }
 }

@@ -44,6 +44,7 @@ struct View {
     level: FormatLevel,
     is_cut_off: bool,
     has_rights: bool,
+    login_namespace: Option<&'static str>,
 }
 
 impl Node for View {
@@ -76,6 +77,10 @@ impl Node for View {
     }
 
     fn log_out(&mut self) {}
+
+    fn login_namespace(&self) -> Option<&str> {
+        self.login_namespace
+    }
 
     fn may(&self, _: Right, _: Option<&str>) -> bool {
         self.has_rights
@@ -116,7 +121,13 @@ impl Subject {
             session: Session::new(7),
             scratch: Scratch::default(),
             progress: Progress::default(),
-            view: View { namespaces: Vec::new(), level: FormatLevel::NEWEST, is_cut_off: false, has_rights: true },
+            view: View {
+                namespaces: Vec::new(),
+                level: FormatLevel::NEWEST,
+                is_cut_off: false,
+                has_rights: true,
+                login_namespace: None,
+            },
             counts: Table::new(),
             deadlines: BTreeMap::new(),
             time: START,

@@ -171,6 +171,10 @@ impl redis::Node for NodeView<'_> {
         self.gateway.log_out(self.connection);
     }
 
+    fn login_namespace(&self) -> Option<&str> {
+        self.gateway.sole_namespace(self.connection)
+    }
+
     fn may(&self, right: Right, set: Option<&str>) -> bool {
         self.gateway.may(self.connection, right, set)
     }

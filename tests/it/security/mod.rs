@@ -6,5 +6,6 @@ mod cluster;
 pub(crate) mod harness;
 mod joining;
 mod ports;
+mod redis_logins;
 mod rotation;
 mod users;

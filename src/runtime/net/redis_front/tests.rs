@@ -1,5 +1,7 @@
 //! Logins and rights of Redis clients, with a real gateway and a real store.
 
+mod login_namespace;
+
 use std::collections::BTreeSet;
 
 use super::*;

@@ -33,7 +33,8 @@ pub enum UserCommand {
         /// A right; may be repeated
         #[arg(long, required = true, value_name = "RIGHT", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
-        /// Limit read, count and manage to this namespace; may be repeated. A * at the end matches any ending
+        /// Limit read, count and manage to this namespace; may be repeated. A * at the end matches any ending. If it is the
+        /// user's only namespace, a Redis login selects it
         #[arg(short = 'n', long, value_name = "NAME")]
         namespace: Vec<String>,
         /// Limit them to the default namespace, or add that one to --namespace

@@ -58,6 +58,7 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     // The kernel fills a request of this size in one piece.
     getrandom(&mut secret, GetRandomFlags::empty()).context("cannot draw a random token")?;
     let mut token = Token { revision: Revision(0), secret: u128::from_le_bytes(secret) };
+    let sole_namespace = rights.sole_namespace().map(|namespace| escape(namespace.as_bytes()));
     let user = User { name: name.into(), hash: token.hash(), rights, revision: Revision(0) };
     let last_drop = client.call(ListUsers::default())?.last_drop;
     let redo = || format!("run `dkc user drop --if-exists {name}`, and create the user again");
@@ -73,6 +74,11 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
     write_credentials(out, format, &credentials)
         .map_err(|error| anyhow::anyhow!("{error}"))
         .with_context(|| format!("the user was created, but its token is lost; {}", redo()))?;
+    if let Some(namespace) = sole_namespace {
+        warn(&format!(
+            "a Redis login as {name} selects the namespace {namespace}: its strings and token buckets live there"
+        ));
+    }
     if changed.unconfirmed.is_empty() {
         return Ok(0);
     }
