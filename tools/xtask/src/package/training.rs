@@ -10,6 +10,11 @@ use anyhow::{Context, Result, ensure};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// How long the stores of a new cluster may refuse clients, and the pause between two attempts.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
+const LOGIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Each cluster is a `dkc-server local`.
 struct Shape {
@@ -85,6 +90,7 @@ impl Cluster<'_> {
             let mut credentials = self.command(self.server, "credentials --data-dir data/node-1");
             finish(credentials.stdout(File::create(self.folder.join("admin.pem"))?))?;
         }
+        self.await_logins(&nodes)?;
         for load in NATIVE_LOADS {
             finish(&mut self.client("dkc-bench", &format!("{BENCH} {load}"), &nodes))?;
         }
@@ -117,6 +123,19 @@ impl Cluster<'_> {
         let process_ids = greeting.lines().filter_map(|line| Some(line.rsplit_once("  pid ")?.1));
         self.raw_profiles.extend(process_ids.map(|id| self.folder.join(format!("{id}.profraw"))));
         Ok(nodes)
+    }
+
+    /// Waits until every store accepts a client. A store refuses the admin's token until it has the cluster state.
+    fn await_logins(&self, nodes: &Server) -> Result<()> {
+        // `dkc-bench` spreads its connections over all stores.
+        let probe = format!("{BENCH} --connections 12 --requests 12 --batch 1");
+        let since = Instant::now();
+        loop {
+            match finish(&mut self.client("dkc-bench", &probe, nodes)) {
+                Err(_) if since.elapsed() < LOGIN_TIMEOUT => std::thread::sleep(LOGIN_PAUSE),
+                result => return result,
+            }
+        }
     }
 
     fn run_commands(&self, nodes: &Server) -> Result<()> {
