@@ -16,9 +16,8 @@ use std::sync::Arc;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-/// How long to wait, after the start of a cluster, until each store leads a shard; and the pause between two checks.
+/// How long to wait, after the start of a cluster, until each store leads a shard.
 const SPREAD_MAX: Duration = Duration::from_secs(20);
-const SPREAD_PAUSE: Duration = Duration::from_millis(100);
 /// From this many nodes on, requests are batched by shard. A batch of random keys would have a part for almost every shard.
 const BY_SHARD_NODES_MIN: usize = 9;
 /// Keys for each shard that batches by shard need.
@@ -85,14 +84,10 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
             addresses = map.stores.into_iter().map(|store| store.address).take(plan.connections).collect();
         }
     } else if plan.route {
-        let deadline = Instant::now() + SPREAD_MAX;
-        let owners = loop {
-            match Owners::of(control.welcome()) {
-                Err(_) if Instant::now() < deadline => thread::sleep(SPREAD_PAUSE),
-                owners => break owners?,
-            }
+        let owners = Owners::await_leaders(SPREAD_MAX, || {
             control = control::connect(plan, &plan.options)?;
-        };
+            Ok(control.welcome().clone())
+        })?;
         plan.owners = Some(Arc::new(owners));
         addresses = self::addresses(plan, &control);
         anyhow::ensure!(
