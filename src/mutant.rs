@@ -10,6 +10,7 @@ mod compression;
 mod events;
 mod id_backups;
 mod network;
+mod quotas;
 mod seeds;
 mod splits;
 mod turn;
@@ -19,6 +20,7 @@ pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
 pub use network::{NETWORK, SICK_NODES};
+pub use quotas::QUOTAS;
 pub use splits::SPLITS;
 pub use turn::{BUDGET, TURN};
 
@@ -778,6 +780,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         BUDGET,
         COMPRESSION,
         ID_BACKUPS,
+        QUOTAS,
         CAUGHT_BY_TESTS,
     ]
     .into_iter()

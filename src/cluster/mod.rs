@@ -16,6 +16,7 @@ mod membership;
 pub mod namespaces;
 mod placement;
 pub mod planner;
+pub mod quotas;
 pub mod rebuild;
 mod splits;
 pub mod state;

@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::codec::{DecodeError, Encode, Reader, encode_structs};
 use super::namespaces::Namespaces;
+use super::quotas::{self, QuotasError};
 use super::users::Users;
 use crate::mutant::mutant;
 use crate::types::cluster::{ClusterChange, ClusterSettings, NodeDescription, NodeState, Placement, address_of};
@@ -28,8 +29,10 @@ use crate::types::limits::{
     ADDRESS_BYTES_MAX, DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, NODES_MAX, STORES_MAX,
 };
 use crate::types::location::StoreLocation;
+use crate::types::quota::QuotaList;
 use crate::wire::calls::Payload;
 use crate::wire::calls::extension::ClusterExtension;
+use crate::wire::calls::quotas::SetQuotas;
 
 /// A node in the cluster state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,6 +74,8 @@ pub struct ClusterState {
     splits: BTreeMap<ShardId, EntryId>,
     /// 0 below [`FormatLevel::SPLITS`].
     min_shards: u32,
+    /// Empty below [`FormatLevel::QUOTAS`].
+    quotas: QuotaList,
 }
 
 encode_structs! {
@@ -194,10 +199,16 @@ impl ClusterState {
     /// The state as all stores learn it.
     #[must_use]
     pub fn without_placements(&self) -> ClusterState {
-        let (nodes, namespaces) = (self.nodes.clone(), self.namespaces.clone());
-        let (users, further_invitations) = (self.users.clone(), self.further_invitations.clone());
-        let (placements, splits) = (BTreeMap::new(), self.splits.clone());
-        ClusterState { placements, nodes, namespaces, users, further_invitations, splits, ..*self }
+        ClusterState {
+            placements: BTreeMap::new(),
+            nodes: self.nodes.clone(),
+            namespaces: self.namespaces.clone(),
+            users: self.users.clone(),
+            further_invitations: self.further_invitations.clone(),
+            splits: self.splits.clone(),
+            quotas: self.quotas.clone(),
+            ..*self
+        }
     }
 
     /// The cluster's format level, if it is at least [`FormatLevel::UPDATES`].
@@ -261,6 +272,26 @@ impl ClusterState {
             self.nodes_revision = self.revision;
         }
         result
+    }
+
+    /// The memory quotas.
+    #[must_use]
+    pub fn quotas(&self) -> &QuotaList {
+        &self.quotas
+    }
+
+    /// Sets and removes memory quotas. If any has changed, all nodes learn the new state.
+    ///
+    /// # Errors
+    /// Why nothing was changed.
+    pub fn set_quotas(&mut self, call: &SetQuotas) -> Result<(), QuotasError> {
+        let changed = quotas::changed(&self.quotas, call)?;
+        if changed != self.quotas {
+            self.quotas = changed;
+            self.revision = Revision(self.revision.0 + 1);
+            self.nodes_revision = self.revision;
+        }
+        Ok(())
     }
 
     /// The settings.
@@ -631,15 +662,13 @@ impl Encode for ClusterState {
             self.namespaces.put_without_calendars(out);
         }
         if self.level >= FormatLevel::CALLS {
-            let (users, further_invitations) = (self.users.list().clone(), self.further_invitations.clone());
-            let (splits, min_shards) = (self.splits.clone(), self.min_shards);
-            let calendars = self.namespaces.calendars.clone();
             out.extend(Payload::encode(&ClusterExtension {
-                users,
-                further_invitations,
-                splits,
-                min_shards,
-                calendars,
+                users: self.users.list().clone(),
+                further_invitations: self.further_invitations.clone(),
+                splits: self.splits.clone(),
+                min_shards: self.min_shards,
+                calendars: self.namespaces.calendars.clone(),
+                quotas: self.quotas.clone(),
             }));
         }
     }
@@ -659,7 +688,7 @@ impl Encode for ClusterState {
         } else {
             Payload::decode(rest.take_rest())
         };
-        let ClusterExtension { users, further_invitations, splits, min_shards, calendars } =
+        let ClusterExtension { users, further_invitations, splits, min_shards, calendars, quotas } =
             extension.map_err(|_| DecodeError("its extension is invalid"))?;
         namespaces.calendars = calendars;
         Ok(ClusterState {
@@ -674,6 +703,7 @@ impl Encode for ClusterState {
             further_invitations,
             splits,
             min_shards,
+            quotas,
         })
     }
 }

@@ -2,8 +2,8 @@
 
 use super::in_flight::Pending;
 use super::neighbours::GatewayMessage;
-use super::requests::RequestState;
 use super::requests::finalize::LOST_AFTER_MICROS;
+use super::requests::{RequestState, quotas};
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
@@ -182,6 +182,7 @@ impl Gateway {
                 RequestState::Attach(attach) => attach.reply(to),
                 RequestState::Resolve(resolve) => resolve.reply(to),
                 RequestState::Call(call) => call.reply(to),
+                RequestState::QuotaUse(call) => quotas::reply_with_own(&call, to, &caller().viewer()),
                 RequestState::Users(change) => change.reply(to.closing(caller().is_revoked()), &self.view.state),
                 RequestState::Finalize(finalization) => finalization.reply(to),
                 RequestState::Cluster(request) => request.reply(to, &self.view.config),

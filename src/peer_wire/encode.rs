@@ -15,7 +15,7 @@ use crate::store::peer::handshake::RefusalKind;
 use crate::store::peer::starts::Start;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{EntryId, Lsn, ReplicaId, SessionId, ShardId, Term};
+use crate::types::ids::{EntryId, Lsn, ReplicaId, Revision, SessionId, ShardId, Term};
 use crate::types::keys::PackedKeys;
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{PartScope, Periods};
@@ -117,7 +117,7 @@ impl Encoder {
     pub fn message_with_durable(&mut self, out: &mut Vec<u8>, message: &PeerMessage, durable: Lsn) {
         let note = match message {
             PeerMessage::Raft(envelope) => return self.raft(out, envelope),
-            PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog } => {
+            PeerMessage::Heartbeats { beats, disk_full, memory_full, reached_quotas, backlog } => {
                 let fields = fb::BeatsArgs {
                     disk_full: *disk_full,
                     durable: durable.0,
@@ -126,7 +126,7 @@ impl Encoder {
                     backlog_bytes_max: backlog.bytes_max,
                     ..Default::default()
                 };
-                return self.beats(out, beats, fields);
+                return self.beats(out, beats, reached_quotas, fields);
             }
             PeerMessage::SessionsExpired(mark) => {
                 fb::PeerNoteArgs { kind: fb::NoteKind::SessionMark, session_mark: mark.0, ..Default::default() }
@@ -188,7 +188,7 @@ impl Encoder {
             }
             // A heartbeat that is not sent together with others.
             Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => {
-                return self.beats(out, Beat::of(envelope).as_slice(), fb::BeatsArgs::default());
+                return self.beats(out, Beat::of(envelope).as_slice(), &[], fb::BeatsArgs::default());
             }
             Message::StaleTerm => (kind(fb::RaftKind::TermIsOver), None),
             Message::Chunk(chunk) => {
@@ -258,7 +258,13 @@ impl Encoder {
         fb::Chunk::create(&mut self.builder, &args)
     }
 
-    fn beats(&mut self, out: &mut Vec<u8>, beats: &[Beat], fields: fb::BeatsArgs<'static>) {
+    fn beats(
+        &mut self,
+        out: &mut Vec<u8>,
+        beats: &[Beat],
+        reached_quotas: &[Revision],
+        fields: fb::BeatsArgs<'static>,
+    ) {
         let beat = |beat: &Beat| {
             let (from, to, term) = (beat.from.0, beat.to.0, beat.term.0);
             fb::Beat::new(
@@ -275,7 +281,9 @@ impl Encoder {
         };
         let questions = self.builder.create_vector_from_iter(beats.iter().map(|beat| beat.question.0));
         let beats = self.builder.create_vector_from_iter(beats.iter().map(beat));
-        let args = fb::BeatsArgs { beats: Some(beats), questions: Some(questions), ..fields };
+        let revisions = reached_quotas.iter().map(|revision| revision.0);
+        let reached_quotas = (!reached_quotas.is_empty()).then(|| self.builder.create_vector_from_iter(revisions));
+        let args = fb::BeatsArgs { beats: Some(beats), questions: Some(questions), reached_quotas, ..fields };
         let root = fb::Beats::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Beats, root);
     }

@@ -3896,6 +3896,7 @@ impl<'a> Beats<'a> {
   pub const VT_MEMORY_FULL: ::flatbuffers::VOffsetT = 12;
   pub const VT_BACKLOG_BYTES: ::flatbuffers::VOffsetT = 14;
   pub const VT_BACKLOG_BYTES_MAX: ::flatbuffers::VOffsetT = 16;
+  pub const VT_REACHED_QUOTAS: ::flatbuffers::VOffsetT = 18;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -3908,6 +3909,7 @@ impl<'a> Beats<'a> {
   ) -> ::flatbuffers::WIPOffset<Beats<'bldr>> {
     let mut builder = BeatsBuilder::new(_fbb);
     builder.add_durable(args.durable);
+    if let Some(x) = args.reached_quotas { builder.add_reached_quotas(x); }
     builder.add_backlog_bytes_max(args.backlog_bytes_max);
     builder.add_backlog_bytes(args.backlog_bytes);
     if let Some(x) = args.questions { builder.add_questions(x); }
@@ -3975,6 +3977,15 @@ impl<'a> Beats<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES_MAX, Some(0)).unwrap()}
   }
+  /// The revisions of the memory quotas that the sender has reached, so leaders refuse new keys in their namespaces.
+  /// Absent if there is none. A store also sends a frame without heartbeats when this list changes.
+  #[inline]
+  pub fn reached_quotas(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(Beats::VT_REACHED_QUOTAS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for Beats<'_> {
@@ -3991,6 +4002,7 @@ impl ::flatbuffers::Verifiable for Beats<'_> {
      .verify_field::<bool>("memory_full", Self::VT_MEMORY_FULL, false)?
      .verify_field::<u32>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
      .verify_field::<u32>("backlog_bytes_max", Self::VT_BACKLOG_BYTES_MAX, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("reached_quotas", Self::VT_REACHED_QUOTAS, false)?
      .finish();
     Ok(())
   }
@@ -4003,6 +4015,7 @@ pub struct BeatsArgs<'a> {
     pub memory_full: bool,
     pub backlog_bytes: u32,
     pub backlog_bytes_max: u32,
+    pub reached_quotas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for BeatsArgs<'a> {
   #[inline]
@@ -4015,6 +4028,7 @@ impl<'a> Default for BeatsArgs<'a> {
       memory_full: false,
       backlog_bytes: 0,
       backlog_bytes_max: 0,
+      reached_quotas: None,
     }
   }
 }
@@ -4053,6 +4067,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BeatsBuilder<'a, 'b, A> {
     self.fbb_.push_slot::<u32>(Beats::VT_BACKLOG_BYTES_MAX, backlog_bytes_max, 0);
   }
   #[inline]
+  pub fn add_reached_quotas(&mut self, reached_quotas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Beats::VT_REACHED_QUOTAS, reached_quotas);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BeatsBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     BeatsBuilder {
@@ -4078,6 +4096,7 @@ impl ::core::fmt::Debug for Beats<'_> {
       ds.field("memory_full", &self.memory_full());
       ds.field("backlog_bytes", &self.backlog_bytes());
       ds.field("backlog_bytes_max", &self.backlog_bytes_max());
+      ds.field("reached_quotas", &self.reached_quotas());
       ds.finish()
   }
 }

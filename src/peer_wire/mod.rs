@@ -42,8 +42,8 @@ use crate::types::ids::{
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{
     APPEND_ENTRIES_MAX, BATCH_KEYS_MAX, CLUSTER_STATE_BYTES_MAX, ERROR_TEXT_BYTES_MAX, GROUP_MEMBERS_MAX,
-    HEARTBEATS_FRAME_MAX, PART_WAIT_MICROS_MAX, PEER_FRAME_BYTES_MAX, SCAN_PIECE_KEYS_MAX, SESSION_NAME_BYTES_MAX,
-    SESSION_RANGES_MAX, SESSIONS_LISTED_MAX, TOP_KEYS_MAX,
+    HEARTBEATS_FRAME_MAX, PART_WAIT_MICROS_MAX, PEER_FRAME_BYTES_MAX, QUOTAS_MAX, SCAN_PIECE_KEYS_MAX,
+    SESSION_NAME_BYTES_MAX, SESSION_RANGES_MAX, SESSIONS_LISTED_MAX, TOP_KEYS_MAX,
 };
 use crate::types::location::StoreLocation;
 use crate::types::namespace::{Limit, PartScope, Periods};
@@ -115,9 +115,13 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
         Some(FrameKind::Raft) => Ok(PeerFrame::Message(PeerMessage::Raft(raft(root(payload, 2)?)?))),
         Some(FrameKind::Beats) => {
             let table: fb::Beats<'_> = root(payload, 1)?;
-            let (disk_full, memory_full) = (table.disk_full(), table.memory_full());
-            let backlog = BacklogReport { bytes: table.backlog_bytes(), bytes_max: table.backlog_bytes_max() };
-            let said = PeerMessage::Heartbeats { beats: beats(table)?, disk_full, memory_full, backlog };
+            let said = PeerMessage::Heartbeats {
+                beats: beats(table)?,
+                disk_full: table.disk_full(),
+                memory_full: table.memory_full(),
+                reached_quotas: reached_quotas(table)?,
+                backlog: BacklogReport { bytes: table.backlog_bytes(), bytes_max: table.backlog_bytes_max() },
+            };
             Ok(PeerFrame::Beats(said, Lsn(number(table.durable())?)))
         }
         Some(FrameKind::PeerNote) => note(root(payload, 1)?).map(PeerFrame::Message),
@@ -321,6 +325,14 @@ fn beats(table: fb::Beats<'_>) -> Result<Vec<Beat>, PayloadError> {
         })
     };
     beats.iter().enumerate().map(beat).collect()
+}
+
+fn reached_quotas(table: fb::Beats<'_>) -> Result<Vec<Revision>, PayloadError> {
+    let Some(revisions) = table.reached_quotas() else { return Ok(Vec::new()) };
+    if revisions.len() > QUOTAS_MAX {
+        return Err(PayloadError::too_large("memory quotas", revisions.len(), QUOTAS_MAX));
+    }
+    Ok(revisions.iter().map(Revision).collect())
 }
 
 fn note(table: fb::PeerNote<'_>) -> Result<PeerMessage, PayloadError> {

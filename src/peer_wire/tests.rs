@@ -81,6 +81,7 @@ fn messages() -> Vec<PeerMessage> {
             beats: vec![beat(1, false), beat(2, true)],
             disk_full: true,
             memory_full: true,
+            reached_quotas: vec![Revision(3), Revision(8)],
             backlog: BacklogReport { bytes: 9, bytes_max: 7 },
         },
         PeerMessage::SessionsExpired(SessionId(5)),

@@ -150,7 +150,8 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     let text = match code {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => {
-            "OOM the memory limit is reached: there is no room for new keys or event ids; raise --memory-max"
+            "OOM the memory limit or a memory quota is reached: there is no room for new keys or event ids; `dkc status` \
+             says which"
         }
         ErrorCode::DiskFull => {
             "MISCONF the log's disk is full or not writable; free space and try again, or see `dkc status`"

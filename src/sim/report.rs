@@ -85,6 +85,8 @@ report! {
     logs_poisoned: "logs poisoned by a failed operation",
     disk_full: "requests refused on a full disk",
     memory_full: "parts refused for lack of memory",
+    quota_changes: "memory quotas set or removed during faults",
+    quota_refusals: "parts refused for a memory quota",
     overflows: "increments refused for overflow",
     disks_filled: "disks filled at the end of a run",
     rotations: "segments opened by rotation",

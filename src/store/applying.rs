@@ -171,6 +171,9 @@ impl Store {
         }
         self.memory.update(replica);
         self.memory.repack_while_full(replica, self.config.memory_bytes_max);
+        if !self.quotas.reached().is_empty() {
+            self.memory.repack_over_quota(replica, |namespace| self.quotas.is_over_here(namespace));
+        }
 
         // Skipping an entry would give this replica other counts than its peers, so the store stops instead.
         if let Err(error) = applied {

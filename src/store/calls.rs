@@ -16,11 +16,12 @@ use crate::store::counting::backups::reset_windows;
 use crate::store::counting::id_backups::{read_ids, read_keys, restore_ids};
 use crate::store::machine::ApplyError;
 use crate::store::meta::backups::{read_catalog, read_catalog_without_calendars, restore_names};
-use crate::store::meta::{MetaShard, calendars, users};
+use crate::store::meta::{MetaShard, calendars, quotas, users};
 use crate::store::part::{PartBody, PartResult};
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
+use crate::wire::calls::quotas::QuotaUseList;
 use crate::wire::calls::{AnyControl, Control, Payload};
 
 /// The handler of each call.
@@ -49,6 +50,11 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::RestoreEventIds(call) => shard_write(call, restore_ids),
         AnyControl::RestoreNames(call) => meta_write(call, restore_names),
         AnyControl::ResetWindows(call) => shard_write(call, reset_windows),
+        AnyControl::ListQuotas(call) => meta_read(call, quotas::list),
+        AnyControl::SetQuotas(call) => meta_write(call, quotas::set),
+        AnyControl::ReadQuotaUse(_) => {
+            Handler::Local(Box::new(|store| Ok(QuotaUseList { quotas: store.quota_uses() }.encode())))
+        }
         AnyControl::Admit(_) => Handler::Gateway,
         AnyControl::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
     }

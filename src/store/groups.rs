@@ -26,6 +26,7 @@ use crate::store::machine::StateMachine;
 use crate::store::meta::sessions::may_know_sessions;
 use crate::store::output::{Broadcast, ReplicaEvent};
 use crate::store::peer::PeerMessage;
+use crate::store::peer::outbox::Shortages;
 use crate::store::replica::Replica;
 use crate::types::ids::{FormatLevel, Micros, NodeId, ReplicaId, ShardId};
 use crate::types::limits::{APPEND_BYTES_TARGET, APPEND_ENTRIES_MAX, MAINTENANCE_MICROS};
@@ -51,9 +52,10 @@ impl Store {
         }
         match message {
             PeerMessage::Raft(envelope) => self.receive_raft(from, envelope),
-            PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog } => {
+            PeerMessage::Heartbeats { beats, disk_full, memory_full, reached_quotas, backlog } => {
                 self.flow.note_report(self.now, from, backlog, &self.latencies);
                 self.memory.note_full(self.now, from, memory_full);
+                self.quotas.note_report(self.now, from, reached_quotas);
                 self.disk_health.note_full(from, disk_full);
                 self.health.links.note_heartbeats(self.now, from);
                 let frame = HeartbeatFrame { to: self.cluster.here, beats };
@@ -298,9 +300,15 @@ impl Store {
         if self.flow.has_held() {
             self.outbox.commit_updates.hasten(self.now);
         }
-        let disk_full = self.disk_health.was_full_lately(self.now);
-        let memory_full = self.memory.is_full(self.config.memory_bytes_max);
-        self.outbox.flush(self.now, (disk_full, memory_full), &mut self.output.peers);
+
+        // Heartbeats tell the leaders what this store has no room for.
+        self.refresh_quotas();
+        let shortages = Shortages {
+            disk_full: self.disk_health.was_full_lately(self.now),
+            memory_full: self.memory.is_full(self.config.memory_bytes_max),
+            reached_quotas: self.quotas.reached(),
+        };
+        self.outbox.flush(self.now, shortages, &mut self.output.peers);
     }
 
     /// Delivers the messages whose position in the log has become durable, to replicas here or elsewhere. While the
@@ -362,6 +370,10 @@ impl Store {
             self.output.events.push(ReplicaEvent::Follows { shard: replica.shard, leader });
             if let Some(shutdown) = self.shutdown.as_mut().filter(|_| leader != self.cluster.here) {
                 shutdown.note_leader(self.now, self.latencies.timing(), replica.shard);
+            }
+            // The new leader may have had no heartbeats from this store so far.
+            if !self.quotas.reached().is_empty() && leader != self.cluster.here {
+                self.outbox.report_to(leader);
             }
         }
         self.backlog.update(replica);

@@ -185,12 +185,15 @@ impl Store {
     /// Runs one slice of each sweep of a replica that is due.
     fn run_sweep(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
+        let is_over_quota = |namespace| self.quotas.is_over(self.now, replica, namespace);
         let conditions = SweepConditions {
             time: self.clock.at(self.now, &self.cluster),
             is_readable: replica.is_readable(),
             is_blocked: replica.is_sweep_blocked(self.now, &self.wal, &self.disk_health),
             is_stopping: self.shutdown.is_some(),
-            is_memory_full: self.memory.is_full(self.config.memory_bytes_max),
+            is_memory_full: self.memory.is_full(self.config.memory_bytes_max)
+                || (self.quotas.is_any_reached() && mutant!("quotas-end-the-clock-guard")),
+            are_ids_over_quota: replica.id_sweeper.next_namespace().is_some_and(is_over_quota),
             is_read_only: self.wal.read_only().is_some() && !replica.has_peers(),
             log_can_grow: self.wal.can_grow(),
             log_accepts: &|bytes| self.wal.accepts(bytes),

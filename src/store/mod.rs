@@ -26,6 +26,7 @@
 //! | `budget` | how much work a turn does, and which job gets it |
 //! | `flow/` | when the parts of bulk writes may go on to the log |
 //! | `proposals` | which parts become entries |
+//! | `quotas` | which namespaces are over a memory quota |
 //! | `applying` | when committed entries are applied |
 //! | `background` | which background job runs next |
 //! | `reads` | when a read may be answered, and which reads wait |
@@ -47,7 +48,7 @@
 //!
 //! | one for each | types |
 //! |---|---|
-//! | store | `ClusterView`, `ClusterClock`, `Controller`, `Announcements`, `Membership`, `Splits`, `Findings` |
+//! | store | `ClusterView`, `ClusterClock`, `Controller`, `Announcements`, `Membership`, `Splits`, `Findings`, `Quotas` |
 //! | replica | `Sweeper`, `NamespaceProposals`, `ReplicaChecks` |
 //!
 //! On purpose there are no clocks, files, sockets, threads or iterations in hash order.
@@ -75,6 +76,7 @@ pub mod part;
 pub mod peer;
 pub mod proof;
 mod proposals;
+mod quotas;
 mod reads;
 mod recovery;
 mod replica;
@@ -134,6 +136,7 @@ use meta::controller::Controller;
 use meta::sessions::SessionExpiry;
 use peer::leaders::Announcements;
 use peer::outbox::Outbox;
+use quotas::Quotas;
 use reads::Reads;
 use recovery::Recovery;
 use schedule::Schedule;
@@ -290,6 +293,7 @@ pub struct Store {
     announcements: Announcements,
     splits: Splits,
     memory: MemoryUse,
+    quotas: Quotas,
     sessions: SessionExpiry,
     idle_sessions: IdleSessions,
     clock: ClusterClock,
@@ -364,6 +368,7 @@ impl Store {
                 PurgeTimer::new(config.checkpoints, config.purge_wait_micros, peak_bytes),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
+            quotas: Quotas::default(),
             latencies: Latencies::new(config.election_micros),
             config,
             replicas,
@@ -403,6 +408,7 @@ impl Store {
         };
 
         store.divide_cache();
+        store.learn_quotas();
         for position in 0..store.replicas.len() {
             let group = &mut store.replicas[position].group;
             group.share_links(&store.outbox.links);
@@ -686,6 +692,7 @@ impl Store {
 
         // Parts for the store itself need no replica.
         if target == Target::Store {
+            self.refresh_quotas();
             let body = match body {
                 PartBody::Status(viewer) => PartResult::Status(Box::new(self.status_for(&viewer)), viewer),
                 PartBody::Call(call) => self.answer_local_call(&call),

@@ -1,8 +1,9 @@
-//! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory or
-//! the disk are full (backpressure).
+//! Proposals: which waiting parts become log entries (group commit), and which are refused because queues, memory, a
+//! quota or the disk are full (backpressure).
 
 use std::collections::BTreeSet;
 
+use crate::mutant::mutant;
 use crate::raft::PeerView;
 use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
@@ -106,7 +107,19 @@ impl Store {
             return refused(ErrorCode::Overloaded);
         }
 
+        // A quota is checked here, and not with full memory in `propose_waiting`: the parts of other namespaces must go on
+        // sharing entries. A new leader may not have applied a key yet that its predecessor has acknowledged.
+        self.refresh_quotas();
+        if self.quotas.is_any_reached() && self.exceeds_quota(position, &part) {
+            let replica = &self.replicas[position];
+            if replica.group.has_applied_own_term() || mutant!("new-leaders-refuse-known-keys") {
+                return refused(ErrorCode::MemoryFull);
+            }
+            return Err(replica.postpone(part.into_body()));
+        }
+
         // The part waits for `propose_waiting`, so that it shares an entry with other parts (group commit).
+        let replica = &mut self.replicas[position];
         if !replica.has_waiting() {
             self.proposing.push_back(replica.shard);
         }
@@ -148,7 +161,7 @@ impl Store {
         let backlog_memory = MEMORY_PER_ENTRY_BYTE * self.backlog.bytes() as u64;
         let backlog_may_fill_memory =
             backlog_memory > 0 && self.memory.is_full(self.config.memory_bytes_max.saturating_sub(backlog_memory));
-        let has_session_reserve = self.memory.has_session_reserve(self.config.session_limits.reserve_bytes);
+        let session_room = self.memory.session_room(self.config.session_limits.reserve_bytes);
 
         // All entries of this call get the same time.
         let routing_seed = self.cluster.map().routing_seed;
@@ -196,7 +209,7 @@ impl Store {
             let bytes = target.max(part.encoded.len()) + RECORD_HEADER_BYTES + ENTRY_OVERHEAD_BYTES;
             let no_growth = memory_full || self.checkpoints.scheduler.is_short_of_room();
             let needs_memory =
-                |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, has_session_reserve);
+                |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, session_room);
             let refusal = if !self.wal.accepts(bytes) {
                 if self.wal.can_grow() {
                     blocked.push(shard);

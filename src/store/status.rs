@@ -31,6 +31,7 @@ impl Store {
             let largest = self.largest_namespace(viewer);
             warnings.push(memory_warning(self.memory.used_bytes(), largest, self.session_bytes(), id_bytes));
         }
+        warnings.extend(self.quotas.warning(viewer));
         let clock_warning = self.clock.at(self.now, &self.cluster).warning();
         warnings.extend(clock_warning.map(|text| Warning { kind: WarningKind::ClockSkew, text }));
         if self.checkpoints.transfers.lacks_disk_space(self.now) {

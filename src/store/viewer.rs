@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::types::quota::QuotaPattern;
 use crate::types::user::{Right, Rights};
 
 /// The reader of a status.
@@ -21,5 +22,13 @@ impl Viewer {
             Viewer::Operator => true,
             Viewer::User(rights) => rights.has(Right::Monitor) || rights.has_in(Right::Read, namespace),
         }
+    }
+
+    /// Whether it may learn of a memory quota: a monitor sees all, other users those of their namespaces.
+    #[must_use]
+    pub fn may_see_quota(&self, pattern: &QuotaPattern) -> bool {
+        let Viewer::User(rights) = self else { return true };
+        let is_own = rights.namespaces.as_ref().is_none_or(|filter| pattern.overlaps(filter));
+        rights.has(Right::Monitor) || (rights.has(Right::Read) && is_own)
     }
 }

@@ -168,7 +168,7 @@ impl ErrorCode {
             ErrorCode::Overflow => "the count would leave the range of a signed 64-bit integer",
             ErrorCode::Overloaded => "the server is overloaded",
             ErrorCode::Unavailable => "the shard has no leader that can commit at the moment",
-            ErrorCode::MemoryFull => "the server's memory is used up",
+            ErrorCode::MemoryFull => "the server's memory or a memory quota is used up",
             ErrorCode::DiskFull => "the log's disk is full or not writable",
             ErrorCode::Unknown => "the server had no answer in time",
             ErrorCode::WrongShard => "the shard does not own the key, or does not exist",
@@ -221,7 +221,8 @@ impl ErrorCode {
                 "the shard has no leader that can commit at the moment, or waits for the cluster's clock; try again"
             }
             ErrorCode::MemoryFull => {
-                "the memory limit is reached: there is no room for new keys, event ids or sessions; raise --memory-max"
+                "the memory limit or a memory quota is reached: there is no room for new keys, event ids or sessions; \
+                 `dkc status` says which"
             }
             ErrorCode::DiskFull => {
                 "the log's disk is full or not writable; free space and try again, or see `dkc status`"

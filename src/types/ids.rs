@@ -213,8 +213,10 @@ impl FormatLevel {
     pub const FORWARDERS: FormatLevel = FormatLevel(8);
     /// An operation can be a throttle, which takes tokens from a bucket.
     pub const THROTTLES: FormatLevel = FormatLevel(9);
+    /// The cluster state can have memory quotas.
+    pub const QUOTAS: FormatLevel = FormatLevel(10);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel(9);
+    pub const NEWEST: FormatLevel = FormatLevel(10);
 }
 
 impl NamespaceId {

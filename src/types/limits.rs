@@ -10,7 +10,7 @@ pub const ADDRESS_BYTES_MAX: usize = 300;
 /// See [`ADDRESS_BYTES_MAX`].
 pub const ZONE_BYTES_MAX: usize = 64;
 /// Maximum size of the encoded cluster state, or of a description of the cluster, bytes.
-pub const CLUSTER_STATE_BYTES_MAX: usize = 4 << 20;
+pub const CLUSTER_STATE_BYTES_MAX: usize = 5 << 20;
 /// Maximum number of problems in a description of the cluster.
 pub const CLUSTER_PROBLEMS_MAX: usize = 64;
 /// Maximum number of nodes that leave, and of those that join, in a plan.
@@ -62,6 +62,12 @@ pub const TOP_KEYS_MAX: usize = 10_000;
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of namespaces, beside the default one.
 pub const NAMESPACES_MAX: usize = 1_024;
+/// Maximum number of memory quotas.
+pub const QUOTAS_MAX: usize = 256;
+/// Maximum size of one encoded quota, with its use.
+pub const QUOTA_BYTES_MAX: usize = NAMESPACE_NAME_BYTES_MAX + 128;
+/// Near a quota, a store measures its use again when its tables have grown or shrunk by this many bytes.
+pub const QUOTA_STEP_BYTES: u64 = 64 << 10;
 /// Maximum number of periods that all namespaces together keep, with the present ones.
 pub const NAMESPACE_PERIODS_MAX: usize = 4_096;
 /// Longest period of a namespace, in seconds.
@@ -543,11 +549,14 @@ pub const TOP_CANDIDATES_MAX: usize = 1 << 16;
 pub const TOP_LARGER_INCREMENTS: u64 = 1 << 20;
 
 const _: () = {
-    // All nodes with the longest names, the placements of all shards, and all calendars.
+    // All nodes with the longest names, the placements of all shards, and all calendars, users, namespaces and quotas.
     assert!(
         NODES_MAX * (2 * ADDRESS_BYTES_MAX + ZONE_BYTES_MAX + 128)
             + SHARDS_MAX * (GROUP_VOTERS_MAX * 13 + 16)
             + CALENDARS_MAX * CALENDAR_BYTES_MAX
+            + USERS_BYTES_MAX
+            + NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 64)
+            + QUOTAS_MAX * QUOTA_BYTES_MAX
             <= CLUSTER_STATE_BYTES_MAX
     );
     assert!(CLUSTER_STATE_BYTES_MAX + 4_096 <= PEER_FRAME_BYTES_MAX);

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod location;
 pub mod operator;
 pub mod prng;
+pub mod quota;
 pub mod session;
 pub mod status;
 mod text;

@@ -68,10 +68,15 @@ impl NamespaceFilter {
     #[must_use]
     pub fn matches(&self, name: Option<&str>) -> bool {
         let Some(name) = name else { return self.has_default };
-        self.patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        })
+        self.patterns.iter().any(|pattern| pattern_matches(pattern, name))
+    }
+}
+
+/// Whether the name of a namespace matches a pattern. A `*` at the end matches any ending.
+pub(super) fn pattern_matches(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
     }
 }
 

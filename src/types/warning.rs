@@ -49,6 +49,8 @@ pub enum WarningKind {
     Connections,
     /// The cluster has most of the namespaces that it can have.
     Namespaces,
+    /// Seven eighths of a memory quota are used in a store.
+    MemoryQuota,
 }
 
 impl WarningKind {
@@ -80,6 +82,7 @@ impl WarningKind {
             WarningKind::CommitsStalled,
             WarningKind::Connections,
             WarningKind::Namespaces,
+            WarningKind::MemoryQuota,
         ])
     }
 
@@ -108,6 +111,7 @@ impl WarningKind {
             WarningKind::CommitsStalled => "commits_stalled",
             WarningKind::Connections => "connections",
             WarningKind::Namespaces => "namespaces",
+            WarningKind::MemoryQuota => "memory_quota",
             WarningKind::Other => "other",
         }
     }

@@ -16847,6 +16847,7 @@ impl<'a> ClusterExtension<'a> {
   pub const VT_SPLITS: ::flatbuffers::VOffsetT = 8;
   pub const VT_MIN_SHARDS: ::flatbuffers::VOffsetT = 10;
   pub const VT_CALENDARS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 14;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -16858,6 +16859,7 @@ impl<'a> ClusterExtension<'a> {
     args: &'args ClusterExtensionArgs<'args>
   ) -> ::flatbuffers::WIPOffset<ClusterExtension<'bldr>> {
     let mut builder = ClusterExtensionBuilder::new(_fbb);
+    if let Some(x) = args.quotas { builder.add_quotas(x); }
     if let Some(x) = args.calendars { builder.add_calendars(x); }
     builder.add_min_shards(args.min_shards);
     if let Some(x) = args.splits { builder.add_splits(x); }
@@ -16904,6 +16906,14 @@ impl<'a> ClusterExtension<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CalendarList>>(ClusterExtension::VT_CALENDARS, None)}
   }
+  /// Absent if the cluster never had a memory quota.
+  #[inline]
+  pub fn quotas(&self) -> Option<QuotaList<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QuotaList>>(ClusterExtension::VT_QUOTAS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
@@ -16918,6 +16928,7 @@ impl ::flatbuffers::Verifiable for ClusterExtension<'_> {
      .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, SplitShard>>>("splits", Self::VT_SPLITS, false)?
      .verify_field::<u32>("min_shards", Self::VT_MIN_SHARDS, false)?
      .verify_field::<::flatbuffers::ForwardsUOffset<CalendarList>>("calendars", Self::VT_CALENDARS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<QuotaList>>("quotas", Self::VT_QUOTAS, false)?
      .finish();
     Ok(())
   }
@@ -16928,6 +16939,7 @@ pub struct ClusterExtensionArgs<'a> {
     pub splits: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, SplitShard>>>,
     pub min_shards: u32,
     pub calendars: Option<::flatbuffers::WIPOffset<CalendarList<'a>>>,
+    pub quotas: Option<::flatbuffers::WIPOffset<QuotaList<'a>>>,
 }
 impl<'a> Default for ClusterExtensionArgs<'a> {
   #[inline]
@@ -16938,6 +16950,7 @@ impl<'a> Default for ClusterExtensionArgs<'a> {
       splits: None,
       min_shards: 0,
       calendars: None,
+      quotas: None,
     }
   }
 }
@@ -16968,6 +16981,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterExtensionBuilder<'a, '
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CalendarList>>(ClusterExtension::VT_CALENDARS, calendars);
   }
   #[inline]
+  pub fn add_quotas(&mut self, quotas: ::flatbuffers::WIPOffset<QuotaList<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QuotaList>>(ClusterExtension::VT_QUOTAS, quotas);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterExtensionBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     ClusterExtensionBuilder {
@@ -16990,6 +17007,7 @@ impl ::core::fmt::Debug for ClusterExtension<'_> {
       ds.field("splits", &self.splits());
       ds.field("min_shards", &self.min_shards());
       ds.field("calendars", &self.calendars());
+      ds.field("quotas", &self.quotas());
       ds.finish()
   }
 }
@@ -19219,6 +19237,644 @@ impl ::core::fmt::Debug for IdsRestored<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("IdsRestored");
       ds.field("last_hash", &self.last_hash());
+      ds.finish()
+  }
+}
+pub enum QuotaOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A memory quota. It has `bytes` or `share`.
+pub struct Quota<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for Quota<'a> {
+  type Inner = Quota<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> Quota<'a> {
+  pub const VT_PATTERN: ::flatbuffers::VOffsetT = 4;
+  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_SHARE: ::flatbuffers::VOffsetT = 8;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    Quota { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args QuotaArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<Quota<'bldr>> {
+    let mut builder = QuotaBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.bytes { builder.add_bytes(x); }
+    if let Some(x) = args.pattern { builder.add_pattern(x); }
+    if let Some(x) = args.share { builder.add_share(x); }
+    builder.finish()
+  }
+
+
+  /// The name of a namespace, or a prefix and `*`. The empty pattern is the default namespace.
+  #[inline]
+  pub fn pattern(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Quota::VT_PATTERN, None).unwrap()}
+  }
+  /// What the namespaces may take together on each node. Above 0.
+  #[inline]
+  pub fn bytes(&self) -> Option<u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(Quota::VT_BYTES, None)}
+  }
+  /// The same as a share of the node's memory limit, in hundredths of a percent: 1 to 10,000.
+  #[inline]
+  pub fn share(&self) -> Option<u16> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(Quota::VT_SHARE, None)}
+  }
+  /// The change that gave it this size.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(Quota::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for Quota<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("pattern", Self::VT_PATTERN, true)?
+     .verify_field::<u64>("bytes", Self::VT_BYTES, false)?
+     .verify_field::<u16>("share", Self::VT_SHARE, false)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct QuotaArgs<'a> {
+    pub pattern: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub bytes: Option<u64>,
+    pub share: Option<u16>,
+    pub revision: u64,
+}
+impl<'a> Default for QuotaArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    QuotaArgs {
+      pattern: None, // required field
+      bytes: None,
+      share: None,
+      revision: 0,
+    }
+  }
+}
+
+pub struct QuotaBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QuotaBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_pattern(&mut self, pattern: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Quota::VT_PATTERN, pattern);
+  }
+  #[inline]
+  pub fn add_bytes(&mut self, bytes: u64) {
+    self.fbb_.push_slot_always::<u64>(Quota::VT_BYTES, bytes);
+  }
+  #[inline]
+  pub fn add_share(&mut self, share: u16) {
+    self.fbb_.push_slot_always::<u16>(Quota::VT_SHARE, share);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(Quota::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QuotaBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    QuotaBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<Quota<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, Quota::VT_PATTERN,"pattern");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for Quota<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("Quota");
+      ds.field("pattern", &self.pattern());
+      ds.field("bytes", &self.bytes());
+      ds.field("share", &self.share());
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum QuotaListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to calls 60 and 61.
+pub struct QuotaList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for QuotaList<'a> {
+  type Inner = QuotaList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> QuotaList<'a> {
+  pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    QuotaList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args QuotaListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<QuotaList<'bldr>> {
+    let mut builder = QuotaListBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.quotas { builder.add_quotas(x); }
+    builder.finish()
+  }
+
+
+  /// Up to 256, by pattern.
+  #[inline]
+  pub fn quotas(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota>>>>(QuotaList::VT_QUOTAS, None).unwrap()}
+  }
+  /// The last change.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QuotaList::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for QuotaList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Quota>>>>("quotas", Self::VT_QUOTAS, true)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct QuotaListArgs<'a> {
+    pub quotas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota<'a>>>>>,
+    pub revision: u64,
+}
+impl<'a> Default for QuotaListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    QuotaListArgs {
+      quotas: None, // required field
+      revision: 0,
+    }
+  }
+}
+
+pub struct QuotaListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QuotaListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_quotas(&mut self, quotas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Quota<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QuotaList::VT_QUOTAS, quotas);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(QuotaList::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QuotaListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    QuotaListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<QuotaList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, QuotaList::VT_QUOTAS,"quotas");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for QuotaList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("QuotaList");
+      ds.field("quotas", &self.quotas());
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum SetQuotasOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 61. Sets and removes quotas, all or none. A change without a size removes the quota of its pattern.
+pub struct SetQuotas<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for SetQuotas<'a> {
+  type Inner = SetQuotas<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> SetQuotas<'a> {
+  pub const VT_CHANGES: ::flatbuffers::VOffsetT = 4;
+  pub const VT_REVISION: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    SetQuotas { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args SetQuotasArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<SetQuotas<'bldr>> {
+    let mut builder = SetQuotasBuilder::new(_fbb);
+    builder.add_revision(args.revision);
+    if let Some(x) = args.changes { builder.add_changes(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn changes(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota>>>>(SetQuotas::VT_CHANGES, None).unwrap()}
+  }
+  /// That of the list. After a later change the call is refused, unless it would change nothing.
+  #[inline]
+  pub fn revision(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(SetQuotas::VT_REVISION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for SetQuotas<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Quota>>>>("changes", Self::VT_CHANGES, true)?
+     .verify_field::<u64>("revision", Self::VT_REVISION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct SetQuotasArgs<'a> {
+    pub changes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Quota<'a>>>>>,
+    pub revision: u64,
+}
+impl<'a> Default for SetQuotasArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    SetQuotasArgs {
+      changes: None, // required field
+      revision: 0,
+    }
+  }
+}
+
+pub struct SetQuotasBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SetQuotasBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_changes(&mut self, changes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Quota<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SetQuotas::VT_CHANGES, changes);
+  }
+  #[inline]
+  pub fn add_revision(&mut self, revision: u64) {
+    self.fbb_.push_slot::<u64>(SetQuotas::VT_REVISION, revision, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SetQuotasBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    SetQuotasBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<SetQuotas<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, SetQuotas::VT_CHANGES,"changes");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for SetQuotas<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("SetQuotas");
+      ds.field("changes", &self.changes());
+      ds.field("revision", &self.revision());
+      ds.finish()
+  }
+}
+pub enum QuotaUseOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// How much of a quota is used in one store, and the store's part of it.
+pub struct QuotaUse<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for QuotaUse<'a> {
+  type Inner = QuotaUse<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> QuotaUse<'a> {
+  pub const VT_QUOTA: ::flatbuffers::VOffsetT = 4;
+  pub const VT_STORE: ::flatbuffers::VOffsetT = 6;
+  pub const VT_USED_BYTES: ::flatbuffers::VOffsetT = 8;
+  pub const VT_BYTES_MAX: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    QuotaUse { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args QuotaUseArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<QuotaUse<'bldr>> {
+    let mut builder = QuotaUseBuilder::new(_fbb);
+    builder.add_bytes_max(args.bytes_max);
+    builder.add_used_bytes(args.used_bytes);
+    if let Some(x) = args.quota { builder.add_quota(x); }
+    builder.add_store(args.store);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn quota(&self) -> Quota<'a> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Quota>>(QuotaUse::VT_QUOTA, None).unwrap()}
+  }
+  #[inline]
+  pub fn store(&self) -> u16 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u16>(QuotaUse::VT_STORE, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn used_bytes(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QuotaUse::VT_USED_BYTES, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn bytes_max(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(QuotaUse::VT_BYTES_MAX, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for QuotaUse<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<Quota>>("quota", Self::VT_QUOTA, true)?
+     .verify_field::<u16>("store", Self::VT_STORE, false)?
+     .verify_field::<u64>("used_bytes", Self::VT_USED_BYTES, false)?
+     .verify_field::<u64>("bytes_max", Self::VT_BYTES_MAX, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct QuotaUseArgs<'a> {
+    pub quota: Option<::flatbuffers::WIPOffset<Quota<'a>>>,
+    pub store: u16,
+    pub used_bytes: u64,
+    pub bytes_max: u64,
+}
+impl<'a> Default for QuotaUseArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    QuotaUseArgs {
+      quota: None, // required field
+      store: 0,
+      used_bytes: 0,
+      bytes_max: 0,
+    }
+  }
+}
+
+pub struct QuotaUseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QuotaUseBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_quota(&mut self, quota: ::flatbuffers::WIPOffset<Quota<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Quota>>(QuotaUse::VT_QUOTA, quota);
+  }
+  #[inline]
+  pub fn add_store(&mut self, store: u16) {
+    self.fbb_.push_slot::<u16>(QuotaUse::VT_STORE, store, 0);
+  }
+  #[inline]
+  pub fn add_used_bytes(&mut self, used_bytes: u64) {
+    self.fbb_.push_slot::<u64>(QuotaUse::VT_USED_BYTES, used_bytes, 0);
+  }
+  #[inline]
+  pub fn add_bytes_max(&mut self, bytes_max: u64) {
+    self.fbb_.push_slot::<u64>(QuotaUse::VT_BYTES_MAX, bytes_max, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QuotaUseBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    QuotaUseBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<QuotaUse<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, QuotaUse::VT_QUOTA,"quota");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for QuotaUse<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("QuotaUse");
+      ds.field("quota", &self.quota());
+      ds.field("store", &self.store());
+      ds.field("used_bytes", &self.used_bytes());
+      ds.field("bytes_max", &self.bytes_max());
+      ds.finish()
+  }
+}
+pub enum QuotaUseListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to call 62: each quota that the user may see, in the fullest store of this node.
+pub struct QuotaUseList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for QuotaUseList<'a> {
+  type Inner = QuotaUseList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> QuotaUseList<'a> {
+  pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    QuotaUseList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args QuotaUseListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<QuotaUseList<'bldr>> {
+    let mut builder = QuotaUseListBuilder::new(_fbb);
+    if let Some(x) = args.quotas { builder.add_quotas(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn quotas(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QuotaUse<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QuotaUse>>>>(QuotaUseList::VT_QUOTAS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for QuotaUseList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QuotaUse>>>>("quotas", Self::VT_QUOTAS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct QuotaUseListArgs<'a> {
+    pub quotas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QuotaUse<'a>>>>>,
+}
+impl<'a> Default for QuotaUseListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    QuotaUseListArgs {
+      quotas: None, // required field
+    }
+  }
+}
+
+pub struct QuotaUseListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QuotaUseListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_quotas(&mut self, quotas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QuotaUse<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QuotaUseList::VT_QUOTAS, quotas);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QuotaUseListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    QuotaUseListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<QuotaUseList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, QuotaUseList::VT_QUOTAS,"quotas");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for QuotaUseList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("QuotaUseList");
+      ds.field("quotas", &self.quotas());
       ds.finish()
   }
 }

@@ -21,6 +21,7 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
+use crate::wire::calls::quotas;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
@@ -171,6 +172,15 @@ impl<'a> CallRef<'a> {
             }
             CallRef::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
                 .reply_bytes(CatalogReply::BYTES_MAX),
+            CallRef::ListQuotas(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::QUOTAS)
+                .reply_bytes(quotas::REPLY_BYTES_MAX),
+            CallRef::SetQuotas(_) => {
+                Spec::write(Access::Operator, Route::Meta, FormatLevel::QUOTAS).reply_bytes(quotas::REPLY_BYTES_MAX)
+            }
+            // The reply has only the quotas that the user may see.
+            CallRef::ReadQuotaUse(_) => {
+                Spec::read(Access::AnyUser, Route::OwnStores, FormatLevel::QUOTAS).reply_bytes(quotas::REPLY_BYTES_MAX)
+            }
         }
     }
 }

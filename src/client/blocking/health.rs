@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::survey::{NodeReport, Survey};
+use super::survey::{NodeReport, QuotaReport, Survey};
 use crate::types::cluster::{ClusterStatus, NodeState};
 use crate::types::escape::escape;
 use crate::types::ids::{FormatLevel, Index, NodeId, NodeNumber, ShardId};
@@ -13,6 +13,9 @@ use crate::wire::client::Status;
 
 /// How many nodes a finding names.
 const NODES_NAMED_MAX: usize = 5;
+
+/// What to do about a memory quota that is reached, or almost.
+pub const QUOTA_REMEDY: &str = "Delete keys, or raise it as an admin: `dkc cluster set --memory-quota PATTERN=SIZE`";
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +61,13 @@ impl Health {
     /// of a leader leaves a shard without one for a moment.
     #[must_use]
     pub fn during_elections(survey: &Survey, electing: &BTreeSet<ShardId>) -> Health {
+        Health::with_quotas(survey, electing, &[])
+    }
+
+    /// Like [`Health::during_elections`], with the [quotas](super::Surveyor::quotas) of that survey. They tell more than
+    /// the warnings of the servers: a quota that is only almost reached is a notice.
+    #[must_use]
+    pub fn with_quotas(survey: &Survey, electing: &BTreeSet<ShardId>, quotas: &[QuotaReport]) -> Health {
         let shards = survey.shard_leaders();
         let without_leader = survey.leaderless_shards();
         let only_reported = survey.leaderless_out_of_sight(&without_leader);
@@ -80,13 +90,14 @@ impl Health {
             ),
         };
 
-        let mut findings = Findings { survey, all: Vec::new() };
+        let mut findings = Findings { survey, quotas, all: Vec::new() };
         findings.availability(&shards, leaderless);
         findings.sessions(shards.get(&ShardId::META).copied().flatten());
         findings.disks();
         findings.procedures();
         findings.warnings(&shards, leaderless);
         findings.own_network();
+        findings.quotas();
         findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
     }
@@ -252,6 +263,7 @@ struct Leaderless {
 
 struct Findings<'a> {
     survey: &'a Survey,
+    quotas: &'a [QuotaReport],
     all: Vec<Finding>,
 }
 
@@ -359,6 +371,19 @@ impl Findings<'_> {
         self.add(severity, text, "Clients should open one session each, and close it.");
     }
 
+    /// A team may stay near its quota for months. That must not block the scripts that wait for health.
+    fn quotas(&mut self) {
+        for QuotaReport { node, usage } in self.quotas {
+            let name = format!("The memory quota of {}", usage.quota.pattern);
+            if usage.is_reached() {
+                let text = format!("{name} is reached on node {node}, so new keys and event ids are refused.");
+                self.add(Severity::Warning, text, QUOTA_REMEDY);
+            } else if usage.is_almost_reached() {
+                self.add(Severity::Notice, format!("{name} is almost reached on node {node}."), QUOTA_REMEDY);
+            }
+        }
+    }
+
     fn disks(&mut self) {
         let mut check = |severity, test: fn(&StoreStatus) -> bool, what: &str, remedy| {
             let numbers = self.nodes_where(test);
@@ -399,6 +424,7 @@ impl Findings<'_> {
         let is_known = |kind| match kind {
             WarningKind::Leaderless => leaderless.count > 0,
             WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
+            WarningKind::MemoryQuota => !self.quotas.is_empty(),
             _ => false,
         };
         let mut warned = BTreeMap::<(WarningKind, &str), BTreeSet<NodeNumber>>::new();
@@ -440,11 +466,17 @@ fn has(count: usize) -> &'static str {
 mod tests {
     use super::*;
     use crate::client::ClientError;
+    use crate::types::ids::StoreId;
+    use crate::types::quota::{QuotaSize, QuotaUse};
     use crate::types::status::PeerStatus;
     use crate::types::warning::Warning;
 
     /// Node 1 of three leads both shards, until `change` says otherwise.
     fn health(unreachable: &[u32], change: impl Fn(&mut StoreStatus)) -> Health {
+        Health::of(&survey(unreachable, change))
+    }
+
+    fn survey(unreachable: &[u32], change: impl Fn(&mut StoreStatus)) -> Survey {
         let leader = |shard| {
             let peers = vec![PeerStatus::default(); 2];
             ShardStatus { shard: ShardId(shard), role: "leader".into(), peers, ..ShardStatus::default() }
@@ -461,7 +493,7 @@ mod tests {
             };
             NodeReport { number: NodeNumber(number), node: NodeId(number.into()), address: String::new(), status }
         };
-        Health::of(&Survey { nodes: (1..=3).map(node).collect(), shards: vec![ShardId(1)], status: None })
+        Survey { nodes: (1..=3).map(node).collect(), shards: vec![ShardId(1)], status: None }
     }
 
     fn texts(health: &Health) -> Vec<&str> {
@@ -508,6 +540,22 @@ mod tests {
             texts(&health)[0] == "Node 3 can be reached from here, but by no leader."
         };
         assert_eq!([is_named(&[], 2), is_named(&[], 1), is_named(&[3], 2)], [true, false, false]);
+    }
+
+    #[test]
+    fn a_quota_is_a_notice_from_seven_eighths_on_and_a_warning_when_it_is_reached() {
+        let warning = Warning { kind: WarningKind::MemoryQuota, text: "the same again".into() };
+        let survey = survey(&[], |store| store.warnings.push(warning.clone()));
+        let health = |used_bytes| {
+            let pattern = "ads\u{202e}*".parse().expect("a pattern");
+            let usage = QuotaUse::new(pattern, QuotaSize::Bytes(800), StoreId(0), used_bytes, 800);
+            Health::with_quotas(&survey, &BTreeSet::new(), &[QuotaReport::new(NodeNumber(2), usage)])
+        };
+        assert!(health(699).findings.is_empty());
+        assert!(health(799).is_healthy() && !health(800).is_healthy());
+        assert_eq!(texts(&health(700)), [r#"The memory quota of "ads\u{202e}*" is almost reached on node 2."#]);
+        assert!(texts(&health(800))[0].ends_with("is reached on node 2, so new keys and event ids are refused."));
+        assert!(!Health::of(&survey).is_healthy(), "without the figures, the quota may be reached");
     }
 
     #[test]

@@ -151,6 +151,9 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
             format!("set the time zone of {} to {}", namespace(call.id), call.zone)
         }
         Request::Call(AnyControl::Admit(call)) => format!("join as {:?}", call.description.clients),
+        Request::Call(AnyControl::SetQuotas(call)) => {
+            format!("set the memory quotas {:?}", Vec::from_iter(call.changes.iter().map(ToString::to_string)))
+        }
         Request::Call(AnyControl::DropUser(call)) => format!("drop user {}", call.name),
         Request::Call(AnyControl::RestoreEventIds(call)) => format!("restore event ids in {}", namespace(call.table.0)),
         Request::Call(call) => call.name().into(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::refusals::Refusals;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
+use crate::gateway::view::GatewayView;
 use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::wire::calls::AnyControl;
@@ -24,7 +25,12 @@ pub(crate) struct PendingCall {
 }
 
 impl PendingCall {
-    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyControl, reply_kind: FrameKind) -> Self {
+    pub(crate) fn start(
+        sender: &mut PartSender<'_>,
+        view: &GatewayView,
+        call: AnyControl,
+        reply_kind: FrameKind,
+    ) -> Self {
         let call = Arc::new(call);
         let body = PartBody::Call(Arc::clone(&call));
         match call.spec().route {
@@ -33,7 +39,8 @@ impl PendingCall {
             Route::Store => sender.send_to_store(0, sender.ticket.origin, body),
             Route::Owner(hash) => _ = sender.send(0, sender.map().shard_of(hash), body),
             Route::Shard(shard) => _ = sender.send(0, shard, body),
-            Route::Gateway | Route::OwnStores | Route::AllNodes | Route::Keys => unreachable!("no call has this route"),
+            Route::OwnStores => sender.send_to_own_stores(&view.config, &body),
+            Route::Gateway | Route::AllNodes | Route::Keys => unreachable!("no call has this route"),
         }
         PendingCall { call, reply_kind, reply: None, refused: Refusals::default(), reason: None }
     }

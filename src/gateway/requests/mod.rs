@@ -19,6 +19,7 @@ pub(crate) mod finalize;
 mod get;
 mod increment;
 mod namespaces;
+pub(crate) mod quotas;
 pub(crate) mod refusals;
 pub(crate) mod scan;
 mod sessions;
@@ -74,6 +75,8 @@ pub(crate) enum RequestState {
     /// A call without parts, until the runtime has read its time zone.
     AwaitsZone(ZoneCall),
     Call(PendingCall),
+    /// Its reply depends on the rights of the user.
+    QuotaUse(PendingCall),
     Users(Box<UsersChange>),
     Finalize(Finalization),
     Cluster(PendingCluster),
@@ -128,7 +131,7 @@ impl RequestState {
                 Self::Resolve(PendingResolve::start(sender, view, &stamp, keys.as_ref()))
             }
             Request::Namespaces(request) => Self::Namespaces(PendingNamespaces::start(sender, &request)),
-            Request::Status => Self::Status(PendingStatus::start(sender, &view.config, &viewer())),
+            Request::Status => Self::Status(PendingStatus::start(sender, &view.config, viewer())),
             Request::Finalize { without } => Self::Finalize(Finalization::start(sender, view.present_nodes(), without)),
             Request::Call(AnyControl::Admit(call)) => {
                 cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))
@@ -137,12 +140,15 @@ impl RequestState {
                 Self::AwaitsZone(ZoneCall(Box::new(call)))
             }
             Request::Call(call) if call.spec().route == Route::MetaThenAllStores => {
-                Self::Users(Box::new(UsersChange::start(sender, call)))
+                Self::Users(Box::new(UsersChange::start(sender, view, call)))
             }
-            Request::Call(call) => Self::Call(PendingCall::start(sender, call, FrameKind::CallReply)),
+            Request::Call(call @ AnyControl::ReadQuotaUse(_)) => {
+                Self::QuotaUse(PendingCall::start(sender, view, call, FrameKind::CallReply))
+            }
+            Request::Call(call) => Self::Call(PendingCall::start(sender, view, call, FrameKind::CallReply)),
             Request::PlanCluster { leaving, joining } if view.level() >= FormatLevel::CALLS => {
                 let call = PlanCluster { leaving, joining }.into();
-                Self::Call(PendingCall::start(sender, call, FrameKind::PlanClusterReply))
+                Self::Call(PendingCall::start(sender, view, call, FrameKind::PlanClusterReply))
             }
             Request::PlanCluster { leaving, joining } => {
                 let body = PartBody::PlanCluster { without: leaving, with: PlannedNode::describe_all(&joining) };
@@ -172,7 +178,7 @@ impl RequestState {
             Self::SessionList(list) => list.merge(answer),
             Self::Attach(attach) => attach.merge(shard, &answer),
             Self::Resolve(resolve) => resolve.merge(shard, &answer),
-            Self::Call(call) => call.merge(answer),
+            Self::Call(call) | Self::QuotaUse(call) => call.merge(answer),
             Self::Users(change) => change.call.merge(answer),
             Self::Finalize(finalization) => finalization.merge(part, &answer),
             Self::Cluster(request) => request.merge(answer),
@@ -199,6 +205,7 @@ impl RequestState {
             Self::TopK(_)
             | Self::Register(_)
             | Self::Call(_)
+            | Self::QuotaUse(_)
             | Self::Users(_)
             | Self::Finalize(_)
             | Self::Cluster(_) => None,

@@ -8,7 +8,6 @@ use crate::store::part::{PartBody, PartResult};
 use crate::store::viewer::Viewer;
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::FormatLevel;
-use crate::types::location::StoreLocation;
 use crate::types::status::StoreStatus;
 use crate::wire::client::Status;
 
@@ -19,11 +18,8 @@ pub(crate) struct PendingStatus {
 }
 
 impl PendingStatus {
-    pub(crate) fn start(sender: &mut PartSender<'_>, config: &GatewayConfig, viewer: &Viewer) -> Self {
-        for (part, at) in (0..).zip(config.addresses.iter().filter(|at| at.node == config.node)) {
-            let store = StoreLocation { node: at.node, store: at.store };
-            sender.send_to_store(part, store, PartBody::Status(viewer.clone()));
-        }
+    pub(crate) fn start(sender: &mut PartSender<'_>, config: &GatewayConfig, viewer: Viewer) -> Self {
+        sender.send_to_own_stores(config, &PartBody::Status(viewer));
         Self::default()
     }
 

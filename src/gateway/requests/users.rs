@@ -17,6 +17,7 @@ use crate::cluster::state::ClusterState;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::gateway::timers::{Timer, Timers};
+use crate::gateway::view::GatewayView;
 use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartReply, PartResult};
 use crate::types::error::ErrorCode;
@@ -49,8 +50,8 @@ struct Confirming {
 }
 
 impl UsersChange {
-    pub(crate) fn start(sender: &mut PartSender<'_>, call: AnyControl) -> Self {
-        UsersChange { call: PendingCall::start(sender, call, FrameKind::CallReply), confirming: None }
+    pub(crate) fn start(sender: &mut PartSender<'_>, view: &GatewayView, call: AnyControl) -> Self {
+        UsersChange { call: PendingCall::start(sender, view, call, FrameKind::CallReply), confirming: None }
     }
 
     /// Sends a round of requests for confirmations, and schedules the next round. Returns false if the meta shard has not

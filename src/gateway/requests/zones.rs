@@ -39,6 +39,6 @@ impl ZoneCall {
             }
             call => call,
         };
-        RequestState::Call(PendingCall::start(sender, call, FrameKind::CallReply))
+        RequestState::Call(PendingCall::start(sender, view, call, FrameKind::CallReply))
     }
 }

@@ -13,6 +13,7 @@ use std::mem;
 
 use super::neighbours::Neighbours;
 use crate::cluster::ShardMap;
+use crate::gateway::GatewayConfig;
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::ids::{Index, Micros, NamespaceId, ShardId};
 use crate::types::location::StoreLocation;
@@ -108,6 +109,13 @@ impl PartSender<'_> {
     pub(crate) fn send_to_meta(&mut self, body: PartBody) {
         let leader = self.router.routes.route_to_leader(self.now, ShardId::META);
         self.send_to_store(0, leader, body);
+    }
+
+    /// Sends a part to each store of the gateway's node.
+    pub(crate) fn send_to_own_stores(&mut self, config: &GatewayConfig, body: &PartBody) {
+        for (part, at) in (0..).zip(config.addresses.iter().filter(|at| at.node == config.node)) {
+            self.send_to_store(part, StoreLocation { node: at.node, store: at.store }, body.clone());
+        }
     }
 
     pub(crate) fn send_to_store(&mut self, part: u16, to: StoreLocation, body: PartBody) {

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod clocks;
+mod quotas;
 mod reads;
 mod splits;
 mod sweeps;

@@ -7,13 +7,15 @@ use crate::types::ids::{NameVersion, NodeNumber, Revision};
 use crate::types::namespace::NamespaceChange;
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operation, Operations};
 use crate::types::operator::{Invitation, InvitationPurpose, OperatorKey};
+use crate::types::quota::{QuotaSize, QuotaUse};
 use crate::types::throttle::Throttle;
 use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
-use crate::wire::calls::{AnyControl, PlanCluster};
+use crate::wire::calls::{AnyControl, Payload, PlanCluster};
 use crate::wire::client::OperateOptions;
 use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
 
@@ -168,6 +170,9 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::InNamespace(Right::Read), DescribeNamespace(id).into()),
         (Needs::Anywhere(Right::Admin), RestoreNames { session: SessionId(1), names: Vec::new() }.into()),
         (Needs::Anywhere(Right::Admin), ResetWindows { namespaces: vec![OWN] }.into()),
+        (Needs::Everywhere(Right::Read), ListQuotas.into()),
+        (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
+        (Needs::Login, ReadQuotaUse.into()),
     ]
 }
 
@@ -346,4 +351,22 @@ fn lists_show_only_the_users_namespaces() {
         listed(|encoder, out| encoder.list_sessions(out, 1, &[], 1), pages.map(PartResult::Sessions).to_vec());
     assert!(matches!(&parts[1], PartBody::ListSessions { after, .. } if after == b"a"), "an empty page is skipped");
     assert_eq!(reply, Reply::ListSessions(page(&["c in namespace 1"], false)));
+}
+
+#[test]
+fn only_a_monitor_sees_foreign_quotas() {
+    let all = ["", "foreign", "o*", "own"];
+    let usage = |text: &str| QuotaUse::new(text.parse().expect("a pattern"), QuotaSize::Bytes(8), StoreId(0), 8, 8);
+    let answer = QuotaUseList { quotas: all.map(usage).to_vec() }.encode();
+    for (right, expected) in [(Right::Manage, &all[2..]), (Right::Monitor, &all), (Right::Admin, &all)] {
+        let mut subject = gateway(&cluster(limited(right)), true);
+        log_in(&mut subject, Some(TOKEN));
+        subject.send(|encoder, out| encoder.control(out, 1, &ReadQuotaUse.into()));
+        for PartRequest { ticket, shard, .. } in subject.output().1 {
+            subject.gateway.on_reply(PartReply { ticket, shard, body: PartResult::Called(answer.clone()) });
+        }
+        let Reply::Call(reply) = subject.output().0.remove(0).1 else { panic!("{right:?} is refused") };
+        let seen = QuotaUseList::decode(&reply).expect("a list").quotas;
+        assert_eq!(Vec::from_iter(seen.iter().map(|usage| usage.quota.pattern.as_str())), expected, "{right:?}");
+    }
 }

@@ -101,7 +101,13 @@ fn describe(node: u64, listener: &TcpListener) -> NodeDescription {
 }
 
 fn heartbeat() -> PeerMessage {
-    PeerMessage::Heartbeats { beats: Vec::new(), disk_full: false, memory_full: false, backlog: Default::default() }
+    PeerMessage::Heartbeats {
+        beats: Vec::new(),
+        disk_full: false,
+        memory_full: false,
+        reached_quotas: Vec::new(),
+        backlog: Default::default(),
+    }
 }
 
 /// One node sends the other one a heartbeat, or tries to. Then both handle what is ready.

@@ -18,6 +18,7 @@
 //! | `broken_links` | a phase of some runs: one link is down for long, and every node must serve |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `users` | an admin creates and drops users; which nodes accept their tokens |
+//! | `quotas` | an admin sets and removes memory quotas; which namespaces may be refused |
 //! | `windows` | what shards answer about windows of time; a phase that fills their sketches |
 //! | `damage/backups` | applications read by hash range, restore session names, and reset time windows |
 //! | `clocks` | the true time, wrong clocks, and checks of the time that each store uses |
@@ -57,6 +58,7 @@ mod node;
 mod old_disks;
 mod operators;
 mod peers;
+mod quotas;
 mod raw_clients;
 mod resizing;
 mod shape;
@@ -98,6 +100,7 @@ use network::Network;
 use node::{Process, SimCore, SimNode};
 use old_disks::OldDisks;
 use peers::Peers;
+use quotas::QuotaAdmin;
 use raw_clients::RawClient;
 use shape::{Shape, fit_timing, hardware, has_one_node, memory_limits, store_config};
 use slow::{Traffic, is_slow};
@@ -134,6 +137,7 @@ pub struct World {
     splits: Splits,
     raw_clients: Vec<RawClient>,
     admins: Admins,
+    quota_admin: QuotaAdmin,
     applications: Vec<Application>,
     /// How often applications have opened each named session.
     openings: BTreeMap<Vec<u8>, u32>,
@@ -281,6 +285,7 @@ impl World {
             traffic: None,
             raw_clients: Vec::new(),
             admins: Admins::new(Prng::new(mix(seed ^ 0xad31)), levels.last >= FormatLevel::CALLS),
+            quota_admin: QuotaAdmin::new(Prng::new(mix(seed ^ 0x9074)), levels.last >= FormatLevel::QUOTAS),
             applications: Vec::new(),
             openings: BTreeMap::new(),
             network: Network::default(),
@@ -369,6 +374,7 @@ impl World {
         self.run_with_faults(events)?;
         self.heal()?;
         self.fast_forward("the upgrade cannot be finalized", |world| !world.levels.is_upgrading())?;
+        self.remove_quotas()?;
         let keys = self.workload.all_keys();
         for ask in [
             ClientRequest::Get { keys, local: false },
@@ -623,6 +629,7 @@ impl World {
         self.split_event()?;
         let site = self.prng.below(self.sites() as u64) as usize;
         self.users_event(site)?;
+        self.quotas_event(site)?;
         if self.is_cluster() && self.prng.chance(2, 3) {
             return self.cluster_event(site);
         }

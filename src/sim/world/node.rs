@@ -340,6 +340,8 @@ impl World {
         }
         let traffic = outbox.traffic.take().unwrap_or_default();
         traffic.parts.iter().for_each(|part| self.note_window_asked(part));
+        traffic.parts.iter().for_each(|part| self.note_part_for_quotas(part));
+        traffic.replies.iter().try_for_each(|reply| self.check_refusal_for_quota(reply))?;
         traffic.replies.iter().for_each(|reply| self.note_reply(site, reply));
         self.perform(site, outbox)
     }

@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Logs in on a new connection, and may send a call.
-    fn send_as(&mut self, site: usize, token: Token, call: Option<&AnyControl>) -> ConnectionId {
+    pub(super) fn send_as(&mut self, site: usize, token: Token, call: Option<&AnyControl>) -> ConnectionId {
         self.admins.last_connection += 1;
         let connection = ConnectionId(self.admins.last_connection);
         let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
@@ -142,6 +142,10 @@ impl World {
     pub(super) fn answer_admin(&mut self, connection: ConnectionId, frame: Frame<'_>) -> Result<bool, String> {
         if connection.0 < FIRST_CONNECTION {
             return Ok(false);
+        }
+        // The stores show what has become of a change of the quotas.
+        if self.quota_admin.owns(connection) {
+            return Ok(true);
         }
         let Ok(Reply::Call(reply)) = decode_reply(frame.kind, frame.payload) else { return Ok(true) };
         let position = self.admins.waiting.remove(&connection).ok_or("a change of the users is answered twice")?;

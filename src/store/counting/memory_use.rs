@@ -17,7 +17,7 @@ use crate::store::counting::tables::{DroppedTables, key_of};
 use crate::store::machine::StateMachine;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, UnixSeconds};
+use crate::types::ids::{Micros, NamespaceId, UnixSeconds};
 use crate::types::limits::SESSION_WINDOW_BYTES_REDUCED;
 use crate::types::location::StoreLocation;
 use crate::types::session::RequestSeq;
@@ -27,8 +27,10 @@ use defragmenter::{Defragmenter, Usage};
 
 /// Bytes of pages and frames that [`MemoryUse::reclaim`] handles, unless the store grows.
 pub(crate) const RECLAIM_BYTES_USUAL: usize = 256 << 10;
-/// So long a store counts as full after it has said so. If it dies, the others go on without it.
-const FULL_MICROS_MAX: u64 = 5_000_000;
+/// So long a store counts as full, or as over a quota, after it has said so. If it dies, the others go on without it.
+pub(crate) const FULL_MICROS_MAX: u64 = 5_000_000;
+/// Pages that [`MemoryUse::repack_over_quota`] repacks at a time.
+const QUOTA_REPACK_PAGES_MAX: usize = 2;
 
 /// The memory of a store's replicas. Their counters take it from a pool that no other store uses.
 pub(crate) struct MemoryUse {
@@ -37,6 +39,7 @@ pub(crate) struct MemoryUse {
     /// The tables of replicas that were removed, or replaced by a snapshot. The limit no longer counts them.
     dropped: DroppedTables,
     replicas: ReplicaMemory,
+    table_changes: TableChanges,
     /// Until when other stores count as full that have said so.
     full_stores: BTreeMap<StoreLocation, Micros>,
 }
@@ -52,6 +55,24 @@ pub(crate) struct ReplicaMemory {
     pub(crate) saved_bytes: u64,
 }
 
+/// By how many bytes the replicas of a store have grown and shrunk since its start, without their sessions.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TableChanges {
+    pub(crate) grown_bytes: u64,
+    pub(crate) freed_bytes: u64,
+}
+
+/// How much the sessions of a shard may grow while it takes no new keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SessionRoom {
+    /// As much as at any other time.
+    Unlimited,
+    /// Each session may remember little.
+    Reduced,
+    /// The same, and only sessions that the shard knows are admitted.
+    OnlyKnown,
+}
+
 impl MemoryUse {
     pub(crate) fn new(pool: Pool, replicas: &mut [Replica]) -> MemoryUse {
         let mut memory = MemoryUse {
@@ -59,6 +80,7 @@ impl MemoryUse {
             defragmenter: Defragmenter::default(),
             dropped: DroppedTables::default(),
             replicas: ReplicaMemory::default(),
+            table_changes: TableChanges::default(),
             full_stores: BTreeMap::new(),
         };
         replicas.iter_mut().for_each(|replica| memory.update(replica));
@@ -79,6 +101,29 @@ impl MemoryUse {
             session_bytes: session_bytes + now.session_bytes - before.session_bytes,
             saved_bytes: saved_bytes + now.saved_bytes - before.saved_bytes,
         };
+
+        let table_bytes_before = before.bytes - before.session_bytes;
+        let table_bytes = now.bytes - now.session_bytes;
+        self.table_changes.grown_bytes += table_bytes.saturating_sub(table_bytes_before);
+        self.table_changes.freed_bytes += table_bytes_before.saturating_sub(table_bytes);
+    }
+
+    /// Tells quotas when to measure again.
+    #[inline]
+    pub(crate) fn table_changes(&self) -> TableChanges {
+        self.table_changes
+    }
+
+    /// Repacks a few pages of the namespaces that are over a quota, ahead of the maintenance. More would delay the
+    /// requests of other namespaces.
+    #[cold]
+    pub(crate) fn repack_over_quota(&mut self, replica: &mut Replica, is_over: impl Fn(NamespaceId) -> bool) {
+        for _ in 0..QUOTA_REPACK_PAGES_MAX {
+            if !replica.machine.counting_mut().is_some_and(|shard| shard.tables.repack_page_of(&is_over)) {
+                break;
+            }
+            self.update(replica);
+        }
     }
 
     /// Repacks pages of a replica for as long as memory is full. A client that has deleted keys to make room must not
@@ -97,6 +142,7 @@ impl MemoryUse {
         self.replicas.bytes -= replica.accounted.bytes;
         self.replicas.session_bytes -= replica.accounted.session_bytes;
         self.replicas.saved_bytes -= replica.accounted.saved_bytes;
+        self.table_changes.freed_bytes += replica.accounted.bytes - replica.accounted.session_bytes;
     }
 
     /// Frees a state that is gone, in slices.
@@ -172,23 +218,24 @@ impl MemoryUse {
             && !mutant!("memory-of-followers-ignored")
     }
 
-    /// Whether the shards may remember more sessions although there is no memory for new keys.
-    pub(crate) fn has_session_reserve(&self, reserve_bytes: u64) -> bool {
-        self.replicas.session_bytes < reserve_bytes || mutant!("session-reserve-unlimited")
+    /// The room for sessions while there is no memory for new keys. New sessions are admitted until they fill a reserve.
+    pub(crate) fn session_room(&self, reserve_bytes: u64) -> SessionRoom {
+        let has_reserve = self.replicas.session_bytes < reserve_bytes || mutant!("session-reserve-unlimited");
+        if has_reserve { SessionRoom::Reduced } else { SessionRoom::OnlyKnown }
     }
 }
 
 impl CountingShard {
-    /// Whether applying a part takes hardly any memory: it adds no key or id, and its session has little to remember. A session
-    /// that the shard does not know is admitted only if `has_session_reserve`. False for a part that cannot be read.
+    /// Whether applying a part takes hardly any memory: it adds no key or id, and its session fits into `session_room`.
+    /// False for a part that cannot be read.
     pub(crate) fn needs_no_memory(
         &self,
         routing_seed: u64,
         time: Option<UnixSeconds>,
         encoded: &[u8],
-        has_session_reserve: bool,
+        session_room: SessionRoom,
     ) -> bool {
-        let is_admitted = |session| has_session_reserve || self.windows.knows(session);
+        let is_admitted = |session| session_room != SessionRoom::OnlyKnown || self.windows.knows(session);
         let mut batch = Batch::of_part(encoded);
         match batch.next_part() {
             // Otherwise nothing could ever free memory.
@@ -208,7 +255,8 @@ impl CountingShard {
                 let seed = scope.namespace.routing_seed(routing_seed);
                 let counters = self.counters_of(scope);
                 let is_settled = |stamp: &RequestSeq| {
-                    is_admitted(stamp.session) && self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED)
+                    let is_small = || self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED);
+                    session_room == SessionRoom::Unlimited || (is_admitted(stamp.session) && is_small())
                 };
                 if let Some(events) = events {
                     return stamped.is_none_or(|stamped| is_settled(&stamped.stamp))

@@ -345,7 +345,13 @@ impl Tables {
 
     /// Repacks one fragmented page. Returns false if there is none.
     pub(crate) fn repack_page(&mut self) -> bool {
-        let key = self.marks.fragmented.first().copied().unwrap_or(DEFAULT_TABLE);
+        self.repack_page_of(|_| true)
+    }
+
+    /// The same, among the pages of some namespaces.
+    pub(crate) fn repack_page_of(&mut self, is_chosen: impl Fn(NamespaceId) -> bool) -> bool {
+        let mut keys = self.marks.fragmented.iter().copied().chain([DEFAULT_TABLE]);
+        let Some(key) = keys.find(|(namespace, _)| is_chosen(*namespace)) else { return false };
         let Some(table) = self.get_mut(key).filter(|table| table.counters.needs_repack()) else { return false };
         table.counters.repack_page();
         self.account(key);
@@ -439,6 +445,14 @@ impl Tables {
     pub(crate) fn memory_bytes(&self) -> u64 {
         let undivided_bytes = self.division.as_ref().map_or(0, |division| division.left.bytes);
         self.default.memory_bytes() + self.others_sizes.bytes + undivided_bytes + self.dropped.memory_bytes()
+    }
+
+    /// Calls `visit` with the namespace and the bytes of each table. During a division some sizes are estimates.
+    pub(crate) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
+        self.iter().for_each(|((namespace, _), table)| visit(namespace, table.memory_bytes()));
+        if let Some(division) = &self.division {
+            division.visit_sizes(visit);
+        }
     }
 
     /// How many more bytes the tables would use without compression.

@@ -101,6 +101,7 @@ impl Store {
     pub(crate) fn learn_cluster(&mut self, state: Arc<ClusterState>) {
         if self.cluster.learn(&state) {
             self.splits.has_news = true;
+            self.learn_quotas();
             self.output.broadcast(Broadcast::Cluster(state));
         }
     }

@@ -11,6 +11,7 @@
 //! | `backups` | what a backup reads here, and which session names a restore adds |
 //! | `calendars` | what the calls about calendar namespaces do |
 //! | `clears` | what the clear of a namespace does to session names |
+//! | `quotas` | what the calls about memory quotas do |
 //! | `sessions` | how all shards learn which sessions have expired or ended |
 //! | `users` | what the calls about users do |
 
@@ -22,6 +23,7 @@ pub(super) mod cluster_view;
 mod control;
 pub(super) mod controller;
 mod messages;
+pub(super) mod quotas;
 pub(super) mod sessions;
 pub(super) mod users;
 

@@ -16,7 +16,7 @@ use crate::raft::{Envelope, Message};
 use crate::sessions::ended::SessionRange;
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, Target, Ticket};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{FormatLevel, Index, ReplicaId, SessionId, ShardId, Term};
+use crate::types::ids::{FormatLevel, Index, ReplicaId, Revision, SessionId, ShardId, Term};
 use crate::types::location::StoreLocation;
 
 /// A message from one store to another. Each may be lost, late or repeated.
@@ -32,6 +32,8 @@ pub enum PeerMessage {
         disk_full: bool,
         /// The sender has no memory for new keys.
         memory_full: bool,
+        /// The memory quotas that the sender has reached.
+        reached_quotas: Vec<Revision>,
         /// The sender's backlog.
         backlog: BacklogReport,
     },

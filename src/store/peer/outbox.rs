@@ -7,8 +7,16 @@ use crate::raft::heartbeats::{HeartbeatBatch, HeartbeatFrame};
 use crate::raft::{Envelope, LinkWindows};
 use crate::store::flow::BacklogReporter;
 use crate::store::peer::PeerMessage;
-use crate::types::ids::{Lsn, Micros};
+use crate::types::ids::{Lsn, Micros, Revision};
 use crate::types::location::StoreLocation;
+
+/// What a store has no room for. Each frame of heartbeats says it.
+#[derive(Clone, Copy)]
+pub(crate) struct Shortages<'a> {
+    pub(crate) disk_full: bool,
+    pub(crate) memory_full: bool,
+    pub(crate) reached_quotas: &'a [Revision],
+}
 
 /// Raft messages that have not left yet.
 #[derive(Default)]
@@ -50,12 +58,17 @@ impl Outbox {
         out.extend(sent.map(|envelope| (to, PeerMessage::Raft(envelope))));
     }
 
+    /// Sends a store a frame at the end of the loop iteration, even if there are no heartbeats for it.
+    pub(crate) fn report_to(&mut self, to: StoreLocation) {
+        self.heartbeats.add_receiver(to);
+    }
+
     /// Sends what was gathered for the end of the loop iteration. Commit updates come last, because entries of the same
     /// iteration make them superfluous.
     pub(crate) fn flush(
         &mut self,
         now: Micros,
-        (disk_full, memory_full): (bool, bool),
+        Shortages { disk_full, memory_full, reached_quotas }: Shortages<'_>,
         out: &mut Vec<(StoreLocation, PeerMessage)>,
     ) {
         let updates = self.commit_updates.take_due(now);
@@ -64,7 +77,8 @@ impl Outbox {
         self.backlog.take_receivers().for_each(|to| self.heartbeats.add_receiver(to));
         for HeartbeatFrame { to, beats } in self.heartbeats.take() {
             let backlog = self.backlog.report_to(to);
-            out.push((to, PeerMessage::Heartbeats { beats, disk_full, memory_full, backlog }));
+            let reached_quotas = reached_quotas.to_vec();
+            out.push((to, PeerMessage::Heartbeats { beats, disk_full, memory_full, reached_quotas, backlog }));
         }
     }
 

@@ -126,7 +126,13 @@ fn with_silent_follower() -> (ClusterHost, usize, usize) {
 }
 
 fn report(cluster: &mut ClusterHost, leader: usize, from: StoreLocation, backlog: BacklogReport) {
-    let message = PeerMessage::Heartbeats { beats: Vec::new(), disk_full: false, memory_full: false, backlog };
+    let message = PeerMessage::Heartbeats {
+        beats: Vec::new(),
+        disk_full: false,
+        memory_full: false,
+        reached_quotas: Vec::new(),
+        backlog,
+    };
     cluster.input(leader, Input::Peer(from, message));
 }
 

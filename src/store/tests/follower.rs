@@ -533,6 +533,7 @@ fn a_voter_says_that_its_memory_is_full() {
                 beats: Vec::new(),
                 disk_full: false,
                 memory_full,
+                reached_quotas: Vec::new(),
                 backlog: Default::default(),
             };
             leader.step(Input::Peer(LEADER, said));

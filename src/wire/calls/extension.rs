@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use flatbuffers::FlatBufferBuilder;
 
 use super::users::UserList;
-use super::{Payload, calendars, fb, finish};
+use super::{Payload, calendars, fb, finish, quotas};
 use crate::types::calendar::Calendars;
 use crate::types::ids::{EntryId, Index, NodeNumber, ShardId, Term};
 use crate::types::limits::{FLATBUFFER_TABLES_MAX, SHARDS_MAX};
+use crate::types::quota::QuotaList;
 use crate::wire::payload::{PayloadError, root};
 
 /// The part of the cluster state that is a flatbuffer.
@@ -25,6 +26,8 @@ pub struct ClusterExtension {
     pub min_shards: u32,
     /// The calendars of namespaces.
     pub calendars: Calendars,
+    /// The memory quotas.
+    pub quotas: QuotaList,
 }
 
 impl Payload for ClusterExtension {
@@ -36,8 +39,9 @@ impl Payload for ClusterExtension {
         let splits = (!self.splits.is_empty()).then(|| builder.create_vector_from_iter(splits));
         let users = Some(self.users.create(&mut builder));
         let calendars = (!self.calendars.is_empty()).then(|| calendars::create_list(&mut builder, &self.calendars));
-        let args =
-            fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards: self.min_shards, calendars };
+        let quotas = (self.quotas != QuotaList::default()).then(|| quotas::create_list(&mut builder, &self.quotas));
+        let min_shards = self.min_shards;
+        let args = fb::ClusterExtensionArgs { users, further_invitations, splits, min_shards, calendars, quotas };
         let table = fb::ClusterExtension::create(&mut builder, &args);
         finish(builder, table)
     }
@@ -54,6 +58,7 @@ impl Payload for ClusterExtension {
             splits: splits.iter().map(|split| (ShardId(split.shard()), entry(split))).collect(),
             min_shards: table.min_shards(),
             calendars: table.calendars().map(calendars::decode_list).transpose()?.unwrap_or_default(),
+            quotas: table.quotas().map(quotas::decode_list).transpose()?.unwrap_or_default(),
             users: table.users().map(UserList::of_table).transpose()?.unwrap_or_default(),
             further_invitations: further.iter().map(|one| (one.invitation(), NodeNumber(one.node()))).collect(),
         })

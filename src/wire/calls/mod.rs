@@ -16,6 +16,7 @@ pub mod extension;
 mod frozen;
 mod locate;
 mod plan;
+pub mod quotas;
 #[cfg(test)]
 mod tests;
 pub mod users;
@@ -36,6 +37,7 @@ use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
 /// The request or the reply of a call.
@@ -162,6 +164,9 @@ calls! {
     51 => SetZone,
     52 => DescribeNamespace,
     53 => ReadFullCatalog,
+    60 => ListQuotas,
+    61 => SetQuotas,
+    62 => ReadQuotaUse,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

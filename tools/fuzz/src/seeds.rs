@@ -85,8 +85,13 @@ fn peer_frame() -> Vec<(String, Vec<u8>)> {
     let append = PeerMessage::Raft(Envelope { shard, from, to, term, message: append });
     let (round, index, question) = (Round(5), Index(6), ReadNumber(7));
     let beat = Beat { shard, from, to, term, round, index, question, is_reply: true, is_idle: false };
-    let beats =
-        PeerMessage::Heartbeats { beats: vec![beat], disk_full: true, memory_full: false, backlog: Default::default() };
+    let beats = PeerMessage::Heartbeats {
+        beats: vec![beat],
+        disk_full: true,
+        memory_full: false,
+        reached_quotas: Vec::new(),
+        backlog: Default::default(),
+    };
     let ticket = Ticket { origin: place(1), slot: 5, generation: 9, part: 3 };
     let part = |body| PartRequest::new(ticket, shard, body);
     let get = PartBody::Get { keys: keys(&["a", "bc"]), reading: ReadConsistency::Local };

@@ -9,7 +9,7 @@ use crate::types::throttle::{DecisionMillis, Throttle};
 
 const CALLERS: usize = 64;
 
-fn per_second(rate: i64, burst: i64) -> Throttle {
+pub(super) fn per_second(rate: i64, burst: i64) -> Throttle {
     Throttle::of_numbers([rate, 1_000, burst, 1]).expect("valid")
 }
 
@@ -24,7 +24,7 @@ fn decide(throttle: Throttle, outcome: Outcome) -> DecisionMillis {
 }
 
 impl Rig {
-    fn throttle(&mut self, key: &str, throttle: Throttle) -> Result<DecisionMillis, ErrorCode> {
+    pub(super) fn throttle(&mut self, key: &str, throttle: Throttle) -> Result<DecisionMillis, ErrorCode> {
         let reply = self.operate(&one_throttle(key, throttle), OperateOptions::default())?;
         Ok(decide(throttle, reply.operation(0).expect("its part was applied")))
     }

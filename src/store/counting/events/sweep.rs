@@ -12,7 +12,7 @@ use crate::store::command::IdSweep;
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
 use crate::store::counting::tables::{DEFAULT_TABLE, TableKey, Tables};
 use crate::store::meta::cluster_clock::ClusterTime;
-use crate::types::ids::{Index, Micros, UnixSeconds};
+use crate::types::ids::{Index, Micros, NamespaceId, UnixSeconds};
 use crate::wal::record::RECORD_HEADER_BYTES;
 
 /// Sweeps under way. With only one, a slow disk could take ids faster than it forgets them.
@@ -70,6 +70,11 @@ impl IdSweeper {
         }
     }
 
+    /// The namespace in which the present pass continues.
+    pub(crate) fn next_namespace(&self) -> Option<NamespaceId> {
+        self.next.map(|((namespace, _), _)| namespace)
+    }
+
     /// The replica no longer leads.
     pub(crate) fn stop(&mut self) {
         *self = IdSweeper::default();
@@ -98,7 +103,7 @@ impl IdSweeper {
         {
             let is_dense = due * DUE_DIVISOR >= len;
             let has_waited = earliest.0 + ids.page_count() as u64 / SPARSE_ENTRIES_PER_SECOND < time.0;
-            if due > 0 && (is_dense || has_waited || conditions.is_memory_full) {
+            if due > 0 && (is_dense || has_waited || conditions.is_memory_full || conditions.are_ids_over_quota) {
                 let entry = IdSweep { time, table, range }.entry();
                 let has_room = (conditions.log_accepts)(entry.len() + RECORD_HEADER_BYTES);
                 let Some(Ok(index)) = has_room.then(|| group.propose(entry, effects)) else { return };

@@ -10,6 +10,7 @@ use crate::store::checkpoint::envelope::Preamble;
 use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::command::{self, CheckEntry, IdSweep, Original};
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
+use crate::store::counting::memory_use::SessionRoom;
 use crate::store::counting::tables::DEFAULT_TABLE;
 use crate::store::machine::{EntryResults, StateMachine};
 use crate::store::replica::Replica;
@@ -158,7 +159,8 @@ fn a_clear_forgets_ids_at_once_and_frees_them_in_slices() {
 fn at_full_memory_only_duplicates_pass_even_if_their_key_is_gone() {
     let mut shard = Shard::new();
     shard.send(100, &plain(QUOTA, &[(0, 0, 1), (1, 0, 99)]));
-    let passes = |events: &[Event]| shard.state().needs_no_memory(SEED, None, &plain(QUOTA, events), true);
+    let passes =
+        |events: &[Event]| shard.state().needs_no_memory(SEED, None, &plain(QUOTA, events), SessionRoom::Reduced);
     assert_eq!([&[(0, 0, 1), (1, 0, 99)][..], &[(0, 1, 1)], &hot_key(2)].map(passes), [true, false, false]);
 }
 
@@ -264,6 +266,7 @@ fn pass(all: &mut TestGroup, start: u64, held: u64) -> (bool, u64) {
         is_blocked: false,
         is_stopping: false,
         is_memory_full: true,
+        are_ids_over_quota: false,
         is_read_only: false,
         log_can_grow: true,
         log_accepts: &|_| true,

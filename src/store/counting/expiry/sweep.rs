@@ -56,6 +56,9 @@ pub(crate) struct SweepConditions<'a> {
     pub(crate) is_blocked: bool,
     pub(crate) is_stopping: bool,
     pub(crate) is_memory_full: bool,
+    /// The namespace in which the sweep of event ids continues is over a quota. Unlike full memory, that does not end a
+    /// pause for the clock: the operator can raise the quota.
+    pub(crate) are_ids_over_quota: bool,
     /// The log is read-only, and no other replica could commit an entry.
     pub(crate) is_read_only: bool,
     pub(crate) log_can_grow: bool,
@@ -486,6 +489,7 @@ mod tests {
             is_blocked: !has_room,
             is_stopping: false,
             is_memory_full: false,
+            are_ids_over_quota: false,
             is_read_only: false,
             log_can_grow: has_room,
             log_accepts: &|_| has_room,

@@ -12,7 +12,7 @@ use super::{DEFAULT_TABLE, DroppedTables, SavedList, Sizes, Table, TableKey, Tab
 use crate::counters::CountersConfig;
 use crate::mutant::mutant;
 use crate::store::counting::events::EarliestDeadline;
-use crate::types::ids::KeyHash;
+use crate::types::ids::{KeyHash, NamespaceId};
 
 /// The work of making the two halves of a table, besides its pages.
 const TABLE_WORK: usize = 48;
@@ -68,6 +68,13 @@ impl Parent {
 }
 
 impl Division {
+    /// As [`Tables::visit_sizes`], for the tables that the child has yet to take. It will get about half of an undivided one.
+    pub(super) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
+        let parent = self.parent.borrow();
+        parent.undivided.iter().for_each(|((namespace, _), table)| visit(*namespace, table.sizes.bytes / 2));
+        parent.halves[self.side].iter().for_each(|((namespace, _), half)| visit(*namespace, half.sizes.bytes));
+    }
+
     /// Leaves the parent. The second child that does so frees what the first one has not taken.
     pub(super) fn leave(self, dropped: &mut DroppedTables) {
         let Some(Parent { undivided, halves, .. }) = Rc::into_inner(self.parent).map(RefCell::into_inner) else {

@@ -1,0 +1,255 @@
+//! Memory quotas in a store: how much of each is used here, and which namespaces may not grow.
+//!
+//! ```text
+//! cluster state ── quotas ──► Quotas::measure ── reached here ──┬─► a leader refuses new keys and ids (`Store::queue`)
+//! tables ── sizes ──────────►                                   └─► heartbeats ──► so do the leaders in other stores
+//! ```
+//!
+//! A part is refused before it is queued. So it gets no entry, and the parts of other namespaces still share theirs.
+//! Applying never reads a quota: replicas cannot differ, and snapshots, moves and splits are never refused.
+//!
+//! A measurement visits every table. It is repeated when the tables have grown or shrunk by so many bytes that a quota
+//! may have been crossed, and once a second.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::state::ClusterState;
+use crate::mutant::mutant;
+use crate::store::counting::CountingShard;
+use crate::store::counting::memory_use::{FULL_MICROS_MAX, SessionRoom, TableChanges};
+use crate::store::part::PartBody;
+use crate::store::replica::{Replica, WaitingPart};
+use crate::store::viewer::Viewer;
+use crate::store::{Store, StoreConfig, command};
+use crate::types::ids::{Micros, NamespaceId, Revision};
+use crate::types::limits::QUOTA_STEP_BYTES;
+use crate::types::location::StoreLocation;
+use crate::types::quota::QuotaUse;
+use crate::types::warning::{Warning, WarningKind};
+use crate::wire::calls::AnyControl;
+
+/// The longest time between two measurements.
+const MEASURE_MICROS: u64 = 1_000_000;
+/// Each table adds this to [`QUOTA_STEP_BYTES`], so that measuring costs little beside the writes also with thousands.
+const STEP_BYTES_PER_TABLE: u64 = 64;
+/// A warning names this many quotas at most.
+const NAMED_QUOTAS_MAX: usize = 3;
+
+/// The quotas of a store.
+#[derive(Default)]
+pub(super) struct Quotas {
+    /// By the revision of the quota.
+    tracked: BTreeMap<Revision, TrackedQuota>,
+    /// The quotas that are reached in this store, ascending.
+    reached: Vec<Revision>,
+    /// The quotas that other stores have reached, and until when that counts.
+    reports: BTreeMap<StoreLocation, (Micros, Vec<Revision>)>,
+    /// The next measurement is due at this time, or when one of these totals is reached.
+    measure_at: Micros,
+    measure_after: TableChanges,
+}
+
+struct TrackedQuota {
+    usage: QuotaUse,
+    /// The namespaces that match its pattern, ascending.
+    namespaces: Vec<NamespaceId>,
+}
+
+impl Quotas {
+    /// Takes the quotas and the namespaces of a cluster state. [`Quotas::measure`] has to follow.
+    fn learn(&mut self, state: &ClusterState, config: &StoreConfig) {
+        self.tracked.clear();
+        for quota in &state.quotas().quotas {
+            let default = quota.pattern.matches(None).then_some(NamespaceId::DEFAULT);
+            let named = state.namespaces().all().iter().filter(|one| quota.pattern.matches(Some(&one.name)));
+            let namespaces = default.into_iter().chain(named.map(|namespace| namespace.id)).collect();
+            let bytes_max = quota.size.store_bytes(config.description.stores, config.memory_bytes_max);
+            let usage = QuotaUse { quota: quota.clone(), store: config.store, used_bytes: 0, bytes_max };
+            self.tracked.insert(quota.revision, TrackedQuota { usage, namespaces });
+        }
+    }
+
+    /// Whether the cluster has no quota.
+    #[inline]
+    fn is_empty(&self) -> bool {
+        self.tracked.is_empty()
+    }
+
+    /// Whether the last measurement may be out of date.
+    #[inline]
+    fn is_due(&self, now: Micros, changes: TableChanges) -> bool {
+        let has_moved = || {
+            let has_grown = changes.grown_bytes >= self.measure_after.grown_bytes;
+            let has_shrunk = changes.freed_bytes >= self.measure_after.freed_bytes;
+            (has_grown || has_shrunk) && !mutant!("quotas-measured-only-by-the-clock")
+        };
+        !self.is_empty() && (now >= self.measure_at || has_moved())
+    }
+
+    /// Sums the memory of each quota. Returns whether other quotas are reached than before.
+    fn measure(&mut self, now: Micros, changes: TableChanges, replicas: &[Replica]) -> bool {
+        let mut namespace_bytes: BTreeMap<NamespaceId, u64> = BTreeMap::new();
+        let mut step_bytes = QUOTA_STEP_BYTES;
+        if !self.is_empty() {
+            for shard in replicas.iter().filter_map(|replica| replica.machine.counting()) {
+                shard.tables.visit_sizes(|namespace, bytes| {
+                    *namespace_bytes.entry(namespace).or_default() += bytes;
+                    step_bytes += STEP_BYTES_PER_TABLE;
+                });
+            }
+        }
+
+        // No quota can be crossed before the tables have grown by the least room, or shrunk by the least excess.
+        let mut reached = Vec::new();
+        let mut room_bytes = u64::MAX;
+        let mut excess_bytes = u64::MAX;
+        for (revision, TrackedQuota { usage, namespaces }) in &mut self.tracked {
+            usage.used_bytes = namespaces.iter().filter_map(|namespace| namespace_bytes.get(namespace)).sum();
+            if usage.is_reached() {
+                reached.push(*revision);
+                excess_bytes = excess_bytes.min(usage.used_bytes - usage.bytes_max);
+            } else {
+                room_bytes = room_bytes.min(usage.bytes_max - usage.used_bytes);
+            }
+        }
+        self.measure_at = now.plus(MEASURE_MICROS);
+        self.measure_after = TableChanges {
+            grown_bytes: changes.grown_bytes.saturating_add(room_bytes.max(step_bytes)),
+            freed_bytes: changes.freed_bytes.saturating_add(excess_bytes.max(step_bytes)),
+        };
+
+        self.reports.retain(|_, (until, _)| now < *until);
+        let has_changed = reached != self.reached;
+        self.reached = reached;
+        has_changed
+    }
+
+    /// The quotas that are reached in this store.
+    pub(super) fn reached(&self) -> &[Revision] {
+        &self.reached
+    }
+
+    /// Another store says which quotas it has reached. A quota gets a new revision with each size, so an old report does
+    /// not hold back a raised quota.
+    #[inline]
+    pub(super) fn note_report(&mut self, now: Micros, store: StoreLocation, reached: Vec<Revision>) {
+        if !reached.is_empty() {
+            self.reports.insert(store, (now.plus(FULL_MICROS_MAX), reached));
+        } else if !self.reports.is_empty() {
+            self.reports.remove(&store);
+        }
+    }
+
+    /// Whether any store has reached a quota, as far as this store knows.
+    #[inline]
+    pub(super) fn is_any_reached(&self) -> bool {
+        !self.reached.is_empty() || !self.reports.is_empty()
+    }
+
+    /// Whether a namespace is over a quota in this store.
+    pub(super) fn is_over_here(&self, namespace: NamespaceId) -> bool {
+        self.any_includes(&self.reached, namespace)
+    }
+
+    /// Whether a namespace is over a quota here, or at a voter of a shard. All voters have the same keys of that shard, but
+    /// each store has other shards too.
+    pub(super) fn is_over(&self, now: Micros, replica: &Replica, namespace: NamespaceId) -> bool {
+        let voters = replica.group.current_configuration().members().iter().filter(|member| member.incoming);
+        let mut reports = voters.filter_map(|voter| self.reports.get(&voter.location));
+        let is_over_at_voter = reports.any(|(until, reached)| now < *until && self.any_includes(reached, namespace));
+        self.is_over_here(namespace) || (is_over_at_voter && !mutant!("quotas-of-followers-ignored"))
+    }
+
+    /// Whether one of the quotas with these revisions includes a namespace.
+    fn any_includes(&self, revisions: &[Revision], namespace: NamespaceId) -> bool {
+        let mut quotas = revisions.iter().filter_map(|revision| self.tracked.get(revision));
+        quotas.any(|quota| {
+            quota.namespaces.binary_search(&namespace).is_ok() || mutant!("one-quota-stops-all-namespaces")
+        })
+    }
+
+    /// The use of each quota, by pattern.
+    fn uses(&self) -> Vec<QuotaUse> {
+        let mut uses: Vec<QuotaUse> = self.tracked.values().map(|quota| quota.usage.clone()).collect();
+        uses.sort_unstable_by(|one, other| one.quota.pattern.cmp(&other.quota.pattern));
+        uses
+    }
+
+    /// The warning about quotas of which seven eighths are used. It has no figures, so that it is the same in all stores,
+    /// and is not logged again each minute.
+    pub(super) fn warning(&self, viewer: &Viewer) -> Option<Warning> {
+        let mut high: Vec<&QuotaUse> = self.tracked.values().map(|quota| &quota.usage).collect();
+        high.retain(|usage| usage.is_almost_reached() && viewer.may_see_quota(&usage.quota.pattern));
+        high.sort_by_key(|usage| !usage.is_reached());
+        if high.is_empty() {
+            return None;
+        }
+
+        let describe = |usage: &&QuotaUse| {
+            let state = if usage.is_reached() { "reached, so new keys and ids are refused" } else { "almost reached" };
+            format!("the memory quota of {} is {state}", usage.quota.pattern)
+        };
+        let mut lines: Vec<String> = high.iter().take(NAMED_QUOTAS_MAX).map(describe).collect();
+        if high.len() > NAMED_QUOTAS_MAX {
+            lines.push(format!("{} more are at seven eighths or above", high.len() - NAMED_QUOTAS_MAX));
+        }
+        let text = format!("{}: delete keys, or raise it with `dkc cluster set --memory-quota`", lines.join("; "));
+        Some(Warning { kind: WarningKind::MemoryQuota, text })
+    }
+}
+
+impl Store {
+    /// Takes the quotas and the namespaces of the store's cluster state.
+    pub(super) fn learn_quotas(&mut self) {
+        self.quotas.learn(&self.cluster.state, &self.config);
+        self.measure_quotas();
+    }
+
+    /// Measures the quotas if that is due.
+    #[inline]
+    pub(super) fn refresh_quotas(&mut self) {
+        if self.quotas.is_due(self.now, self.memory.table_changes()) {
+            self.measure_quotas();
+        }
+    }
+
+    /// Measures the quotas. Leaders learn of a change at once: until the next heartbeat they could add megabytes.
+    #[cold]
+    fn measure_quotas(&mut self) {
+        if self.quotas.measure(self.now, self.memory.table_changes(), &self.replicas) {
+            let leaders = self.replicas.iter().filter_map(Replica::leader_location);
+            leaders.filter(|leader| *leader != self.cluster.here).for_each(|leader| self.outbox.report_to(leader));
+        }
+    }
+
+    /// As a leader: whether a part would add keys or event ids to a namespace that is over a quota.
+    #[cold]
+    pub(super) fn exceeds_quota(&self, position: usize, part: &WaitingPart) -> bool {
+        let namespace = match &part.body {
+            PartBody::Increment { .. } => {
+                command::scope_of_part(&part.encoded).map_or(NamespaceId::DEFAULT, |(scope, _)| scope.namespace)
+            }
+            PartBody::Call(call) if let AnyControl::RestoreEventIds(call) = &**call => call.table.0,
+            _ => return false,
+        };
+        let replica = &self.replicas[position];
+        if !self.quotas.is_over(self.now, replica, namespace) {
+            return false;
+        }
+
+        // A session belongs to no namespace, so no quota limits it.
+        let routing_seed = self.cluster.map().routing_seed;
+        let time = self.clock.at(self.now, &self.cluster).entry_time();
+        let adds_nothing = |shard: &CountingShard| {
+            shard.needs_no_memory(routing_seed, time, &part.encoded, SessionRoom::Unlimited)
+                && !mutant!("quotas-refuse-known-keys")
+        };
+        !replica.machine.counting().is_none_or(adds_nothing)
+    }
+
+    /// The use of each quota in this store, by pattern.
+    #[must_use]
+    pub fn quota_uses(&self) -> Vec<QuotaUse> {
+        self.quotas.uses()
+    }
+}
