@@ -13,6 +13,7 @@ use crate::types::ids::{
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::{Namespace, NamespaceList, PartScope};
 use crate::types::operation::KeyState;
+use crate::types::quota::Quota;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::User;
 
@@ -143,6 +144,8 @@ pub struct Catalog {
     pub freshness: Freshness,
     /// The settings of the cluster.
     pub settings: ClusterSettings,
+    /// The memory quotas, by pattern.
+    pub quotas: Vec<Quota>,
     /// The last number that was given to a namespace. A number up to it that is not in `namespaces` was dropped.
     pub last_namespace: NamespaceId,
     /// The namespaces, without the default one.
@@ -167,6 +170,7 @@ impl Catalog {
         Catalog {
             freshness,
             settings: *cluster.settings(),
+            quotas: cluster.quotas().quotas.clone(),
             last_namespace: cluster.namespaces().last(),
             namespaces: cluster.namespaces().staying().cloned().collect(),
             calendars: cluster.namespaces().staying().filter_map(calendar).collect(),
@@ -247,7 +251,7 @@ impl Encode for Range {
     }
 }
 
-/// Without the calendars, the names and the users, which have envelopes of their own.
+/// Without the quotas, the calendars, the names and the users, which have envelopes of their own.
 impl Encode for Catalog {
     fn put(&self, out: &mut Vec<u8>) {
         self.freshness.put(out);

@@ -24,6 +24,7 @@ pub(super) const END: u8 = 7;
 pub(super) const BLOCK_WITH_DEADLINES: u8 = 8;
 pub(super) const CALENDARS: u8 = 9;
 pub(super) const EVENT_IDS: u8 = 10;
+pub(super) const QUOTAS: u8 = 11;
 
 /// Why a backup file cannot be read.
 #[derive(Debug, thiserror::Error)]

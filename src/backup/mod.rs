@@ -37,11 +37,12 @@
 //! 8 block    a block of which some keys have a deadline
 //! 9 calendars  a `CalendarList` of schema/client.fbs; after the catalog, if a namespace has calendar periods
 //! 10 ids     event ids of keys of the last block, which they follow; see `ids`
+//! 11 quotas  a `QuotaList` of schema/client.fbs; after the catalog, if the cluster has memory quotas
 //!
 //! freshness  term │ index │ committed index │ entries lost │ whether more may be lost │ option: complete before
 //! ```
 //!
-//! Integers of fixed size are little-endian. Contents other than blocks, ids and users are encoded as in
+//! Integers of fixed size are little-endian. Contents other than blocks, ids and flatbuffers are encoded as in
 //! [`crate::cluster::codec`].
 //!
 //! The checksums form a chain. So an envelope passes only at its position in its file, and the last checksum is a digest

@@ -13,6 +13,7 @@ use crate::types::ids::KeyHash;
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
 use crate::types::namespace::Namespace;
+use crate::types::quota::QuotaList;
 use crate::types::session::SavedName;
 use crate::wire::calls::Payload;
 use crate::wire::calls::users::UserList;
@@ -121,6 +122,10 @@ impl<R: Read> Reader<R> {
                 envelope::CALENDARS if catalog.calendars.is_empty() => {
                     catalog.calendars = self.calendars(&catalog.namespaces)?;
                 }
+                envelope::QUOTAS if catalog.quotas.is_empty() => {
+                    let list: Result<QuotaList, _> = Payload::decode(&self.envelopes.content);
+                    catalog.quotas = list.map_err(|_| self.envelopes.damaged("a memory quota is invalid"))?.quotas;
+                }
                 envelope::NAMES => self.add_names(&mut catalog.names)?,
                 envelope::USERS if catalog.users.is_none() => {
                     let list: Result<UserList, _> = Payload::decode(&self.envelopes.content);
@@ -171,7 +176,7 @@ impl<R: Read> Reader<R> {
 
     fn unexpected(&self, kind: u8) -> ReadError {
         match kind {
-            envelope::HEADER..=envelope::EVENT_IDS => self.envelopes.damaged("an envelope is out of order"),
+            envelope::HEADER..=envelope::QUOTAS => self.envelopes.damaged("an envelope is out of order"),
             _ => ReadError::Newer,
         }
     }

@@ -16,6 +16,7 @@ use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
 use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods};
 use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
+use crate::types::quota::{Quota, QuotaSize};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::{Right, Rights, TokenHash, User};
 
@@ -160,9 +161,23 @@ fn an_unknown_kind_of_envelope_is_refused() {
     let mut bytes = Vec::new();
     let mut envelopes = EnvelopeWriter::new(&mut bytes).unwrap();
     envelopes.write(envelope::HEADER, &HEADER.encode()).unwrap();
-    envelopes.write(envelope::EVENT_IDS + 1, b"news").unwrap();
+    envelopes.write(envelope::QUOTAS + 1, b"news").unwrap();
     envelopes.write(envelope::END, &[0, 0]).unwrap();
     assert!(matches!(Summary::read(&bytes[..]), Err(ReadError::Newer)));
+}
+
+#[test]
+fn quotas_are_read_as_written_and_only_they_need_a_new_reader() {
+    let quota = |pattern: &str, size| Quota { pattern: pattern.parse().unwrap(), size, revision: Revision(4) };
+    for quotas in [vec![], vec![quota("", QuotaSize::Share(2_500)), quota("ads-*", QuotaSize::Bytes(4 << 30))]] {
+        let catalog = Catalog { quotas, ..catalog() };
+        let bytes = file(&[], Some(&catalog));
+        assert_eq!(Summary::read(&bytes[..]).unwrap().catalog.as_ref(), Some(&catalog));
+
+        let mut envelopes = envelope::EnvelopeReader::new(&bytes[..]).unwrap();
+        let has_envelope = std::iter::from_fn(|| envelopes.read().ok()).any(|kind| kind == envelope::QUOTAS);
+        assert_eq!(has_envelope, !catalog.quotas.is_empty());
+    }
 }
 
 #[test]

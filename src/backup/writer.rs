@@ -9,6 +9,7 @@ use super::ids::{IdBlock, Row};
 use crate::cluster::codec::Encode;
 use crate::types::event::EventRecord;
 use crate::types::operation::KeyState;
+use crate::types::quota::QuotaList;
 use crate::wire::calls::Payload;
 use crate::wire::calls::users::UserList;
 
@@ -94,6 +95,11 @@ impl<W: Write> Writer<W> {
             self.envelopes.write(envelope::CATALOG, &catalog.encode())?;
             if !catalog.calendars.is_empty() {
                 self.envelopes.write(envelope::CALENDARS, &Payload::encode(&catalog.calendars))?;
+            }
+            // A file without quotas stays readable for versions that know none.
+            if !catalog.quotas.is_empty() {
+                let list = QuotaList { quotas: catalog.quotas.clone(), ..QuotaList::default() };
+                self.envelopes.write(envelope::QUOTAS, &Payload::encode(&list))?;
             }
             for names in catalog.names.chunks(ENVELOPE_NAMES_MAX) {
                 self.envelopes.write(envelope::NAMES, &names.to_vec().encode())?;

@@ -155,6 +155,39 @@ fn assert_throttles_are_unsupported(cluster: &Cluster) {
     }
 }
 
+/// Runs `dkc` as an admin, with one node as its endpoint.
+fn operate(cluster: &Cluster, node: usize, command: &str) -> Output {
+    let mut dkc = Command::new(dkc());
+    dkc.env("DKC_OPERATOR_KEY", cluster.operator_key().to_string()).env("DKC_ENDPOINTS", &cluster.endpoints()[node]);
+    dkc.args(command.split(' ')).output().expect("dkc runs")
+}
+
+/// Before `finalize`, the command names the remedy, and changes no other setting either.
+fn assert_quotas_are_unsupported(cluster: &Cluster, node: usize) {
+    let settings = || cluster.client(TEST_TIMEOUT).cluster_status().map(|status| status.settings).ok();
+    let before = settings();
+    let refused = operate(cluster, node, "cluster set --dead-after 77m --memory-quota full=1B");
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(4) && text.contains("dkc cluster finalize"), "{refused:?}");
+    assert_eq!(settings(), before);
+
+    let status = String::from_utf8_lossy(&operate(cluster, node, "status").stdout).into_owned();
+    assert!(status.contains("3 of 3 nodes are reachable") && !status.contains("quota"), "{status}");
+}
+
+/// A quota stops the new keys of its namespace. The load is in other namespaces.
+fn assert_quotas_work(cluster: &Cluster) {
+    for command in ["namespace create full", "-n full incr known", "cluster set --memory-quota full=1B"] {
+        stdout(&operate(cluster, 0, command));
+    }
+    let mut keys = 0..;
+    await_that("new keys are refused", || {
+        let output = operate(cluster, 0, &format!("-n full --timeout 1 incr {}", keys.next().expect("endless")));
+        String::from_utf8_lossy(&output.stderr).contains("memory quota")
+    });
+    assert_eq!(stdout(&operate(cluster, 0, "-n full incr known")), "2\n");
+}
+
 fn daily_bucket() -> Throttle {
     Throttle::new(1, Duration::from_secs(86_400), 5).expect("valid")
 }
@@ -210,6 +243,10 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     if level < FormatLevel::THROTTLES {
         assert_throttles_are_unsupported(&cluster);
     }
+    // A server from before calls knows no logins, so only newer ones are asked.
+    if (FormatLevel::CALLS..FormatLevel::QUOTAS).contains(&level) {
+        (0..2).for_each(|node| assert_quotas_are_unsupported(&cluster, node));
+    }
     if level_rises {
         let refused = finalize(&cluster, "5");
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -225,6 +262,9 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     cluster.await_progress();
     cluster.change_program(2, false);
     cluster.await_progress();
+    if level < FormatLevel::QUOTAS {
+        assert_quotas_are_unsupported(&cluster, 2);
+    }
     println!("all are upgraded; finalize says: {}", stdout(&finalize(&cluster, "60")).trim());
     stdout(&finalize(&cluster, "60"));
     cluster.terminate(1);
@@ -243,6 +283,7 @@ fn a_cluster_is_upgraded_under_load_and_no_count_is_wrong() {
     grow(&mut cluster);
     assert_eq!(cluster.client(TEST_TIMEOUT).throttle("bucket", daily_bucket()).map(|taken| taken.remaining), Ok(4));
     assert_event_counts_once(&cluster);
+    assert_quotas_work(&cluster);
     let counted = load.finish(&cluster);
     cluster.await_agreement();
     println!("{counted} increments, all counted once");

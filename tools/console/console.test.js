@@ -195,6 +195,20 @@ test("a secure node", async (t) => {
         assert.ok(!(await has(/views/)));
     });
 
+    await t.test("shows each memory quota, and what to do when one is reached", async () => {
+        assert.ok(await page.locator("#quotas").isHidden());
+        const set = (/** @type {string[]} */ ...quotas) =>
+            cluster.dkc("cluster", "set", ...quotas.map((quota) => `--memory-quota=${quota}`));
+        await set("=25%", `<b>${"long".repeat(30)}*=1GiB`, "views=64B");
+        await shows(page, "#quotas li.critical", /Reached.*views 64B of each node/);
+        await shows(page, "#quotas li", "(default) 25% of each node");
+        await shows(page, "#quotas li", "<b>long");
+        await shows(page, ".banner.warning", /"views" is reached.*new keys and event ids are refused.*--memory-quota/);
+        await checkLayout(page, "quotas");
+        await set("=none", `<b>${"long".repeat(30)}*=none`, "views=none");
+        await page.locator("#quotas").waitFor({ state: "hidden" });
+    });
+
     await t.test("with the status of 100 nodes and 1,000 shards stays readable", async () => {
         const body = readFileSync(variable("DKC_CONSOLE_LARGE_VIEW"));
         await page.route("**/console/cluster", (route) => route.fulfill({ contentType: "application/json", body }));

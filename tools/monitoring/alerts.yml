@@ -267,6 +267,23 @@ groups:
           summary: 'A store uses more than 85 % of its memory, and no other one has room'
           description: '`dkc status` names it. Raise `--memory-max`, or add a node.'
 
+      - alert: DkcQuotaReached
+        expr: max without (instance, store) (dkc_quota_used_bytes / dkc_quota_max_bytes) >= 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'The memory quota of {{ or $labels.quota "the default namespace" }} is reached'
+          description: >-
+            Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, or raise it with
+            `dkc cluster set --memory-quota`.
+
+      - alert: DkcQuotaAlmostReached
+        expr: 0.875 <= max without (instance, store) (dkc_quota_used_bytes / dkc_quota_max_bytes) < 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The memory quota of {{ or $labels.quota "the default namespace" }} is {{ $value | humanizePercentage }} used'
+          description: '`dkc status` shows its use. Delete keys, or raise it with `dkc cluster set --memory-quota`.'
+
       - alert: DkcConnectionsRefused
         expr: sum without (store) (increase(dkc_connections_refused_total[5m])) > 0
         labels: {severity: critical}

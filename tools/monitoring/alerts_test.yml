@@ -37,6 +37,8 @@ tests:
       - {series: 'dkc_checkpoint_failures_total{job="dkc",instance="db1",store="0"}', values: 1+0x60}
       - {series: 'dkc_memory_bytes{job="dkc",instance="db1",store="0"}', values: 80+0x60}
       - {series: 'dkc_memory_max_bytes{job="dkc",instance="db1",store="0"}', values: 100+0x60}
+      - {series: 'dkc_quota_used_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 699+0x60}
+      - {series: 'dkc_quota_max_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 800+0x60}
       - {series: 'process_open_fds{job="dkc",instance="db1"}', values: 100+0x60}
       - {series: 'process_max_fds{job="dkc",instance="db1"}', values: 1000+0x60}
       - {series: 'dkc_shard_sessions{job="dkc",instance="db1",shard="0"}', values: 1000+0x60}
@@ -226,6 +228,35 @@ tests:
       - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_low"}', values: 1+0x40}
     promql_expr_test:
       - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcMemoryLow"}', value: 1}]}
+  - interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_quota_used_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 700+0x60}
+      - {series: 'dkc_quota_max_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 800+0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcQuotaAlmostReached"}', value: 1}]}
+  - name: a reached quota is one alert for all nodes
+    interval: 1m
+    input_series:
+      - *up
+      - {series: 'dkc_quota_used_bytes{job="dkc",instance="db1",store="0"}', values: 800+0x60}
+      - {series: 'dkc_quota_max_bytes{job="dkc",instance="db1",store="0"}', values: 800+0x60}
+      - {series: 'dkc_quota_used_bytes{job="dkc",instance="db2",store="0"}', values: 900+0x60}
+      - {series: 'dkc_quota_max_bytes{job="dkc",instance="db2",store="0"}', values: 800+0x60}
+      - {series: 'dkc_quota_used_bytes{job="dkc",instance="db3",store="0"}', values: 700+0x60}
+      - {series: 'dkc_quota_max_bytes{job="dkc",instance="db3",store="0"}', values: 800+0x60}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 40m, exp_samples: [{labels: '{alertname="DkcQuotaReached"}', value: 1}]}
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: DkcQuotaReached
+        exp_alerts:
+          - exp_labels: {job: dkc, severity: critical}
+            exp_annotations:
+              summary: The memory quota of the default namespace is reached
+              description: >-
+                Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, or raise it with
+                `dkc cluster set --memory-quota`.
   - interval: 1m
     input_series:
       - *up

@@ -28,6 +28,7 @@ use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::operator::Invitation;
 use crate::wire::calls::Payload as _;
 use crate::wire::calls::admission::{Admit, Admitted};
+use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
 use crate::wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
@@ -224,6 +225,21 @@ impl Connection {
             self.pipeline.request(Expected::ClusterStatus, |encoder, out, id| encoder.cluster_status(out, id));
         match self.receive_until(Some(request_id), self.deadline())?.1 {
             Reply::ClusterStatus(status) => Ok(status),
+            Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Reads the use of each memory quota in the server's fullest store. Needs a cluster of format level 10.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn quota_use(&mut self) -> Result<QuotaUseList, ClientError> {
+        self.ready_to_send()?;
+        let call = ReadQuotaUse.into();
+        let request_id = self.pipeline.request(Expected::Call, |encoder, out, id| encoder.control(out, id, &call));
+        match self.receive_until(Some(request_id), self.deadline())?.1 {
+            Reply::Call(reply) => QuotaUseList::decode(&reply).map_err(|_| unexpected_reply()),
             Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),
             _ => Err(unexpected_reply()),
         }

@@ -64,7 +64,7 @@ pub use polled::Polled;
 pub use producer::{Failed, Producer, Tally};
 pub use reports::Items;
 pub use sockets::Wakeup;
-pub use survey::{NodeReport, Survey, Surveyor, survey, survey_with};
+pub use survey::{NodeReport, QuotaReport, Survey, Surveyor, survey, survey_with};
 
 use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
 use super::process::{self, Process};

@@ -4,8 +4,11 @@ use super::Connection;
 use crate::client::{ClientError, Options};
 use crate::types::cluster::ClusterStatus;
 use crate::types::disk_io::DiskIo;
-use crate::types::ids::{ClusterId, NodeId, NodeNumber, ShardId};
+use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId};
+use crate::types::quota::QuotaUse;
 use crate::types::warning::WarningKind;
+use crate::wire::calls::Control;
+use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
 use crate::wire::client::{STATUS_CLIENT_NAME, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
@@ -36,6 +39,24 @@ pub struct Survey {
     pub status: Option<ClusterStatus>,
 }
 
+/// A memory quota, with its use in the fullest store of all nodes that have replied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QuotaReport {
+    /// The node of that store.
+    pub node: NodeNumber,
+    /// The quota and its use.
+    pub usage: QuotaUse,
+}
+
+impl QuotaReport {
+    /// The use of a quota on a node.
+    #[must_use]
+    pub fn new(node: NodeNumber, usage: QuotaUse) -> QuotaReport {
+        QuotaReport { node, usage }
+    }
+}
+
 /// Asks one of `endpoints` which nodes there are, and then reads the status of all of them in parallel. Takes at most
 /// about three times `timeout`.
 ///
@@ -59,6 +80,7 @@ pub struct Surveyor {
     options: Options,
     connections: BTreeMap<NodeId, Connection>,
     disk_io: BTreeMap<NodeId, DiskIo>,
+    quotas: Vec<QuotaReport>,
 }
 
 impl Surveyor {
@@ -66,13 +88,19 @@ impl Surveyor {
     #[must_use]
     pub fn new(options: Options) -> Surveyor {
         let options = options.client_name(STATUS_CLIENT_NAME);
-        Surveyor { options, connections: BTreeMap::new(), disk_io: BTreeMap::new() }
+        Surveyor { options, connections: BTreeMap::new(), disk_io: BTreeMap::new(), quotas: Vec::new() }
     }
 
     /// The disk back end of each node that has named it in the last survey.
     #[must_use]
     pub fn disk_io(&self) -> &BTreeMap<NodeId, DiskIo> {
         &self.disk_io
+    }
+
+    /// The memory quotas in the last survey, by pattern. A user without the right `monitor` gets only its own.
+    #[must_use]
+    pub fn quotas(&self) -> &[QuotaReport] {
+        &self.quotas
     }
 
     /// Like [`survey`]. Reports a node as unreachable if its connection has broken since the last call.
@@ -93,19 +121,25 @@ impl Surveyor {
         // Each other node gets a thread, so that all silent ones together cost one timeout.
         let (mut kept, options) = (std::mem::take(&mut self.connections), &self.options);
         let (mut replies, mut status) = (Vec::new(), None);
+        let mut quota_uses = BTreeMap::new();
         std::thread::scope(|scope| {
             let request = |&(node, address): &(NodeId, &str)| {
                 let (connection, address, cluster) = (kept.remove(&node), address.to_owned(), welcome.cluster_id);
                 let endpoint = address.clone();
                 let read = move || {
                     let mut connection = connection.map_or_else(|| connect(options, cluster, node, endpoint), Ok)?;
-                    connection.status().map(|status| (status, connection))
+                    read_node(&mut connection).map(|reply| (reply, connection))
                 };
                 (node, address, Builder::new().spawn_scoped(scope, read))
             };
             let threads: Vec<_> = nodes.iter().filter(|(node, _)| *node != welcome.node).map(request).collect();
             // The address that has worked counts, even if the cluster knows this node by another one.
-            replies.push((welcome.node, first.endpoint().to_owned(), first.status()));
+            let mut note = |node, (status, uses)| {
+                quota_uses.insert(node, uses);
+                status
+            };
+            let reply = read_node(&mut first).map(|reply| note(welcome.node, reply));
+            replies.push((welcome.node, first.endpoint().to_owned(), reply));
             // An error is no failure: the cluster may have format level 0, or no leader of the meta shard.
             status = first.cluster_status().ok();
             for (node, address, thread) in threads {
@@ -113,9 +147,9 @@ impl Surveyor {
                 let no_thread =
                     |error| ClientError::Unreachable { reason: format!("cannot start a thread to ask it: {error}") };
                 let reply = thread.map_err(no_thread).and_then(|thread| thread.join().expect("reading does not panic"));
-                let keep = |(status, connection)| {
+                let keep = |(reply, connection)| {
                     self.connections.insert(node, connection);
-                    status
+                    note(node, reply)
                 };
                 replies.push((node, address, reply.map(keep)));
             }
@@ -138,6 +172,7 @@ impl Surveyor {
         let report = |(node, address, status)| NodeReport { number: number_of(node), node, address, status };
         let mut reports: Vec<NodeReport> = replies.into_iter().map(report).collect();
         reports.sort_by_key(|report| report.number);
+        self.quotas = fullest_stores(&quota_uses.into_iter().map(|(node, uses)| (number_of(node), uses)).collect());
 
         // Shards may have split since the welcome.
         let stores = reports.iter().flat_map(|report| &report.status).flat_map(|status| &status.stores);
@@ -146,6 +181,29 @@ impl Surveyor {
         let shards = after_splits(shards, welcome.map_epoch.saturating_sub(1), replicas);
         Ok(Survey { nodes: reports, shards, status })
     }
+}
+
+/// Reads the status of a node, and its use of the memory quotas. A cluster below their format level has none.
+fn read_node(connection: &mut Connection) -> Result<(Status, QuotaUseList), ClientError> {
+    let status = connection.status()?;
+    if status.level_newest < FormatLevel::QUOTAS {
+        return Ok((status, QuotaUseList::default()));
+    }
+    match connection.quota_use() {
+        Ok(uses) => Ok((status, uses)),
+        Err(ClientError::Refused { .. }) => Ok((status, QuotaUseList::default())),
+        Err(error) => Err(error),
+    }
+}
+
+/// Finds the fullest store of each quota, in the replies of all nodes.
+fn fullest_stores(nodes: &BTreeMap<NodeNumber, QuotaUseList>) -> Vec<QuotaReport> {
+    let fullest = nodes.values().cloned().fold(QuotaUseList::default(), ReadQuotaUse::combine);
+    let report = |usage: QuotaUse| {
+        let (node, _) = nodes.iter().find(|(_, uses)| uses.quotas.contains(&usage))?;
+        Some(QuotaReport::new(*node, usage))
+    };
+    fullest.quotas.into_iter().filter_map(report).collect()
 }
 
 fn lacks_connections(status: &Status) -> bool {
@@ -186,6 +244,26 @@ fn after_splits(mut shards: Vec<ShardId>, splits: u64, replicas: impl Iterator<I
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::ids::StoreId;
+    use crate::types::quota::QuotaSize;
+
+    #[test]
+    fn each_quota_is_reported_with_its_fullest_store() {
+        let used = |pattern: &str, used_bytes, bytes_max| {
+            QuotaUse::new(pattern.parse().expect("a pattern"), QuotaSize::Share(100), StoreId(0), used_bytes, bytes_max)
+        };
+        let nodes = [
+            (1, vec![used("a", 50, 100), used("b", 9, 100)]),
+            (2, vec![]),
+            (3, vec![used("a", 60, 200), used("b", 20, 200)]),
+        ];
+        let nodes = nodes.map(|(number, quotas)| (NodeNumber(number), QuotaUseList { quotas }));
+        let expected = [(1, used("a", 50, 100)), (3, used("b", 20, 200))];
+        assert_eq!(
+            fullest_stores(&nodes.into()),
+            expected.map(|(node, usage)| QuotaReport::new(NodeNumber(node), usage))
+        );
+    }
 
     #[test]
     fn shards_that_split_during_a_survey_are_replaced_by_their_children() {

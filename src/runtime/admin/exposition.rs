@@ -14,6 +14,7 @@ use crate::runtime::os::disk_space::DiskSpace;
 use crate::runtime::os::process_usage::ProcessUsage;
 use crate::runtime::reactor::metrics::{DurationHistogram, StoreReport};
 use crate::types::ids::{ClusterId, Micros, NodeId};
+use crate::types::quota::QuotaUse;
 use crate::types::status::{NamespaceSize, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::warning::WarningKind;
 
@@ -33,6 +34,11 @@ fn seconds(micros: u64) -> f64 {
 fn peer_labels(report: &StoreReport, node: NodeId) -> String {
     let number = report.node_numbers.get(&node).map(ToString::to_string).unwrap_or_default();
     format!("peer=\"{node}\",peer_number=\"{number}\"")
+}
+
+/// The name of a namespace, or a pattern, as the value of a label. Neither has control characters.
+fn quoted(name: &str) -> String {
+    name.replace('\\', r"\\").replace('"', "\\\"")
 }
 
 /// A metric with one number for each thing: its name, its help text, and how to read its value.
@@ -93,6 +99,16 @@ const NAMESPACES: &[Number<NamespaceSize>] = &[
         size.keys as f64
     }),
     ("dkc_namespace_memory_bytes", "Memory used by a namespace's counters, in bytes.", |size| size.memory_bytes as f64),
+];
+
+/// Metrics of the memory quotas.
+const QUOTAS: &[Number<QuotaUse>] = &[
+    (
+        "dkc_quota_used_bytes",
+        "Memory used by the namespaces of a quota, in bytes. An empty pattern is the default namespace.",
+        |usage| usage.used_bytes as f64,
+    ),
+    ("dkc_quota_max_bytes", "The store's part of a memory quota, in bytes.", |usage| usage.bytes_max as f64),
 ];
 
 /// Metrics that a store's driver counts.
@@ -342,6 +358,18 @@ impl Exposition {
         self.numbers(PEERS, &peers);
     }
 
+    /// Adds the use of each memory quota in each store.
+    fn quotas(&mut self, reports: &[StoreReport]) {
+        let mut uses = Vec::new();
+        for report in reports {
+            for usage in &report.quotas {
+                let pattern = quoted(usage.quota.pattern.as_str());
+                uses.push((format!("store=\"{}\",quota=\"{pattern}\"", report.status.store), usage));
+            }
+        }
+        self.numbers(QUOTAS, &uses);
+    }
+
     /// Adds the round-trip time to each other node: the longest that a store has measured.
     fn round_trips(&mut self, reports: &[StoreReport]) {
         let mut longest: BTreeMap<String, u64> = BTreeMap::new();
@@ -488,11 +516,10 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     );
     reports.iter().for_each(|report| metrics.durations(&label(report), &report.metrics.turns));
 
-    // Names have no control characters.
-    let quoted = |name: &str| name.replace('\\', r"\\").replace('"', "\\\"");
     let of = |report, size: &NamespaceSize| format!("{},namespace=\"{}\"", label(report), quoted(&size.name));
     let sizes = reports.iter().flat_map(|report| report.namespaces.iter().map(move |size| (of(report, size), size)));
     metrics.numbers(NAMESPACES, &sizes.collect::<Vec<_>>());
+    metrics.quotas(reports);
 
     let shards = || reports.iter().flat_map(|report| &report.status.shards);
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
@@ -511,6 +538,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
 mod tests {
     use crate::runtime::admin::exposition::*;
     use crate::types::ids::{Index, NodeNumber, StoreId};
+    use crate::types::quota::QuotaSize;
     use crate::types::warning::Warning;
     use std::collections::BTreeSet;
 
@@ -531,6 +559,8 @@ mod tests {
         let mut reports = [report(0), report(1)];
         reports[0].status.shards.push(shard);
         reports[1].status.warnings.push(Warning { kind: WarningKind::Zones, text: String::new() });
+        let pattern = r#"a"\*"#.parse().expect("a pattern");
+        reports[1].quotas.push(QuotaUse::new(pattern, QuotaSize::Bytes(90), StoreId(1), 40, 45));
         reports[0].metrics.log_writes.record(100);
         reports[0].metrics.refused_commands = [("hincrby", 50), ("script", 1), ("unknown", 7), ("client", 2)].into();
         let disk = Some(DiskSpace { free_bytes: 7, total_bytes: 9, lacks_inodes: false });
@@ -575,6 +605,8 @@ mod tests {
             "dkc_log_write_duration_seconds_bucket{store=\"0\",le=\"0.000128\"} 1",
             "# HELP dkc_shard_peer_behind_entries Deprecated: the same as dkc_shard_replica_lag_entries, which replaces it.",
             "dkc_namespace_keys{store=\"1\",namespace=\"a \\\"b\\\"\"} 3",
+            r#"dkc_quota_used_bytes{store="1",quota="a\"\\*"} 40"#,
+            r#"dkc_quota_max_bytes{store="1",quota="a\"\\*"} 45"#,
             "dkc_shard_replica_lag_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
             "dkc_shard_peer_behind_entries{shard=\"0\",peer=\"0\",peer_number=\"2\"} 4",
         ] {

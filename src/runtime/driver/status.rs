@@ -31,6 +31,7 @@ impl Driver {
             status,
             metrics,
             namespaces,
+            quotas: core.store.quota_uses(),
             node_numbers: core.store.node_numbers(),
             clock_offset_micros: core.store.clock_offset_micros(),
             scrub: core.store.scrub_status(),

@@ -13,6 +13,7 @@ use crate::types::ids::{Micros, NodeId, NodeNumber, ShardId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::limits::REQUEST_WAIT_MICROS_MAX;
 use crate::types::location::StoreLocation;
+use crate::types::quota::QuotaUse;
 use crate::types::status::{NamespaceSize, StoreStatus};
 use crate::wal::DiskError;
 use crate::wire::frame::FrameKind;
@@ -95,6 +96,8 @@ pub struct StoreReport {
     pub metrics: Metrics,
     /// The size of each namespace, without the default one.
     pub namespaces: Vec<NamespaceSize>,
+    /// The use of each memory quota.
+    pub quotas: Vec<QuotaUse>,
     /// The number of each node of the cluster.
     pub node_numbers: BTreeMap<NodeId, NodeNumber>,
     /// How far the node's clock is ahead of the cluster's. `None` while the store does not know the cluster's time.

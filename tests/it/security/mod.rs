@@ -8,4 +8,5 @@ mod joining;
 mod ports;
 mod redis_logins;
 mod rotation;
+mod teams;
 mod users;

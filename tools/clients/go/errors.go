@@ -50,7 +50,7 @@ const (
 	ErrOverflow        Code = codeOverflow        // The count would not fit into an int64.
 	ErrOverloaded      Code = codeOverloaded      // The server was overloaded until the timeout.
 	ErrUnavailable     Code = codeUnavailable     // The shard had no leader until the timeout.
-	ErrMemoryFull      Code = codeMemoryFull      // The server has no memory for a new key or id.
+	ErrMemoryFull      Code = codeMemoryFull      // The server's memory or a memory quota has no room for a new key or id.
 	ErrDiskFull        Code = codeDiskFull        // The server's disk is full.
 	ErrWrongShard      Code = codeWrongShard      // The shard was moving until the timeout.
 	ErrShuttingDown    Code = codeShuttingDown    // The server was stopping.

@@ -39,7 +39,7 @@ type Decision struct {
 // cluster's clock. A cost of 0 only looks, and a negative cost is a refund.
 //
 // A bucket that lacks the tokens is no error. A key without a TTL is [ErrRefused], and so is a
-// namespace with periods. Full memory or a full disk ends the call at once.
+// namespace with periods. Full memory, a reached quota or a full disk ends the call at once.
 func (c Counters) Throttle(ctx context.Context, key string, bucket Bucket, cost int64) (Decision, error) {
 	r := request{operation: opThrottle, batch: batchOfOne(key, cost), bucket: bucket}
 	r.require(bucket.Rate > 0 && bucket.Per > 0 && bucket.Burst > 0, "Rate, Per and Burst must be positive")

@@ -399,8 +399,8 @@ pub enum Command {
     /// Show the state of all nodes: which node leads which shard, which replicas lag, and which nodes are missing
     ///
     /// The exit code is 1 if a node does not answer, a shard has no leader, a replica does not respond or has lost its
-    /// log, or a disk is full or stalled. CSV output has one line per replica: node, store, shard, role, term, last,
-    /// committed and applied index, keys, bytes of memory, index of the newest checkpoint.
+    /// log, a disk is full or stalled, or a memory quota is reached. CSV output has one line per replica: node, store, shard,
+    /// role, term, last, committed and applied index, keys, bytes of memory, index of the newest checkpoint.
     Status {
         /// Print all details of each store, as for a single node. In a large cluster, also list the nodes and shards without
         /// a problem

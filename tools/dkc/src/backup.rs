@@ -7,7 +7,7 @@ use crate::args::BackupArgs;
 use crate::input::source::shown;
 use crate::output::backups::{self, counted};
 use crate::requests::periods::{Retention, in_scope};
-use crate::requests::{ranges, users};
+use crate::requests::{quotas, ranges, users};
 use crate::warn;
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::backup::{
@@ -92,8 +92,9 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     if users.is_none() {
         warn("the backup has no users: that needs the login of an admin");
     }
+    let quotas = quotas::list(client)?.unwrap_or_default();
     let catalog =
-        Catalog { freshness, settings, last_namespace, namespaces, calendars, expired, last_session, names, users };
+        Catalog { freshness, settings, quotas, last_namespace, namespaces, calendars, expired, last_session, names, users };
     Ok(writer.finish(Some(&catalog))?)
 }
 

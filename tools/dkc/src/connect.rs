@@ -1,6 +1,6 @@
 //! How `dkc` connects: servers, credentials, and the operator's key.
 
-use crate::args::{Args, Command, KeyArgs, UsageError};
+use crate::args::{Args, Cluster, Command, KeyArgs, UsageError};
 use crate::warn;
 use anyhow::{Context, anyhow};
 use clap::ArgMatches;
@@ -47,9 +47,13 @@ pub(crate) fn with_operator_login(
     command: Option<&Command>,
     matches: &ArgMatches,
 ) -> anyhow::Result<Options> {
-    // Users are read and restored only after a login, also on an open port.
-    let is_about_users = matches!(command, Some(Command::Backup(_) | Command::Restore(_) | Command::User(_)));
-    if options.login().is_some() || (options.ca().is_none() && !is_about_users) {
+    // Users and changes of quotas need a login, also on an open port.
+    let needs_login = match command {
+        Some(Command::Backup(_) | Command::Restore(_) | Command::User(_)) => true,
+        Some(Command::Cluster(Cluster::Set { settings, .. })) => !settings.memory_quotas.is_empty(),
+        _ => false,
+    };
+    if options.login().is_some() || (options.ca().is_none() && !needs_login) {
         return Ok(options);
     }
     Ok(match given_key(key_flag(matches))? {

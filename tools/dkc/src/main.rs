@@ -274,7 +274,7 @@ fn print_status(client: &Client, out: &mut impl Write, format: Format, details: 
     if let Some(refusal) = errors.into_iter().flatten().find(|error| error.code() == Some(ErrorCode::Unauthenticated)) {
         return Err(refusal.clone().into());
     }
-    let is_whole = status::write(out, format, &cluster, surveyor.disk_io(), details)?;
+    let is_whole = status::write(out, format, &cluster, surveyor.disk_io(), surveyor.quotas(), details)?;
     out.flush()?;
     Ok(if is_whole { 0 } else { EXIT_OTHER })
 }

@@ -6,6 +6,7 @@ pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod nodes;
 pub(crate) mod periods;
+pub(crate) mod quotas;
 pub(crate) mod recent;
 pub(crate) mod series;
 pub(crate) mod shell;

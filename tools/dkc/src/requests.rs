@@ -2,6 +2,7 @@
 
 pub(crate) mod event_ids;
 pub(crate) mod periods;
+pub(crate) mod quotas;
 pub(crate) mod ranges;
 #[cfg(test)]
 mod round_trip_tests;

@@ -15,7 +15,7 @@
 //! | `sender` | sends blocks as numbered increments |
 //! | `event_ids` | sends the event ids of the keys that were restored |
 //! | `tally` | says what happens to each key, and counts the outcomes |
-//! | `cluster` | restores settings and users |
+//! | `cluster` | restores settings, memory quotas and users |
 
 mod cluster;
 mod earlier;
@@ -74,7 +74,8 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
         let sender = Sender::open(client, &name, target, tally, ids)?;
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
-        let result = restore.apply(client, sender, &interrupt, started).map_err(|error| failed_after(true, error));
+        let result = restore.apply(client, sender, &interrupt, started);
+        let result = result.map_err(|error| failed_after(true, cluster::name_reached_quotas(client, error)));
         let result = result.context("the restore is unfinished; run the same command again, and nothing counts twice");
         let code = report_result(result);
         Ok(if code == 0 { 0 } else { interrupt::exit_code_after(interrupt.signal(), code) })
@@ -89,7 +90,7 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// The catalog, if this is a full restore: only that brings back settings and users.
+    /// The catalog, if this is a full restore: only that brings back settings, quotas and users.
     fn full_catalog(&self) -> Option<&Catalog> {
         self.sources
             .selection
@@ -235,8 +236,10 @@ impl Restore<'_> {
         if self.part.has_whole_namespaces() && self.mode == Mode::Empty {
             client.call(ResetWindows { namespaces: sender.target.ids() })?;
         }
-        // Users come last, so that their applications do not count before all counts are back.
+        // Quotas could refuse the keys, so they follow them. Users come last, so that their applications do not count before
+        // all counts and quotas are back.
         if let Some(catalog) = self.full_catalog() {
+            cluster::restore_quotas(client, &catalog.quotas)?;
             cluster::restore_users(client, catalog)?;
         }
         sender.close(client, true)?;

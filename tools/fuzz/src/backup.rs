@@ -11,11 +11,13 @@ use dkc::backup::{
     Catalog, EnvelopeWriter, Header, Item, Range, ReadError, Reader, Selection, SourceId, Summary, Table, Writer,
 };
 use dkc::cluster::codec::Encode;
+use dkc::cluster::state::ClusterState;
 use dkc::types::event::EventRecord;
-use dkc::types::ids::{KeyHash, NamespaceId, SessionId, UnixMillis};
+use dkc::types::ids::{KeyHash, NamespaceId, Revision, SessionId, UnixMillis};
 use dkc::types::namespace::Namespace;
 use dkc::types::operation::KeyState;
 use dkc::types::session::SavedName;
+use dkc::wire::calls::quotas::SetQuotas;
 
 use crate::allocator::peak_of;
 use crate::script::Script;
@@ -156,6 +158,9 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     let names = vec![SavedName { name: b"job".to_vec(), session: SessionId(3), closed: None }];
     let calendars = [(views.id, calendar)].into();
     let catalog = Catalog { last_namespace: views.id, calendars, namespaces: vec![views], names, ..Catalog::default() };
+    let mut cluster = ClusterState::default();
+    let changes = ["=25%", "views*=4GiB"].map(|text| text.parse().expect("a change"));
+    cluster.set_quotas(&SetQuotas::new(changes.into(), Revision(0))).expect("the first quotas");
     // The default table, and two keys: "ab" with 1, and "ac" with -2.
     let block = [&[0; 28][..], &[2, 0, 0, 0], &[0, 1, 0, 0], &[2, 2, 0, 0], &[2, 3], &[0; 14], b"abc"].concat();
     // "ad" with 1, and a deadline.
@@ -170,6 +175,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
         (2, Range { first: KeyHash(1 << 63), ..range }.encode()),
         (4, catalog.encode()),
         (9, dkc::wire::calls::Payload::encode(&catalog.calendars)),
+        (11, dkc::wire::calls::Payload::encode(cluster.quotas())),
         (5, catalog.names.encode()),
         (7, vec![2, 3]),
     ];

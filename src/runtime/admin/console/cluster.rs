@@ -1,5 +1,5 @@
-//! The reply to `/console/cluster`: health, load, nodes and shards. It has no keys. A warning may name a namespace, as
-//! `/metrics` does for the same viewers.
+//! The reply to `/console/cluster`: health, load, nodes, shards and memory quotas. It has no keys. Warnings and quotas
+//! may name a namespace, as `/metrics` does for the same viewers.
 //!
 //! Rates and latencies are those since the previous survey. The browser keeps their history.
 
@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::client::blocking::health::{Finding, Health, Leader};
-use crate::client::blocking::{NodeReport, Survey};
+use crate::client::blocking::{NodeReport, QuotaReport, Survey};
 use crate::cluster::state::ClusterState;
 use crate::types::cluster::{NodeState, NodeStatus};
 use crate::types::escape::escape;
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
+use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::status::{PeerStatus, StoreStatus};
 use crate::wire::client::Status;
@@ -40,6 +40,38 @@ struct ClusterView {
     shards: Vec<ShardView>,
     /// The shards that have only just lost their leader.
     electing: BTreeSet<ShardId>,
+    quotas: Vec<QuotaView>,
+}
+
+/// A memory quota in its fullest store.
+#[derive(Serialize)]
+struct QuotaView {
+    /// Empty for the default namespace.
+    pattern: String,
+    size: String,
+    node: NodeNumber,
+    store: StoreId,
+    /// Bytes used, and the store's part of the quota.
+    memory: (u64, u64),
+    state: &'static str,
+}
+
+impl QuotaView {
+    fn of(QuotaReport { node, usage }: &QuotaReport) -> QuotaView {
+        let state = match usage {
+            _ if usage.is_reached() => "reached",
+            _ if usage.is_almost_reached() => "almost reached",
+            _ => "",
+        };
+        QuotaView {
+            pattern: escape(usage.quota.pattern.as_str().as_bytes()),
+            size: usage.quota.size.to_string(),
+            node: *node,
+            store: usage.store,
+            memory: (usage.used_bytes, usage.bytes_max),
+            state,
+        }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -140,12 +172,18 @@ impl Viewer {
     }
 
     /// `state` is the node's copy of the cluster state. It has numbers and zones also when there is no controller.
-    pub(super) fn render(&mut self, mut survey: Survey, state: &ClusterState) -> String {
+    pub(super) fn render(&mut self, mut survey: Survey, quotas: &[QuotaReport], state: &ClusterState) -> String {
+        let mut numbers = BTreeMap::new();
         for node in &mut survey.nodes {
-            node.number = state.find(node.node).map_or(node.number, |(number, _)| number);
+            let number = state.find(node.node).map_or(node.number, |(number, _)| number);
+            numbers.insert(node.number, number);
+            node.number = number;
         }
+        let mut quotas = quotas.to_vec();
+        quotas.iter_mut().for_each(|quota| quota.node = numbers.get(&quota.node).copied().unwrap_or(quota.node));
+
         survey.nodes.sort_by_key(|node| node.number);
-        let json = serde_json::to_string(&self.cluster(&survey, state)).expect("numbers and text are always JSON");
+        let json = serde_json::to_string(&self.cluster(&survey, &quotas, state)).expect("numbers and text are always JSON");
         self.previous = survey.nodes.into_iter().filter_map(|node| Some((node.node, node.status.ok()?))).collect();
         json
     }
@@ -160,12 +198,12 @@ impl Viewer {
         self.leaderless_since.iter().filter(|(_, since)| is_normal(**since)).map(|(id, _)| *id).collect()
     }
 
-    fn cluster(&mut self, survey: &Survey, state: &ClusterState) -> ClusterView {
+    fn cluster(&mut self, survey: &Survey, quotas: &[QuotaReport], state: &ClusterState) -> ClusterView {
         let numbers: BTreeMap<NodeId, NodeNumber> = survey.nodes.iter().map(|node| (node.node, node.number)).collect();
         let own = survey.statuses().find(|status| status.node == self.own);
         let uptime_micros = own.map_or(0, |status| status.uptime_micros);
         let electing = self.track_elections(survey, uptime_micros);
-        let Health { summary, mut findings } = Health::during_elections(survey, &electing);
+        let Health { summary, mut findings } = Health::with_quotas(survey, &electing, quotas);
         let findings_omitted = findings.split_off(findings.len().min(FINDINGS_MAX)).len();
         let reported = |node: NodeId| survey.status.as_ref()?.nodes.iter().find(|known| known.description.node == node);
         ClusterView {
@@ -181,6 +219,7 @@ impl Viewer {
             nodes: survey.nodes.iter().map(|node| self.node(node, reported(node.node), state)).collect(),
             shards: survey.shard_leaders().into_iter().map(|(id, leader)| shard(id, leader, &numbers)).collect(),
             electing,
+            quotas: quotas.iter().map(QuotaView::of).collect(),
         }
     }
 

@@ -3,7 +3,7 @@
 //! | route | reply | needs |
 //! |---|---|---|
 //! | `/console` | the page, without any data | nothing; on a secure port, TLS |
-//! | `/console/cluster` | health, load, nodes and shards (`cluster`) | on a secure port, the right `monitor` |
+//! | `/console/cluster` | health, load, nodes, shards and quotas (`cluster`) | on a secure port, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
 //! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
 //!
@@ -174,7 +174,7 @@ impl Console {
             let (logins, mut viewer) = (Arc::clone(&self.own.logins), cluster::Viewer::new(self.own.node));
             self.own.source(Surveyor::new, move |surveyor| {
                 let survey = surveyor.survey().map_err(|error| format!("the node does not reply: {error}"))?;
-                Ok(viewer.render(survey, &logins.cluster()))
+                Ok(viewer.render(survey, surveyor.quotas(), &logins.cluster()))
             })
         })
     }

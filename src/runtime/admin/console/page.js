@@ -11,9 +11,11 @@
  * @typedef {NodeBase & {state: "active" | "leaving" | "drained", version: string, uptime_seconds: number,
  *     memory: [used: number, limit: number], disk: [free: number, total: number], load: ?Load}} ReachableNode
  * @typedef {[id: number, leader: ?number, keys: number, voters: number[], learners: number[], missing: number[]]} Shard
+ * @typedef {{pattern: string, size: string, node: number, store: number, memory: [used: number, limit: number],
+ *     state: "" | "almost reached" | "reached"}} Quota
  * @typedef {{node: number, uptime_micros: number, cluster_id: string, summary: string, findings: Finding[],
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
- *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[]}} Cluster
+ *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[]}} Cluster
  * @typedef {{id: number, name: string, every?: string, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, age_micros: number}} KeyList
@@ -523,6 +525,35 @@ function drawShards(view) {
     );
 }
 
+// Quotas
+
+const QUOTA_TONES = { "": "", "almost reached": "warning", reached: "critical" };
+
+/** @param {Quota} quota */
+function quotaItem({ pattern, size, node, store, memory: [used, limit], state }) {
+    const share = `${Math.floor((100 * used) / (limit || 1))} %`;
+    return h(
+        "li",
+        { class: QUOTA_TONES[state] },
+        h("span", { class: "state" }, state ? `${capitalized(state)}, ${share}` : share),
+        h("strong", {}, h("bdi", {}, pattern || "(default)")),
+        " ",
+        h("small", {}, `${size} of each node`),
+        meter(used, limit),
+        h("small", {}, `${showBytes(used)} of ${showBytes(limit)} in store ${store} of node ${node}`),
+    );
+}
+
+/** @param {Cluster} view */
+function drawQuotas({ quotas }) {
+    part("quotas").hidden = quotas.length === 0;
+    draw(
+        part("quotas"),
+        heading("h2", "Memory quotas", "use in the fullest store"),
+        h("ul", { class: "quotas" }, ...quotas.map(quotaItem)),
+    );
+}
+
 function onCluster() {
     const view = cluster.value;
     if (view && !cluster.failure && view.uptime_micros !== sampledUptime) {
@@ -545,6 +576,7 @@ function drawCluster() {
     draw(part("load"), ...MEASURES.map((measure) => tile(measure, view.load)));
     drawNodes(view);
     drawShards(view);
+    drawQuotas(view);
 }
 
 // Keys

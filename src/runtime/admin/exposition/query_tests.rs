@@ -8,6 +8,7 @@ use crate::gateway::{ConnectionId, ReplyFrame, RequestInfo};
 use crate::runtime::admin::exposition::*;
 use crate::runtime::reactor::metrics::KINDS;
 use crate::types::error::ErrorCode;
+use crate::types::quota::{QuotaPattern, QuotaSize};
 
 const ALERTS: &str = include_str!("../../../../tools/monitoring/alerts.yml");
 const ALERT_TESTS: &str = include_str!("../../../../tools/monitoring/alerts_test.yml");
@@ -25,6 +26,7 @@ pub(super) fn all_samples() -> String {
     let mut report = StoreReport::default();
     report.status.shards.push(ShardStatus { peers: vec![PeerStatus::default()], ..ShardStatus::default() });
     report.namespaces.push(NamespaceSize { name: "views".into(), keys: 1, memory_bytes: 1 });
+    report.quotas.push(QuotaUse::new(QuotaPattern::default(), QuotaSize::Bytes(1), report.status.store, 1, 1));
     report.metrics.round_trip_micros.insert(NodeId(2), 1);
     report.metrics.certificate_seconds_left = Some(1);
     report.metrics.chain_seconds_left = Some(1);

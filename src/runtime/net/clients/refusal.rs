@@ -11,13 +11,15 @@ use crate::runtime::reactor::places::Place;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::warning::{Warning, WarningKind};
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{Encoder, Request, STATUS_CLIENT_NAME, decode_request};
 use crate::wire::frame::Frame;
 
 /// How many connections beyond the limit a store holds for a moment, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
-/// How many requests a status client without a place may send: its hello, and the status of the node and of the cluster.
-const STATUS_REQUESTS_MAX: u8 = 3;
+/// How many requests a status client without a place may send: its hello, the status of the node and of the cluster, and the
+/// use of the quotas.
+const STATUS_REQUESTS_MAX: u8 = 4;
 /// How long the warning lasts after a refusal. Otherwise the log could miss a short burst.
 const WARNING_MICROS: u64 = 10_000_000;
 
@@ -106,6 +108,7 @@ impl Connection {
         let is_answered = match (self.status_requests, decode_request(frame.kind, frame.payload)) {
             (0, Ok(Request::Hello(hello) | Request::Login(hello, _))) => hello.client_name == STATUS_CLIENT_NAME,
             (1..STATUS_REQUESTS_MAX, Ok(Request::Status | Request::ClusterStatus)) => true,
+            (1..STATUS_REQUESTS_MAX, Ok(Request::Call(AnyControl::ReadQuotaUse(_)))) => true,
             _ => false,
         };
         self.status_requests += u8::from(is_answered);

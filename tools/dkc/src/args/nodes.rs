@@ -1,6 +1,7 @@
 //! Arguments of the commands that show and change the nodes of a cluster and its settings.
 
 use clap::{Subcommand, ValueEnum};
+use dkc::client::QuotaChange;
 use dkc::types::limits::{
     DEAD_AFTER_MICROS_MAX, DEAD_AFTER_MICROS_MIN, GROUP_VOTERS_MAX, PLANNED_NODES_MAX, SHARDS_MAX,
 };
@@ -93,6 +94,11 @@ pub struct SettingArgs {
     /// split by themselves when nodes join
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=SHARDS_MAX as i64))]
     pub min_shards: Option<u32>,
+    /// Limit the memory that the matching namespaces take together on each node, such as 'ads-*=4GiB'; can be repeated.
+    /// An empty PATTERN is the default namespace. SIZE can also be a share of the node's limit, such as 25%, and `none`
+    /// removes the quota
+    #[arg(long = "memory-quota", value_name = "PATTERN=SIZE")]
+    pub memory_quotas: Vec<QuotaChange>,
 }
 
 /// A setting that is on or off.

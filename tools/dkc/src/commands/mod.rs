@@ -9,6 +9,7 @@ pub(crate) mod namespace;
 mod open_nodes;
 pub(crate) mod operator;
 pub(crate) mod programs;
+mod quotas;
 pub(crate) mod rates;
 pub(crate) mod read;
 pub(crate) mod resolve;

@@ -1,6 +1,7 @@
 //! `dkc node`, `dkc cluster set`, `dkc cluster plan` and `dkc status --watch`: operators see and change the cluster.
 
 use crate::args::{Format, KeyArgs, NodeCommand, PlanArgs, SettingArgs, Switch, UsageError};
+use crate::commands::quotas;
 use crate::commands::rates::{RateMeter, SURVEY_TIMEOUT};
 use crate::commands::status::printable;
 use crate::commands::watch::repeat;
@@ -13,7 +14,7 @@ use crate::output::nodes::{self, Progress, name_of, short_time};
 use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
-use dkc::client::blocking::{Client, survey_with};
+use dkc::client::blocking::{Client, Surveyor};
 use dkc::types::cluster::{ClusterChange, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::operator::{OperatorKey, PlannedNode};
@@ -45,7 +46,8 @@ pub(crate) fn run_node(
             // CSV has no column for the health.
             if format != Format::Csv {
                 let options = client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT));
-                progress.health = survey_with(&options).ok().as_ref().map(HealthReport::of);
+                let mut surveyor = Surveyor::new(options);
+                progress.health = surveyor.survey().ok().map(|survey| HealthReport::of(&survey, surveyor.quotas()));
             }
             nodes::write(out, format, &status, &progress, *all)?;
         }
@@ -95,20 +97,36 @@ pub(crate) fn set(
 ) -> anyhow::Result<()> {
     let key = operator_key(client.options(), key)?;
     let mut status = client.cluster_status()?;
-    let mut settings = status.settings;
-    if new.replication_factor == Some(1) && settings.copies > 1 {
+    if new.replication_factor == Some(1) && status.settings.copies > 1 {
         confirm_single_replicas()?;
     }
+
+    // Quotas come first, so that a refused quota changes no other setting.
+    let quotas = quotas::set(client, &new.memory_quotas, &status)?;
+    match configure(client, key, new, &mut status) {
+        Err(error) if !new.memory_quotas.is_empty() => return Err(error.context("only the memory quotas were set")),
+        result => result?,
+    }
+    Ok(nodes::write_settings(out, format, &status, &quotas)?)
+}
+
+/// Changes the settings other than quotas, in the cluster and in `status`.
+fn configure(client: &mut Client, key: OperatorKey, new: &SettingArgs, status: &mut ClusterStatus) -> anyhow::Result<()> {
+    let mut settings = status.settings;
     settings.copies = new.replication_factor.unwrap_or(settings.copies);
     settings.dead_after_micros = new.dead_after.map_or(settings.dead_after_micros, |time| time.as_micros() as u64);
     settings.balance = new.balance.map_or(settings.balance, |balance| balance == Switch::On);
-    change(client, key, ClusterChange::Configure(settings))?;
+    if new.replication_factor.is_some() || new.dead_after.is_some() || new.balance.is_some() {
+        change(client, key, ClusterChange::Configure(settings))?;
+        status.settings = settings;
+    }
+
     // Splits cannot be undone, so they come last: a refused command starts none.
     if let Some(shards) = new.min_shards {
         change(client, key, ClusterChange::SetMinShards(shards))?;
+        status.min_shards = shards;
     }
-    (status.settings, status.min_shards) = (settings, new.min_shards.unwrap_or(status.min_shards));
-    Ok(nodes::write_settings(out, format, &status)?)
+    Ok(())
 }
 
 /// Warns before all redundancy is dropped. On a terminal the operator has to agree; a script is not asked.
@@ -267,14 +285,15 @@ pub(crate) fn is_transient(error: &ClientError) -> bool {
 }
 
 fn change(client: &mut Client, key: OperatorKey, change: ClusterChange) -> anyhow::Result<()> {
-    match client.change_cluster(key, change) {
-        Ok(_) => Ok(()),
-        Err(error) if error.may_be_done() => {
-            let text = "the cluster may have been changed or not; run the command again, which does no harm";
-            Err(anyhow::Error::from(error).context(text))
-        }
-        Err(error) => Err(error.into()),
+    client.change_cluster(key, change).map(drop).map_err(explain_doubt)
+}
+
+/// Adds what to do to the error of a change, if its outcome is unknown.
+pub(super) fn explain_doubt(error: ClientError) -> anyhow::Error {
+    if !error.may_be_done() {
+        return error.into();
     }
+    anyhow::Error::from(error).context("the cluster may have been changed or not; run the command again, which does no harm")
 }
 
 /// Prints what a change has done to a node.

@@ -75,7 +75,7 @@ impl RateMeter {
                 let totals = survey.as_ref().map(totals_of).unwrap_or_default();
                 let rates = totals.iter().filter_map(|(node, now)| Some((*node, now.rate_since(*before.get(node)?)?)));
                 *latest.lock().unwrap_or_else(PoisonError::into_inner) =
-                    (rates.collect(), survey.as_ref().map(HealthReport::of));
+                    (rates.collect(), survey.map(|survey| HealthReport::of(&survey, surveyor.quotas())));
                 before = totals;
                 thread::sleep(SURVEY_INTERVAL);
             }

@@ -7,11 +7,13 @@ use crate::args::Format;
 use crate::output::csv_field;
 use crate::output::health::HealthReport;
 use crate::output::nodes::write_splits;
+use crate::output::quotas;
 use dkc::client::blocking::health::Severity;
-use dkc::client::blocking::{NodeReport, Survey};
+use dkc::client::blocking::{NodeReport, QuotaReport, Survey};
 use dkc::types::disk_io::DiskIo;
 use dkc::types::ids::{NodeId, ShardId};
 use dkc::types::status::{CheckpointStatus, ShardStatus, StoreStatus};
+use dkc::types::warning::WarningKind;
 use dkc::wire::client::Status;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::{Value, json};
@@ -31,11 +33,12 @@ pub(crate) fn write(
     format: Format,
     cluster: &Survey,
     disk_io: &BTreeMap<NodeId, DiskIo>,
+    quotas: &[QuotaReport],
     details: bool,
 ) -> io::Result<bool> {
-    let (nodes, health) = (&cluster.nodes, HealthReport::of(cluster));
+    let (nodes, health) = (&cluster.nodes, HealthReport::of(cluster, quotas));
     match format {
-        Format::Text => write_text(out, cluster, disk_io, &health, details)?,
+        Format::Text => write_text(out, cluster, disk_io, quotas, &health, details)?,
         Format::Json => {
             let with_disk_io = |node: &NodeReport| {
                 let mut json = json_of(node);
@@ -46,7 +49,9 @@ pub(crate) fn write(
             };
             let nodes: Value = nodes.iter().map(with_disk_io).collect();
             let splits_pending = cluster.status.as_ref().map(|status| status.splits_pending);
-            writeln!(out, "{}", json!({ "health": health, "nodes": nodes, "splits_pending": splits_pending }))?;
+            let quotas: Value = quotas.iter().map(quotas::json_of_use).collect();
+            let json = json!({ "health": health, "nodes": nodes, "quotas": quotas, "splits_pending": splits_pending });
+            writeln!(out, "{json}")?;
         }
         Format::Csv => statuses(nodes).try_for_each(|status| write_csv(out, status))?,
     }
@@ -62,6 +67,7 @@ fn write_text(
     out: &mut impl Write,
     cluster: &Survey,
     disk_io: &BTreeMap<NodeId, DiskIo>,
+    quotas: &[QuotaReport],
     health: &HealthReport,
     details: bool,
 ) -> io::Result<()> {
@@ -82,8 +88,9 @@ fn write_text(
     }
     write_level(out, cluster)?;
     write_sessions(out, cluster)?;
+    quotas::write_uses(out, quotas)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
-    write_warnings(out, cluster)?;
+    write_warnings(out, cluster, quotas)?;
     let lists_all = details || nodes.len() <= NODES_LISTED_MAX;
     if !lists_all {
         write_totals(out, nodes)?;
@@ -153,14 +160,16 @@ fn write_level(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
 }
 
 /// Prints the warnings of all stores. In a small cluster each node has its own lines. In a large one, equal warnings of
-/// several nodes are one line.
-fn write_warnings(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
+/// several nodes are one line. The lines of `quotas` replace the warnings about them.
+fn write_warnings(out: &mut impl Write, cluster: &Survey, quotas: &[QuotaReport]) -> io::Result<()> {
     let nodes = &cluster.nodes;
     for group in nodes.chunks(if nodes.len() <= NODES_LISTED_MAX { 1 } else { nodes.len() }) {
         let mut warned = BTreeMap::<_, BTreeSet<_>>::new();
         for node in group {
             for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
-                warned.entry((printable(&warning.text), warning.kind)).or_default().insert(node.number);
+                if warning.kind != WarningKind::MemoryQuota || quotas.is_empty() {
+                    warned.entry((printable(&warning.text), warning.kind)).or_default().insert(node.number);
+                }
             }
         }
         for ((text, kind), numbers) in warned {
@@ -340,18 +349,18 @@ mod tests {
     use dkc::types::ids::{FormatLevel, Index, NodeId, NodeNumber, Term};
     use dkc::types::location::StoreLocation;
     use dkc::types::status::PeerStatus;
-    use dkc::types::warning::{Warning, WarningKind};
+    use dkc::types::warning::Warning;
 
     /// Longer than a replica or a log write may take.
     const TOO_LATE_MICROS: u64 = 2_000_000;
 
     fn is_healthy(cluster: &Survey) -> bool {
-        write(&mut Vec::new(), Format::Text, cluster, &BTreeMap::new(), false).expect("a Vec takes everything")
+        write(&mut Vec::new(), Format::Text, cluster, &BTreeMap::new(), &[], false).expect("a Vec takes everything")
     }
 
     fn printed(format: Format, cluster: &Survey) -> String {
         let mut out = Vec::new();
-        write(&mut out, format, cluster, &BTreeMap::new(), false).expect("a Vec takes everything");
+        write(&mut out, format, cluster, &BTreeMap::new(), &[], false).expect("a Vec takes everything");
         String::from_utf8(out).expect("text")
     }
 
@@ -619,7 +628,7 @@ mod tests {
             assert!(!["salvage", "NO LEADER", "lack"].iter().any(|alarm| text.contains(alarm)), "{text}");
 
             // The fields for scripts are about what this client has seen.
-            let health = HealthReport::of(&cluster);
+            let health = HealthReport::of(&cluster, &[]);
             assert_eq!((health.healthy, health.nodes_unreachable), (false, 2));
             assert_eq!(health.shards_without_leader, shards as usize - 1);
         }
@@ -646,7 +655,7 @@ mod tests {
         let warnings = vec![Warning { kind: WarningKind::ReplicaMismatch, text: "its replica differs".into() }];
         let nodes = vec![report_of(2, StoreStatus { warnings, ..StoreStatus::default() })];
         let mut progress = crate::output::nodes::Progress::default();
-        progress.health = Some(HealthReport::of(&Survey { nodes, shards: vec![], status: None }));
+        progress.health = Some(HealthReport::of(&Survey { nodes, shards: vec![], status: None }, &[]));
 
         let mut out = Vec::new();
         crate::output::nodes::write(&mut out, Format::Text, &ClusterStatus::default(), &progress, false)

@@ -6,7 +6,7 @@ use crate::input::backups::{check, open};
 use crate::input::source::shown;
 use crate::output::backups::{self, counted};
 use crate::output::keys::escape;
-use crate::output::{add_bytes, csv_field};
+use crate::output::{add_bytes, csv_field, quotas};
 use anyhow::Context;
 use dkc::backup::{Catalog, Freshness, RangeSummary, Selection, Summary, Table};
 use dkc::types::namespace::PartScope;
@@ -90,7 +90,7 @@ fn write_text(
     for span in selection.spans.iter().filter(|span| span.source.is_none()) {
         writeln!(out, "{} are NOT IN THIS FILE", backups::hashes(span.first, span.last))?;
     }
-    let Some(Catalog { namespaces, names, users, .. }) = &summary.catalog else {
+    let Some(Catalog { namespaces, names, users, quotas, .. }) = &summary.catalog else {
         return writeln!(out, "no namespace names, session names or users: the node had no replica of shard 0");
     };
     let (namespaces, sessions) = (namespaces.len() as u64, names.len() as u64);
@@ -98,6 +98,7 @@ fn write_text(
         .as_ref()
         .map_or("no users: it is not an admin's backup".to_owned(), |users| counted(users.len() as u64, "user"));
     writeln!(out, "{}, {}, {users}", counted(namespaces, "namespace"), counted(sessions, "session name"))?;
+    quotas.iter().try_for_each(|quota| writeln!(out, "  memory quota: {}", quotas::argument(quota)))?;
     let mut in_doubt = names.iter().filter(|saved| saved.closed.is_none());
     in_doubt.try_for_each(|saved| writeln!(out, "  session in doubt: {}", escape(&saved.name)))
 }
@@ -131,6 +132,7 @@ fn json_of(summary: &Summary, selection: &Selection<'_>, tables: &Tables<'_>) ->
         "ranges": summary.ranges.iter().map(range).collect::<Value>(),
         "namespaces": selection.namespaces.values().map(|one| settings_of(one, selection.calendars.get(&one.id))).collect::<Value>(),
         "tables": tables.iter().map(table).collect::<Value>(),
+        "memory_quotas": summary.catalog.iter().flat_map(|catalog| &catalog.quotas).map(quotas::json_of).collect::<Value>(),
         "session_names": names.count(),
         "sessions_in_doubt": in_doubt.collect::<Value>(),
         "users": users.map(|users| users.iter().map(|user| user.name.as_str()).collect::<Value>()),

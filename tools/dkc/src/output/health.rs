@@ -1,10 +1,11 @@
 //! The health of a cluster, as `dkc status` and `dkc node list` give it to scripts.
 
 use crate::commands::status::printable;
-use dkc::client::blocking::Survey;
+use dkc::client::blocking::{QuotaReport, Survey};
 use dkc::client::blocking::health::{Finding, Health};
 use dkc::types::warning::WarningKind;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// The JSON field `health`.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -22,8 +23,8 @@ pub(crate) struct HealthReport {
 }
 
 impl HealthReport {
-    pub(crate) fn of(survey: &Survey) -> HealthReport {
-        let health = Health::of(survey);
+    pub(crate) fn of(survey: &Survey, quotas: &[QuotaReport]) -> HealthReport {
+        let health = Health::with_quotas(survey, &BTreeSet::new(), quotas);
         HealthReport {
             healthy: health.is_healthy(),
             summary: health.summary,

@@ -6,6 +6,8 @@ use crate::commands::status::printable;
 use crate::output::health::HealthReport;
 use crate::output::time_left::{Look, TimeLeft};
 use crate::output::{csv_field, terminal};
+use crate::output::quotas;
+use dkc::client::Quota;
 use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
 use dkc::types::limits::{CHECKPOINT_RATE_DEFAULT, DEAD_AFTER_MICROS_MIN};
@@ -336,21 +338,24 @@ fn json_of_settings(settings: &ClusterSettings) -> Value {
 }
 
 /// Prints the settings of the cluster.
-pub(crate) fn write_settings(out: &mut impl Write, format: Format, status: &ClusterStatus) -> io::Result<()> {
+pub(crate) fn write_settings(out: &mut impl Write, format: Format, status: &ClusterStatus, quotas: &[Quota]) -> io::Result<()> {
     let ClusterSettings { copies, dead_after_micros, balance } = status.settings;
     match format {
         Format::Text => {
             writeln!(out, "replication-factor  {copies}")?;
             writeln!(out, "dead-after          {}", short_time(dead_after_micros))?;
             writeln!(out, "balance             {}", if balance { "on" } else { "off" })?;
-            match status.min_shards {
-                0 => Ok(()),
-                shards => writeln!(out, "min-shards          {shards}"),
+            if status.min_shards > 0 {
+                writeln!(out, "min-shards          {}", status.min_shards)?;
             }
+            quotas.iter().try_for_each(|quota| writeln!(out, "memory-quota        {}", quotas::argument(quota)))
         }
         Format::Json => {
             let mut object = json_of_settings(&status.settings);
             object["min_shards"] = status.min_shards.into();
+            if !quotas.is_empty() {
+                object["memory_quotas"] = quotas.iter().map(quotas::json_of).collect();
+            }
             writeln!(out, "{object}")
         }
         Format::Csv => writeln!(out, "{copies},{},{balance}", dead_after_micros / 1_000_000),

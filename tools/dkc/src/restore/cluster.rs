@@ -1,12 +1,13 @@
-//! What only a full restore brings back: the settings of the cluster, and its users.
+//! What only a full restore brings back: the settings of the cluster, its memory quotas, and its users.
 
 use crate::output::backups::counted;
-use crate::requests::users;
-use crate::warn;
+use crate::output::quotas::{argument, change_of};
+use crate::requests::{quotas, users};
+use crate::{STATUS_TIMEOUT, warn};
 use anyhow::{Context, bail};
 use dkc::backup::Catalog;
-use dkc::client::ClientError;
-use dkc::client::blocking::Client;
+use dkc::client::blocking::{Client, Surveyor};
+use dkc::client::{ClientError, Quota};
 use dkc::types::cluster::{ClusterChange, ClusterSettings};
 use dkc::types::error::ErrorCode;
 use dkc::types::operator::OperatorKey;
@@ -42,6 +43,53 @@ pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> a
         .context("the settings were not restored")?;
     warn(&format!("settings restored: {options}"));
     Ok(())
+}
+
+/// Sets the quotas of the backup, or prints the command for that. Quotas of other patterns stay as they are.
+pub(super) fn restore_quotas(client: &mut Client, saved: &[Quota]) -> anyhow::Result<()> {
+    if saved.is_empty() {
+        return Ok(());
+    }
+
+    // With `=`, a pattern that begins with a dash is not read as an option.
+    let options: Vec<_> = saved.iter().map(|quota| format!("--memory-quota={}", argument(quota))).collect();
+    let options = options.join(" ");
+    let Some(present) = quotas::list(client)? else {
+        warn(&format!("the backup has memory quotas; finalize the cluster's upgrade, then run: dkc cluster set {options}"));
+        return Ok(());
+    };
+    let changes: Vec<_> = saved.iter().map(change_of).collect();
+    let present: Vec<_> = present.iter().map(change_of).collect();
+    if changes.iter().all(|change| present.contains(change)) {
+        return Ok(());
+    }
+    if users::list_if_admin(client, ListUsers::default())?.is_none() {
+        warn(&format!("the backup has memory quotas; to restore them, run: dkc cluster set {options}"));
+        return Ok(());
+    }
+
+    quotas::change(client, &changes).context("the memory quotas were not restored")?;
+    warn(&format!("memory quotas restored: {options}"));
+    Ok(())
+}
+
+/// Adds the reached quotas to an error about memory. The refusal itself names none.
+pub(super) fn name_reached_quotas(client: &Client, error: anyhow::Error) -> anyhow::Error {
+    if error.downcast_ref().and_then(ClientError::code) != Some(ErrorCode::MemoryFull) {
+        return error;
+    }
+    let mut surveyor = Surveyor::new(client.options().clone().timeout(STATUS_TIMEOUT));
+    if surveyor.survey().is_err() {
+        return error;
+    }
+
+    let reached = surveyor.quotas().iter().filter(|report| report.usage.is_reached());
+    let patterns: Vec<_> = reached.map(|report| report.usage.quota.pattern.to_string()).collect();
+    if patterns.is_empty() {
+        return error;
+    }
+    let patterns = patterns.join(" and of ");
+    error.context(format!("the memory quota of {patterns} is reached; first raise it with `dkc cluster set --memory-quota`"))
 }
 
 /// Adds the users whose names are free, and prints them.

@@ -11,3 +11,4 @@ mod named;
 mod namespaces;
 mod nodes;
 mod options;
+mod quotas;

@@ -4,12 +4,13 @@ use serde_json::{Value, json};
 
 use super::Viewer;
 use crate::client::ClientError;
-use crate::client::blocking::{NodeReport, Survey};
+use crate::client::blocking::{NodeReport, QuotaReport, Survey};
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::types::cluster::{ClusterStatus, NodeDescription, NodeStatus};
-use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId};
+use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::location::StoreLocation;
+use crate::types::quota::{QuotaSize, QuotaUse};
 use crate::types::status::{PeerStatus, ShardStatus, StoreStatus};
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::client::Status;
@@ -81,7 +82,7 @@ fn state(nodes: u32) -> ClusterState {
 #[test]
 fn the_load_is_that_since_the_previous_survey() {
     let (mut viewer, state) = (Viewer::new(NodeId(1)), state(3));
-    let mut view = |survey| serde_json::from_str::<Value>(&viewer.render(survey, &state)).expect("JSON");
+    let mut view = |survey| serde_json::from_str::<Value>(&viewer.render(survey, &[], &state)).expect("JSON");
     assert_eq!(view(survey(3, 3, 60))["load"], Value::Null);
     let second = view(survey(3, 3, 62));
     assert_eq!((&second["load"]["increments"], &second["load"]["reads"]), (&json!(300_000), &json!(750_000)));
@@ -101,7 +102,7 @@ fn a_short_election_is_no_problem() {
     let mut severity = |seconds, has_leader: bool| {
         let mut survey = survey(3, 3, seconds);
         survey.nodes[1].status.as_mut().expect("it replies").stores[0].shards.retain(|_| has_leader);
-        let view: Value = serde_json::from_str(&viewer.render(survey, &state)).expect("JSON");
+        let view: Value = serde_json::from_str(&viewer.render(survey, &[], &state)).expect("JSON");
         (view["findings"][0]["severity"].as_str().map(str::to_owned), view["electing"].to_string())
     };
     assert_eq!(severity(10, false), (None, "[1]".into()));
@@ -116,7 +117,7 @@ fn without_a_controller_the_numbers_of_nodes_come_from_the_cluster_state() {
     let mut survey = survey(3, 3, 1);
     (1..).zip(survey.nodes.iter_mut().rev()).for_each(|(position, node)| node.number = NodeNumber(position));
     survey.nodes[2].status = Err(ClientError::Unreachable { reason: "refused".into() });
-    let view: Value = serde_json::from_str(&Viewer::new(NodeId(1)).render(survey, &state(3))).expect("JSON");
+    let view: Value = serde_json::from_str(&Viewer::new(NodeId(1)).render(survey, &[], &state(3))).expect("JSON");
     assert_eq!((&view["node"], &view["findings"][1]["text"]), (&json!(1), &json!("Node 3 is unreachable.")));
     assert_eq!(
         (&view["nodes"][2]["state"], &view["nodes"][2]["zone"]),
@@ -127,9 +128,23 @@ fn without_a_controller_the_numbers_of_nodes_come_from_the_cluster_state() {
 }
 
 #[test]
+fn a_quota_has_its_fullest_store_and_an_escaped_pattern() {
+    let mut survey = survey(3, 3, 1);
+    (1..).zip(survey.nodes.iter_mut().rev()).for_each(|(position, node)| node.number = NodeNumber(position));
+    let usage = QuotaUse::new("a\u{202e}*".parse().expect("a pattern"), QuotaSize::Share(2_500), StoreId(1), 9, 8);
+    let json = Viewer::new(NodeId(1)).render(survey, &[QuotaReport::new(NodeNumber(1), usage)], &state(3));
+
+    let view: Value = serde_json::from_str(&json).expect("JSON");
+    let pattern = r"a\xe2\x80\xae*";
+    let quota = json!({"pattern": pattern, "size": "25%", "node": 3, "store": 1, "memory": [9, 8], "state": "reached"});
+    assert_eq!(view["quotas"], json!([quota]));
+    assert!(view["findings"][0]["text"].as_str().is_some_and(|text| text.contains("is reached on node 3")), "{view}");
+}
+
+#[test]
 fn the_view_of_100_nodes_and_1000_shards_has_at_most_100_kb() {
     let (mut viewer, state) = (Viewer::new(NodeId(1)), state(100));
-    viewer.render(survey(100, 1_000, 8_640_000), &state);
+    viewer.render(survey(100, 1_000, 8_640_000), &[], &state);
     let mut survey = survey(100, 1_000, 8_640_001);
     survey.nodes[41].status =
         Err(ClientError::Unreachable { reason: "cannot reach a server: connection refused".into() });
@@ -153,7 +168,7 @@ fn the_view_of_100_nodes_and_1000_shards_has_at_most_100_kb() {
     };
     survey.status =
         Some(ClusterStatus { nodes: (1..=100).map(reported).collect(), splits_pending: 24, ..Default::default() });
-    let json = viewer.render(survey, &state);
+    let json = viewer.render(survey, &[], &state);
     assert!(json.len() <= 100_000, "{} bytes", json.len());
     let view: Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!([&view["nodes"], &view["shards"]].map(|list| list.as_array().map(Vec::len)), [Some(100), Some(1_001)]);

@@ -179,7 +179,7 @@ class Namespace:
             burst: The tokens of a full bucket.
             cost: The tokens to take. 0 only looks, and a negative cost is a refund.
             force: Whether to take the tokens even if the bucket lacks them. Later calls wait until that debt is paid.
-            timeout: How long to retry. Full memory or a full disk ends the call at once.
+            timeout: How long to retry. Full memory, a reached quota or a full disk ends the call at once.
 
         Raises:
             Refused: The key is a counter without a TTL, or the namespace has periods.

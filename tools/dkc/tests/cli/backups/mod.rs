@@ -4,6 +4,7 @@ mod deadlines;
 mod event_ids;
 mod export_folder;
 mod mistakes;
+mod quotas;
 mod restore;
 mod splits;
 
@@ -18,23 +19,23 @@ const START: u64 = 1_592_223_000;
 const DAY: u64 = 86_400;
 
 /// A server, and the working directory of `dkc`.
-struct Site {
-    server: Server,
+pub(crate) struct Site {
+    pub(crate) server: Server,
     folder: TempDir,
 }
 
 impl Site {
-    fn start() -> Site {
+    pub(crate) fn start() -> Site {
         Site::of(Server::start())
     }
 
-    fn of(server: Server) -> Site {
+    pub(crate) fn of(server: Server) -> Site {
         let site = Site { server, folder: tempfile::tempdir().expect("a directory") };
         site.server.set_time(UnixSeconds(START));
         site
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
         command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
         command
@@ -42,7 +43,7 @@ impl Site {
 
     /// Runs a command line, which must end with `code`. Returns standard output and standard error.
     #[track_caller]
-    fn run(&self, code: i32, line: &str) -> (String, String) {
+    pub(crate) fn run(&self, code: i32, line: &str) -> (String, String) {
         let output = self.command(line).output().expect("dkc runs");
         let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
         assert_eq!(output.status.code(), Some(code), "{line}: {said}");
@@ -50,12 +51,12 @@ impl Site {
     }
 
     #[track_caller]
-    fn printed(&self, line: &str) -> String {
+    pub(crate) fn printed(&self, line: &str) -> String {
         self.run(0, line).0
     }
 
     #[track_caller]
-    fn assert_says(&self, code: i32, line: &str, expected: &str) {
+    pub(crate) fn assert_says(&self, code: i32, line: &str, expected: &str) {
         let (_, said) = self.run(code, line);
         assert!(said.contains(expected), "{line}: {said}");
     }
