@@ -95,6 +95,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::cluster::FoundingMap;
+use crate::cluster::control::ControlMessage;
 use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
 use crate::mutant::mutant;
@@ -275,6 +276,8 @@ pub struct Store {
     /// Sorted by shard.
     replicas: Vec<Replica>,
     outbox: Outbox,
+    /// Control messages from this store to itself. Empty when `step` and `take_output` return.
+    own_messages: VecDeque<ControlMessage>,
     budget: WorkBudget,
     flow: FlowControl,
     backlog: Backlog,
@@ -376,6 +379,7 @@ impl Store {
             splits: Splits::new(&opened.log.groups, retained),
             announcements: Announcements::default(),
             outbox: Outbox::default(),
+            own_messages: VecDeque::new(),
             budget: WorkBudget::default(),
             flow: FlowControl::default(),
             backlog: Backlog::default(),
@@ -481,6 +485,7 @@ impl Store {
             Input::Scrub(report) => self.take_scrub_report(report),
             Input::Drain => self.drain(),
         }
+        self.handle_own_messages();
     }
 
     /// What the runtime has to do about everything stepped since the last call.
@@ -489,17 +494,25 @@ impl Store {
         if self.wal.poisoned().is_none() {
             self.release_synced();
             self.apply_backlog();
+            self.handle_own_messages();
         }
         if self.splits.has_work() && self.wal.poisoned().is_none() {
             self.continue_splits();
         }
         self.reads.bound_scans(STORE_SCANS_BYTES_MAX, &mut self.replicas, &mut self.memory);
 
-        // Each step may have poisoned the log. A poisoned store must propose and send nothing.
-        if self.wal.poisoned().is_none() {
-            self.propose_waiting();
-            self.maintain_sessions();
-            self.flush_groups();
+        // Each step may have poisoned the log. A poisoned store must propose and send nothing. A flush can apply entries,
+        // and the store's reports of them to its own controller can lead to new proposals.
+        loop {
+            if self.wal.poisoned().is_none() {
+                self.propose_waiting();
+                self.maintain_sessions();
+                self.flush_groups();
+            }
+            if self.own_messages.is_empty() {
+                break;
+            }
+            self.handle_own_messages();
         }
 
         #[cfg(any(test, feature = "sim"))]

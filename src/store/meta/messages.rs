@@ -111,10 +111,19 @@ impl Store {
         messages.into_iter().for_each(|(to, message)| self.send_control(to, message));
     }
 
-    /// Sends a control message. A message to this store is handled at once.
+    /// Handles the control messages that the store has sent to itself, and those that they cause.
+    #[inline]
+    pub(crate) fn handle_own_messages(&mut self) {
+        while let Some(message) = self.own_messages.pop_front() {
+            self.peer(self.cluster.here, PeerMessage::Control(message));
+        }
+    }
+
+    /// Sends a control message. A message to this store waits for [`Store::handle_own_messages`]: its handler may remove
+    /// a replica, and the caller may hold a position in `replicas`.
     pub(super) fn send_control(&mut self, to: StoreLocation, message: ControlMessage) {
         if to == self.cluster.here {
-            self.control(to, message);
+            self.own_messages.push_back(message);
         } else if to.node == self.cluster.here.node {
             self.output.neighbours.push((to.store, message));
         } else {
