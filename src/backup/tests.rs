@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::envelope;
 use super::*;
 use crate::cluster::codec::Encode;
+use crate::cluster::state::ClusterState;
 use crate::mutant::assert_caught;
+use crate::sessions::registry::SessionRegistry;
 use crate::types::calendar::{Calendar, CalendarUnit, UtcOffsets};
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{
@@ -19,6 +21,7 @@ use crate::types::prng::Prng;
 use crate::types::quota::{Quota, QuotaSize};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
 use crate::types::user::{Right, Rights, TokenHash, User};
+use crate::wire::calls::quotas::SetQuotas;
 
 const HEADER: Header = Header { cluster: ClusterId(u128::MAX - 7), routing_seed: 11, salvaged: Some(NodeId(3)) };
 const HALF: u64 = 1 << 63;
@@ -178,6 +181,14 @@ fn quotas_are_read_as_written_and_only_they_need_a_new_reader() {
         let has_envelope = std::iter::from_fn(|| envelopes.read().ok()).any(|kind| kind == envelope::QUOTAS);
         assert_eq!(has_envelope, !catalog.quotas.is_empty());
     }
+}
+
+#[test]
+fn a_salvaged_catalog_has_the_quotas() {
+    let mut cluster = ClusterState::default();
+    cluster.set_quotas(&SetQuotas::new(vec!["ads-*=25%".parse().unwrap()], Revision(0))).unwrap();
+    let catalog = Catalog::of_replica(Freshness::default(), &cluster, &SessionRegistry::default());
+    assert!(matches!(&catalog.quotas[..], [Quota { size: QuotaSize::Share(2_500), .. }]));
 }
 
 #[test]

@@ -200,8 +200,8 @@ test("a secure node", async (t) => {
         const set = (/** @type {string[]} */ ...quotas) =>
             cluster.dkc("cluster", "set", ...quotas.map((quota) => `--memory-quota=${quota}`));
         await set("=25%", `<b>${"long".repeat(30)}*=1GiB`, "views=64B");
-        await shows(page, "#quotas li.critical", /Reached.*views 64B of each node/);
-        await shows(page, "#quotas li", "(default) 25% of each node");
+        await shows(page, "#quotas li.critical", /Reached.*views 64B on each node/);
+        await shows(page, "#quotas li", "(default) 25% on each node");
         await shows(page, "#quotas li", "<b>long");
         await shows(page, ".banner.warning", /"views" is reached.*new keys and event ids are refused.*--memory-quota/);
         await checkLayout(page, "quotas");

@@ -277,7 +277,9 @@ groups:
             `dkc cluster set --memory-quota`.
 
       - alert: DkcQuotaAlmostReached
-        expr: 0.875 <= max without (instance, store) (dkc_quota_used_bytes / dkc_quota_max_bytes) < 1
+        expr: |
+          0.875 <= max without (instance, store) (dkc_quota_used_bytes / dkc_quota_max_bytes) < 1
+          and on (job) (dkc_warning{kind="memory_quota"} == 1)
         for: 5m
         labels: {severity: warning}
         annotations:

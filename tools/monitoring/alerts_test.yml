@@ -231,6 +231,7 @@ tests:
   - interval: 1m
     input_series:
       - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_quota"}', values: 1+0x60}
       - {series: 'dkc_quota_used_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 700+0x60}
       - {series: 'dkc_quota_max_bytes{job="dkc",instance="db1",store="0",quota="ads-*"}', values: 800+0x60}
     promql_expr_test:
@@ -239,6 +240,7 @@ tests:
     interval: 1m
     input_series:
       - *up
+      - {series: 'dkc_warning{job="dkc",instance="db1",kind="memory_quota"}', values: 1+0x60}
       - {series: 'dkc_quota_used_bytes{job="dkc",instance="db1",store="0"}', values: 800+0x60}
       - {series: 'dkc_quota_max_bytes{job="dkc",instance="db1",store="0"}', values: 800+0x60}
       - {series: 'dkc_quota_used_bytes{job="dkc",instance="db2",store="0"}', values: 900+0x60}

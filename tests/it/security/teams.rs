@@ -99,7 +99,9 @@ impl Teams {
 
     /// Team A adds until all of a request is refused.
     fn fill(&mut self, growth: Growth) {
-        await_that("team A is refused", || self.add(growth, BATCH_KEYS).iter().all(|code| *code == ErrorCode::MemoryFull));
+        await_that("team A is refused", || {
+            self.add(growth, BATCH_KEYS).iter().all(|code| *code == ErrorCode::MemoryFull)
+        });
     }
 
     /// The use of team A's quota in the fullest store.
@@ -112,7 +114,10 @@ impl Teams {
 
     fn print_overshoot(&self, load: &str) {
         let QuotaUse { used_bytes, bytes_max, .. } = self.usage();
-        println!("{load}: the fullest store is {} bytes over its part of {bytes_max}", used_bytes as i64 - bytes_max as i64);
+        println!(
+            "{load}: the fullest store is {} bytes over its part of {bytes_max}",
+            used_bytes as i64 - bytes_max as i64
+        );
     }
 
     /// Team B counts new events and limits a new address. Team A counts its known keys.

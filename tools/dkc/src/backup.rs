@@ -93,8 +93,18 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
         warn("the backup has no users: that needs the login of an admin");
     }
     let quotas = quotas::list(client)?.unwrap_or_default();
-    let catalog =
-        Catalog { freshness, settings, quotas, last_namespace, namespaces, calendars, expired, last_session, names, users };
+    let catalog = Catalog {
+        freshness,
+        settings,
+        quotas,
+        last_namespace,
+        namespaces,
+        calendars,
+        expired,
+        last_session,
+        names,
+        users,
+    };
     Ok(writer.finish(Some(&catalog))?)
 }
 

@@ -183,7 +183,8 @@ impl Viewer {
         quotas.iter_mut().for_each(|quota| quota.node = numbers.get(&quota.node).copied().unwrap_or(quota.node));
 
         survey.nodes.sort_by_key(|node| node.number);
-        let json = serde_json::to_string(&self.cluster(&survey, &quotas, state)).expect("numbers and text are always JSON");
+        let json =
+            serde_json::to_string(&self.cluster(&survey, &quotas, state)).expect("numbers and text are always JSON");
         self.previous = survey.nodes.into_iter().filter_map(|node| Some((node.node, node.status.ok()?))).collect();
         json
     }

@@ -538,7 +538,7 @@ function quotaItem({ pattern, size, node, store, memory: [used, limit], state })
         h("span", { class: "state" }, state ? `${capitalized(state)}, ${share}` : share),
         h("strong", {}, h("bdi", {}, pattern || "(default)")),
         " ",
-        h("small", {}, `${size} of each node`),
+        h("small", {}, `${size} on each node`),
         meter(used, limit),
         h("small", {}, `${showBytes(used)} of ${showBytes(limit)} in store ${store} of node ${node}`),
     );

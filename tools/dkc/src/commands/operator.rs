@@ -111,7 +111,12 @@ pub(crate) fn set(
 }
 
 /// Changes the settings other than quotas, in the cluster and in `status`.
-fn configure(client: &mut Client, key: OperatorKey, new: &SettingArgs, status: &mut ClusterStatus) -> anyhow::Result<()> {
+fn configure(
+    client: &mut Client,
+    key: OperatorKey,
+    new: &SettingArgs,
+    status: &mut ClusterStatus,
+) -> anyhow::Result<()> {
     let mut settings = status.settings;
     settings.copies = new.replication_factor.unwrap_or(settings.copies);
     settings.dead_after_micros = new.dead_after.map_or(settings.dead_after_micros, |time| time.as_micros() as u64);
@@ -293,7 +298,8 @@ pub(super) fn explain_doubt(error: ClientError) -> anyhow::Error {
     if !error.may_be_done() {
         return error.into();
     }
-    anyhow::Error::from(error).context("the cluster may have been changed or not; run the command again, which does no harm")
+    anyhow::Error::from(error)
+        .context("the cluster may have been changed or not; run the command again, which does no harm")
 }
 
 /// Prints what a change has done to a node.

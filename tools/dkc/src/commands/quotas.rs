@@ -52,7 +52,10 @@ pub(super) fn set(client: &mut Client, changes: &[QuotaChange], status: &Cluster
 fn check(changes: &[QuotaChange]) -> anyhow::Result<()> {
     let mut patterns = BTreeSet::new();
     for QuotaChange { pattern, .. } in changes {
-        ensure!(patterns.insert(pattern), UsageError(format!("--memory-quota names {pattern} twice; give it one size")));
+        ensure!(
+            patterns.insert(pattern),
+            UsageError(format!("--memory-quota names {pattern} twice; give it one size"))
+        );
     }
     ensure!(changes.len() <= QUOTAS_MAX, UsageError(format!("give --memory-quota at most {QUOTAS_MAX} times")));
     Ok(())

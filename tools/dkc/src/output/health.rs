@@ -1,8 +1,8 @@
 //! The health of a cluster, as `dkc status` and `dkc node list` give it to scripts.
 
 use crate::commands::status::printable;
-use dkc::client::blocking::{QuotaReport, Survey};
 use dkc::client::blocking::health::{Finding, Health};
+use dkc::client::blocking::{QuotaReport, Survey};
 use dkc::types::warning::WarningKind;
 use serde::Serialize;
 use std::collections::BTreeSet;

@@ -4,9 +4,9 @@ use crate::args::Format;
 use crate::commands::rates::{Rate, Rates};
 use crate::commands::status::printable;
 use crate::output::health::HealthReport;
+use crate::output::quotas;
 use crate::output::time_left::{Look, TimeLeft};
 use crate::output::{csv_field, terminal};
-use crate::output::quotas;
 use dkc::client::Quota;
 use dkc::types::cluster::{ClusterSettings, ClusterStatus, NodeState, NodeStatus};
 use dkc::types::ids::NodeNumber;
@@ -338,7 +338,12 @@ fn json_of_settings(settings: &ClusterSettings) -> Value {
 }
 
 /// Prints the settings of the cluster.
-pub(crate) fn write_settings(out: &mut impl Write, format: Format, status: &ClusterStatus, quotas: &[Quota]) -> io::Result<()> {
+pub(crate) fn write_settings(
+    out: &mut impl Write,
+    format: Format,
+    status: &ClusterStatus,
+    quotas: &[Quota],
+) -> io::Result<()> {
     let ClusterSettings { copies, dead_after_micros, balance } = status.settings;
     match format {
         Format::Text => {

@@ -55,7 +55,9 @@ pub(super) fn restore_quotas(client: &mut Client, saved: &[Quota]) -> anyhow::Re
     let options: Vec<_> = saved.iter().map(|quota| format!("--memory-quota={}", argument(quota))).collect();
     let options = options.join(" ");
     let Some(present) = quotas::list(client)? else {
-        warn(&format!("the backup has memory quotas; finalize the cluster's upgrade, then run: dkc cluster set {options}"));
+        warn(&format!(
+            "the backup has memory quotas; finalize the cluster's upgrade, then run: dkc cluster set {options}"
+        ));
         return Ok(());
     };
     let changes: Vec<_> = saved.iter().map(change_of).collect();
@@ -89,7 +91,9 @@ pub(super) fn name_reached_quotas(client: &Client, error: anyhow::Error) -> anyh
         return error;
     }
     let patterns = patterns.join(" and of ");
-    error.context(format!("the memory quota of {patterns} is reached; first raise it with `dkc cluster set --memory-quota`"))
+    error.context(format!(
+        "the memory quota of {patterns} is reached; first raise it with `dkc cluster set --memory-quota`"
+    ))
 }
 
 /// Adds the users whose names are free, and prints them.

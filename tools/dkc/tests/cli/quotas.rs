@@ -33,7 +33,8 @@ impl Site {
 #[test]
 fn quotas_are_set_and_removed_beside_the_other_settings() {
     let site = Site::with_key(Server::start());
-    let [text, csv, json] = ["text", "csv", "json"].map(|format| site.printed(&format!("{SET} --balance off -o {format}")));
+    let [text, csv, json] =
+        ["text", "csv", "json"].map(|format| site.printed(&format!("{SET} --balance off -o {format}")));
     site.printed("namespace create ads-eu");
 
     let (printed, said) = site.run(0, &format!("{SET} --memory-quota ads-*=4MiB --memory-quota =25%"));
