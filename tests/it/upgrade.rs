@@ -203,7 +203,8 @@ fn assert_event_counts_once(cluster: &Cluster) {
 
 /// The format level of a new cluster.
 fn format_level(cluster: &Cluster) -> FormatLevel {
-    cluster.client(TEST_TIMEOUT).top_k(1).expect("the cluster serves");
+    // An increment opens a session, so the meta shard has applied its level by then.
+    cluster.client(TEST_TIMEOUT).increment("first", 0).expect("the cluster serves");
     let stores = (0..cluster.len()).flat_map(|node| cluster.connect(node).status().expect("it replies").stores);
     stores.flat_map(|store| store.shards).map(|shard| shard.level).max().expect("it has shards")
 }
