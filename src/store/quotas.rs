@@ -143,7 +143,7 @@ impl Quotas {
     /// Whether any store has reached a quota, as far as this store knows.
     #[inline]
     pub(super) fn is_any_reached(&self) -> bool {
-        !self.reached.is_empty() || !self.reports.is_empty()
+        !self.is_empty() && (!self.reached.is_empty() || !self.reports.is_empty())
     }
 
     /// Whether a namespace is over a quota in this store.

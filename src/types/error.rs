@@ -28,7 +28,7 @@ pub enum ErrorCode {
     Overloaded = 5,
     /// The shard has no leader that can commit at the moment.
     Unavailable = 6,
-    /// The configured memory is used up.
+    /// The configured memory, or a memory quota, is used up.
     MemoryFull = 7,
     /// The disk is full, or the store is read-only because it cannot write its files.
     DiskFull = 8,

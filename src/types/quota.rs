@@ -97,12 +97,14 @@ impl QuotaSize {
     }
 
     /// The part of each store, in a node with `stores` stores that each have the memory limit `store_bytes_max`.
+    /// It is at least 1 byte, so that a share of it can be computed.
     #[must_use]
     pub fn store_bytes(self, stores: u16, store_bytes_max: u64) -> u64 {
-        match self {
+        let bytes = match self {
             QuotaSize::Bytes(bytes) => bytes / u64::from(stores.max(1)),
             QuotaSize::Share(share) => (u128::from(store_bytes_max) * u128::from(share) / u128::from(WHOLE)) as u64,
-        }
+        };
+        bytes.max(1)
     }
 }
 
@@ -308,5 +310,6 @@ mod tests {
         assert_eq!(QuotaSize::Bytes(4 << 30).store_bytes(8, 1), 512 << 20);
         assert_eq!(QuotaSize::Share(2_500).store_bytes(8, 1 << 30), 256 << 20);
         assert_eq!(QuotaSize::Share(WHOLE).store_bytes(1, u64::MAX), u64::MAX);
+        assert_eq!(QuotaSize::Bytes(1).store_bytes(8, 1 << 30), 1);
     }
 }

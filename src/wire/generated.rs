@@ -71,8 +71,8 @@ impl ErrorCode {
   pub const Overloaded: Self = Self(5);
   /// The shard has no leader that can commit at the moment. This copy was not applied.
   pub const Unavailable: Self = Self(6);
-  /// The memory limit is reached. Keys that exist can still be incremented, unless there are too many sessions, or the same
-  /// request has a new key for the shard. This copy was not applied.
+  /// The memory limit or a memory quota is reached. Keys that exist can still be incremented, unless there are too many
+  /// sessions, or the same request has a new key for the shard. This copy was not applied.
   pub const MemoryFull: Self = Self(7);
   /// The disk is full. Reads still work. This copy was not applied.
   pub const DiskFull: Self = Self(8);
