@@ -7,7 +7,7 @@
 //! | where | light | bulk |
 //! |---|---|---|
 //! | sockets | read first | read in the rest of a turn |
-//! | the throttle of a gateway | passes the queue | waits for the window |
+//! | the write queue of a gateway | passes the queue | waits for the window |
 //! | a leader (`store/flow`) | is proposed at once | waits for the backlog of the voters |
 //! | turns | makes them short for a while | |
 
@@ -18,7 +18,7 @@ use crate::types::ids::Micros;
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, LIGHT_CLIENT_MICROS, REDIS_REPLY_MICROS_MAX};
 use crate::types::location::StoreLocation;
 
-/// This much of a native write's wait in the throttle does not shorten its hold. Its refusal is then still in time.
+/// This much of a native write's wait in the write queue does not shorten its hold. Its refusal is then still in time.
 const QUEUED_MICROS_SPARED: u64 = REDIS_REPLY_MICROS_MAX - LEADER_WAIT_MICROS_MAX;
 
 impl Gateway {
@@ -60,7 +60,8 @@ impl Gateway {
                 continue;
             }
 
-            // A store must refuse a held part before its client gives up. So a wait in the throttle shortens the hold.
+            // A store must refuse a held part before its client gives up. So a wait in the write queue shortens the
+            // hold.
             let since = pending.context.info.since;
             let until = match self.connections.get(pending.context.connection).is_some_and(|state| state.is_translated)
             {

@@ -148,10 +148,10 @@ impl Gateway {
         context.info.keys = keys_of(&request);
         self.classify(context, spec.is_long);
 
-        // Writes over the throttle's window wait here, so that the queues of the shards stay short.
-        let throttle = self.in_flight.throttle();
-        let is_throttled = writes_keys(&request) && !throttle.may_start(context);
-        if is_throttled && !throttle.may_queue(context) {
+        // Writes over the write window wait here, so that the queues of the shards stay short.
+        let write_queue = self.in_flight.write_queue();
+        let awaits_window = writes_keys(&request) && !write_queue.may_start(context);
+        if awaits_window && !write_queue.may_queue(context) {
             self.reply_to(context).error(ErrorCode::Overloaded, OVERLOADED);
             return 0;
         }
@@ -162,8 +162,8 @@ impl Gateway {
             Queue::Memory
         } else if awaits_clock && self.view.namespaces.needs_time(&request) {
             Queue::Clock
-        } else if is_throttled {
-            Queue::Throttle
+        } else if awaits_window {
+            Queue::Write
         } else {
             let audit = is_audited(&spec).then(|| self.access.audit_event(&self.view, connection, &request));
             let has_started = self.start(context.info.since, context, request, bytes, audit);
@@ -286,7 +286,7 @@ impl Gateway {
             Pending { context, state, audit, started: now, parts_outstanding: parts, redirects: BTreeMap::new() };
         self.in_flight.insert(ticket, pending, window_bytes);
 
-        // A stalled shard must not fill the throttle's window. The parts have not left yet, so they can still be
+        // A stalled shard must not fill the write window. The parts have not left yet, so they can still be
         // refused.
         if self.in_flight.has_stalled_shards() && window_bytes > 0 {
             for part in self.router.recall(parts, |part| self.in_flight.sheds(part, &context)) {
@@ -423,7 +423,7 @@ fn keys_of(request: &Request<'_>) -> u32 {
     }
 }
 
-/// Whether a request goes through the throttle.
+/// Whether a request goes through the write queue.
 fn writes_keys(request: &Request<'_>) -> bool {
     matches!(request, Request::Increment(_) | Request::Operate(_))
 }

@@ -1,14 +1,14 @@
 //! The requests between admission and reply, and the limits on them (backpressure).
 //!
-//! A request is either *parked* in a queue (`parked`), or has a *slot* and waits for answers. Both count against the limits
-//! of requests and bytes. Writes also pass the `throttle`, whose window a `stalled` shard must not fill.
+//! A request is either *parked* in a queue (`parked`), or has a *slot* and waits for answers. Both count against the
+//! limits of requests and bytes. Writes also pass the `write_queue`, whose window a `stalled` shard must not fill.
 //!
-//! Answers may come in any order, late, or never. So a slot times out after [`REQUEST_WAIT_MICROS_MAX`]. A ticket carries
-//! the generation of its slot, so an answer that comes after the end of its request finds nothing.
+//! Answers may come in any order, late, or never. So a slot times out after [`REQUEST_WAIT_MICROS_MAX`]. A ticket
+//! carries the generation of its slot, so an answer that comes after the end of its request finds nothing.
 
 pub(crate) mod parked;
 pub(crate) mod stalled;
-pub(crate) mod throttle;
+pub(crate) mod write_queue;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +25,7 @@ use crate::types::limits::{REQUEST_WAIT_MICROS_MAX, STORE_REQUEST_BYTES_MAX, STO
 use crate::types::location::StoreLocation;
 use parked::Parked;
 use stalled::Stall;
-use throttle::Throttle;
+use write_queue::WriteQueue;
 
 pub(crate) const OVERLOADED: &str = "too many requests are in flight at this store; try again later";
 
@@ -48,7 +48,7 @@ pub(crate) struct Pending {
 
 struct Slot {
     generation: u64,
-    /// The request's bytes in the throttle's window.
+    /// The request's bytes in the write window.
     window_bytes: usize,
     pending: Option<Pending>,
 }
@@ -69,7 +69,7 @@ pub(crate) struct InFlight {
     awaiting_memory: VecDeque<Parked>,
     /// The size of the replies in `awaiting_memory`. Their connections are charged for it, but it is not reserved yet.
     unreserved_bytes: usize,
-    throttle: Throttle,
+    write_queue: WriteQueue,
     stalled: BTreeMap<ShardId, Stall>,
 }
 
@@ -87,7 +87,7 @@ impl InFlight {
             awaiting_clock: VecDeque::new(),
             awaiting_memory: VecDeque::new(),
             unreserved_bytes: 0,
-            throttle: Throttle::new(),
+            write_queue: WriteQueue::new(),
             stalled: BTreeMap::new(),
         }
     }
@@ -112,11 +112,12 @@ impl InFlight {
         self.requests < STORE_REQUESTS_MAX && self.reserved_bytes() + bytes <= STORE_REQUEST_BYTES_MAX
     }
 
-    pub(crate) fn throttle(&self) -> &Throttle {
-        &self.throttle
+    pub(crate) fn write_queue(&self) -> &WriteQueue {
+        &self.write_queue
     }
 
-    /// Takes a slot and starts its timeout. The caller sends parts with the ticket, and then calls [`InFlight::insert`].
+    /// Takes a slot and starts its timeout. The caller sends parts with the ticket, and then calls
+    /// [`InFlight::insert`].
     #[inline]
     pub(crate) fn open(&mut self, now: Micros) -> Ticket {
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -133,12 +134,12 @@ impl InFlight {
         Ticket { origin: self.origin, slot, generation, part: 0 }
     }
 
-    /// Puts a request into its slot, and charges the budget and the throttle's window.
+    /// Puts a request into its slot, and charges the budget and the write window.
     #[inline]
     pub(crate) fn insert(&mut self, ticket: Ticket, pending: Pending, window_bytes: usize) {
         self.requests += 1;
         self.charged_bytes += pending.context.charged_bytes;
-        self.throttle.acquire(window_bytes, pending.context.is_bulk);
+        self.write_queue.acquire(window_bytes, pending.context.is_bulk);
         let slot = &mut self.slots[ticket.slot as usize];
         slot.window_bytes = window_bytes;
         slot.pending = Some(pending);
@@ -170,10 +171,10 @@ impl InFlight {
         if let RequestState::Increment(write) = state {
             // A refusal, or a wait for a leader or the clock, says nothing about the queues.
             if write.refusal().is_none() && !matches!(context.info.wait, Wait::Leader | Wait::Clock) {
-                self.throttle.measured(slot.window_bytes, now.0.saturating_sub(started.0), timing.transit_micros());
+                self.write_queue.measured(slot.window_bytes, now.0.saturating_sub(started.0), timing.transit_micros());
             }
         }
-        self.throttle.release(slot.window_bytes, context.is_bulk);
+        self.write_queue.release(slot.window_bytes, context.is_bulk);
         slot.pending.take()
     }
 
@@ -216,7 +217,7 @@ impl InFlight {
     #[inline]
     pub(crate) fn deadline(&mut self, now: Micros, has_clock: bool) -> Option<Micros> {
         let parked = earlier(self.clock_deadline(has_clock), self.memory_deadline());
-        earlier(self.next_timeout(), earlier(parked, self.throttle.deadline(now)))
+        earlier(self.next_timeout(), earlier(parked, self.write_queue.deadline(now)))
     }
 
     /// Number of deadlines in memory, including those of answered requests.

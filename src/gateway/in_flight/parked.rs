@@ -1,5 +1,5 @@
-//! Requests that have passed all checks and cannot start yet. They wait for the clock, for memory, or in the throttle.
-//! Nothing of them has been sent, so a refusal is definite.
+//! Requests that have passed all checks and cannot start yet. They wait for the clock, for memory, or in the write
+//! queue. Nothing of them has been sent, so a refusal is definite.
 
 use super::{InFlight, OVERLOADED};
 use crate::cluster::ShardMap;
@@ -26,11 +26,11 @@ pub(crate) enum Queue {
     /// It is about a period or a window, and the store does not know the cluster's clock. That usually takes one round
     /// trip after a start.
     Clock,
-    /// A TopK reserves memory for `k` keys of the maximum size, so a few dozen large ones reach the budget. Further ones
-    /// wait in order, and leave room for other requests.
+    /// A TopK reserves memory for `k` keys of the maximum size, so a few dozen large ones reach the budget. Further
+    /// ones wait in order, and leave room for other requests.
     Memory,
-    /// It is a write, and the throttle's window is full.
-    Throttle,
+    /// It is a write, and the write window is full.
+    Write,
 }
 
 /// A request that waits.
@@ -92,9 +92,9 @@ impl InFlight {
         !self.awaiting_clock.is_empty()
     }
 
-    /// Whether any request waits for memory or in the throttle.
+    /// Whether any request waits for memory or in the write queue.
     pub(crate) fn awaits_room(&self) -> bool {
-        self.throttle.has_queue() || !self.awaiting_memory.is_empty()
+        self.write_queue.has_queue() || !self.awaiting_memory.is_empty()
     }
 
     #[cold]
@@ -110,7 +110,7 @@ impl InFlight {
                 self.unreserved_bytes += parked.reply_bytes();
                 self.awaiting_memory.push_back(parked);
             }
-            Queue::Throttle => self.throttle.push(parked),
+            Queue::Write => self.write_queue.push(parked),
         }
     }
 
@@ -125,14 +125,14 @@ impl InFlight {
         Some(if has_clock { since } else { since.plus(LEADER_WAIT_MICROS_MAX) })
     }
 
-    /// The next request whose wait for the clock is over. Writes may move on to the throttle instead.
+    /// The next request whose wait for the clock is over. Writes may move on to the write queue instead.
     pub(crate) fn unpark_for_clock(&mut self, now: Micros, has_clock: bool) -> Option<Unparked> {
         while self.clock_deadline(has_clock)? <= now {
             let parked = self.awaiting_clock.pop_front()?;
-            if !has_clock || parked.context.is_read || self.throttle.may_start(&parked.context) {
+            if !has_clock || parked.context.is_read || self.write_queue.may_start(&parked.context) {
                 return Some(self.unpark(parked, (!has_clock).then_some((ErrorCode::Unavailable, NO_CLUSTER_TIME))));
             }
-            self.throttle.push(parked);
+            self.write_queue.push(parked);
         }
         None
     }
@@ -150,14 +150,14 @@ impl InFlight {
         Some(self.unpark(top, (!fits).then_some((ErrorCode::Overloaded, OVERLOADED))))
     }
 
-    /// The next write, if the throttle's window has room.
+    /// The next write, if the write window has room.
     pub(crate) fn unpark_write(&mut self) -> Option<Unparked> {
-        self.throttle.pop().map(|write| self.unpark(write, None))
+        self.write_queue.pop().map(|write| self.unpark(write, None))
     }
 
     /// Removes the writes that have waited too long, and looks for shards that hold up the queue.
     pub(crate) fn expire_writes(&mut self, now: Micros, timing: GatewayTiming, map: &ShardMap) -> Vec<Unparked> {
-        let Some(expired) = self.throttle.check(now) else { return Vec::new() };
+        let Some(expired) = self.write_queue.check(now) else { return Vec::new() };
         self.find_stalled_shards(now, timing, map);
         expired.into_iter().map(|write| self.unpark(write, Some((ErrorCode::Overloaded, OVERLOADED)))).collect()
     }

@@ -1,8 +1,9 @@
-//! Keeps a stalled shard from filling the throttle's window.
+//! Keeps a stalled shard from filling the write window.
 //!
-//! A shard is *stalled* if it leaves a write without a reply for [`SHARD_STALL_MICROS`] while others wait. Its writes then leave the
-//! window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one bulk write at a time, as with a half-open circuit
-//! breaker, and its parts of further writes are refused. That ends when it applies a write, or has a new leader.
+//! A shard is *stalled* if it leaves a write without a reply for [`SHARD_STALL_MICROS`] while others wait. Its writes
+//! then leave the window. It may only be slow, so it still gets [`GRACE_BYTES`]. Then it gets one bulk write at a time,
+//! as with a half-open circuit breaker, and its parts of further writes are refused. That ends when it applies a write,
+//! or has a new leader.
 
 use std::mem;
 
@@ -15,8 +16,8 @@ use crate::store::part::PartRequest;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::limits::SHARD_STALL_MICROS;
 
-/// The bytes of bulk writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which adds load to
-/// all other shards.
+/// The bytes of bulk writes that a stalled shard still gets. A refusal makes the client repeat its whole batch, which
+/// adds load to all other shards.
 pub(crate) const GRACE_BYTES: usize = 1 << 20;
 
 /// The state of a stalled shard.
@@ -44,7 +45,7 @@ impl InFlight {
                 && pending.started.plus(stall_micros) <= now
                 && let RequestState::Increment(write) = &pending.state
             {
-                self.throttle.release(mem::take(&mut slot.window_bytes), pending.context.is_bulk);
+                self.write_queue.release(mem::take(&mut slot.window_bytes), pending.context.is_bulk);
                 for shard in write.unapplied_shards() {
                     let probe = (number, slot.generation);
                     self.stalled.entry(shard).or_insert(Stall { probe, grace_bytes: GRACE_BYTES }).probe = probe;
@@ -69,7 +70,7 @@ impl InFlight {
             }
             *grace_bytes = grace_bytes.saturating_sub(write.payload_bytes);
         }
-        self.throttle.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes), write.is_bulk);
+        self.write_queue.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes), write.is_bulk);
         false
     }
 }

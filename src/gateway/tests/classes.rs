@@ -84,7 +84,7 @@ fn a_part_that_is_sent_again_keeps_its_class_and_has_less_time() {
 }
 
 #[test]
-fn a_write_that_has_waited_in_the_throttle_is_still_refused_in_time() {
+fn a_write_that_has_waited_in_the_write_queue_is_still_refused_in_time() {
     for (queued_micros, refused_after) in [(500_000, 2_500_000), (1_500_000, REDIS_REPLY_MICROS_MAX)] {
         let mut subject = Subject::greeted(1);
         let started = subject.batch(CLIENT, 16_000);

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::*;
 use crate::gateway::GatewayTiming;
 use crate::gateway::in_flight::stalled::GRACE_BYTES;
-use crate::gateway::in_flight::throttle::QUEUE_BYTES_MAX;
+use crate::gateway::in_flight::write_queue::QUEUE_BYTES_MAX;
 use crate::types::limits::{SHARD_STALL_MICROS, WRITE_QUEUE_MICROS_MAX};
 
 const LIGHT: ConnectionId = ConnectionId(5);
@@ -166,7 +166,7 @@ fn a_stalled_shard_gets_a_bounded_number_of_further_batches() {
     let mut cluster = Bottleneck::new(100_000_000, 0, 0);
     cluster.hung = Some(cluster.subject.gateway.router.routes.map().shards()[1].shard);
     while !cluster.subject.gateway.in_flight.has_stalled_shards() {
-        let count = u64::from(!cluster.subject.gateway.in_flight.throttle().has_queue());
+        let count = u64::from(!cluster.subject.gateway.in_flight.write_queue().has_queue());
         cluster.offer(CLIENT, 1, BATCH_KEYS, count);
         cluster.step();
     }

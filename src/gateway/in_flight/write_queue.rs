@@ -1,8 +1,10 @@
-//! Admission control for writes. Under overload they wait here, where they can still be refused, and not in links and logs.
+//! Admission control for writes. Under overload they wait here, where they can still be refused, and not in links and
+//! logs.
 //!
-//! - A [`CongestionWindow`] limits the bytes that have started. It keeps their queueing delay near [`DELAY_MICROS_TARGET`].
-//! - Further writes wait in a queue for each connection. Connections get equal shares of bytes (self-clocked fair queueing,
-//!   Golestani 1994). A light write of a connection without a queue starts at once.
+//! - The *write window*, a [`CongestionWindow`], limits the bytes that have started. It keeps their queueing delay near
+//!   [`DELAY_MICROS_TARGET`].
+//! - Further writes wait in a queue for each connection. Connections get equal shares of bytes (self-clocked fair
+//!   queueing, Golestani 1994). A light write of a connection without a queue starts at once.
 //! - A write is refused with `Overloaded` after [`WRITE_QUEUE_MICROS_MAX`], or at once if the queues are full.
 //!
 //! Sockets are still read. A request that stayed in its socket would be in doubt for its client.
@@ -20,8 +22,8 @@ use crate::types::window::CongestionWindow;
 const DELAY_MICROS_TARGET: u64 = 150_000;
 /// The first and smallest window, bytes. A link of 20 Mbit/s carries it in 50 ms.
 const WINDOW_BYTES_MIN: usize = 128 << 10;
-/// Maximum size of the light writes in flight that may start although the window is full, bytes. The rest of the smallest
-/// window is the minimum share of bulk writes.
+/// Maximum size of the light writes in flight that may start although the window is full, bytes. The rest of the
+/// smallest window is the minimum share of bulk writes.
 const LIGHT_BYTES_MAX: usize = WINDOW_BYTES_MIN / 2;
 /// Maximum size of all queues, bytes. Light writes, and the first of a connection, are accepted up to twice that.
 pub(crate) const QUEUE_BYTES_MAX: usize = 32 << 20;
@@ -31,7 +33,7 @@ const TICK_MICROS: u64 = 10_000;
 const CHECK_MICROS: u64 = 50_000;
 
 /// The window and the queues of one gateway.
-pub(crate) struct Throttle {
+pub(crate) struct WriteQueue {
     window: CongestionWindow,
     /// The light writes among the window's bytes.
     light_bytes: usize,
@@ -45,9 +47,9 @@ pub(crate) struct Throttle {
     check_at: Micros,
 }
 
-impl Throttle {
-    pub(crate) fn new() -> Throttle {
-        Throttle {
+impl WriteQueue {
+    pub(crate) fn new() -> WriteQueue {
+        WriteQueue {
             window: CongestionWindow::new(WINDOW_BYTES_MIN, DELAY_MICROS_TARGET),
             light_bytes: 0,
             queues: BTreeMap::new(),
