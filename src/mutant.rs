@@ -225,17 +225,17 @@ pub const CORE: &[Mutant] = &[
     Mutant { name: "window-ignored", what: "appends are sent without flow control (B6)" },
     Mutant { name: "probe-never-repeated", what: "a lost probe is never repeated (B9)" },
     Mutant { name: "lost-appends-not-noticed", what: "a lost append at the end of a burst is never detected (B9)" },
-    Mutant { name: "leads-without-a-quorum", what: "a leader without contact to a quorum keeps leading (C3)" },
+    Mutant { name: "leads-without-a-quorum", what: "a leader without contact to a quorum keeps leading (L3)" },
     Mutant {
         name: "old-leaders-not-answered",
-        what: "a leader of an earlier term gets no answer that tells it the new term (C4)",
+        what: "a leader of an earlier term gets no answer that tells it the new term (L4)",
     },
     Mutant {
         name: "dismissed-voters-do-not-lead",
         what: "a voter that a configuration change removes does not campaign (E3, 4.2.2)",
     },
-    Mutant { name: "transfers-never-end", what: "a leadership transfer has no timeout (C7)" },
-    Mutant { name: "leads-with-a-stalled-log", what: "a leader with a hanging disk keeps leading (C8)" },
+    Mutant { name: "transfers-never-end", what: "a leadership transfer has no timeout (L7)" },
+    Mutant { name: "leads-with-a-stalled-log", what: "a leader with a hanging disk keeps leading (L8)" },
     Mutant { name: "reads-not-confirmed", what: "a leader answers reads without confirming that it still leads (D1)" },
     Mutant {
         name: "reads-before-the-own-term-commits",
@@ -307,7 +307,7 @@ pub const CORE: &[Mutant] = &[
     },
     Mutant {
         name: "lost-campaigns-keep-their-turn",
-        what: "groups that fail to elect a leader keep the other groups of their store from campaigning (C9)",
+        what: "groups that fail to elect a leader keep the other groups of their store from campaigning (L9)",
     },
     Mutant { name: "refused-although-appended", what: "a proposal is refused although it is in the log (R5)" },
     Mutant { name: "frames-carry-one-term", what: "all heartbeats of a frame get the term of the first one (I1)" },
@@ -338,9 +338,9 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant {
         name: "candidates-depose-a-heard-leader",
-        what: "a candidate deposes a leader that its voters have contact with (C3)",
+        what: "a candidate deposes a leader that its voters have contact with (L3)",
     },
-    Mutant { name: "late-timeouts-heeded", what: "a late request of a leadership transfer is followed (C7)" },
+    Mutant { name: "late-timeouts-heeded", what: "a late request of a leadership transfer is followed (L7)" },
     Mutant {
         name: "terms-outrun-the-disk",
         what: "a candidate begins another term before its vote for itself is durable (R6)",
@@ -351,7 +351,7 @@ pub const CORE_CAUGHT_BY_TESTS: &[Mutant] = &[
     },
     Mutant {
         name: "only-members-get-votes",
-        what: "a voter refuses candidates that its own configuration does not contain (C5)",
+        what: "a voter refuses candidates that its own configuration does not contain (L5)",
     },
 ];
 

@@ -3,8 +3,9 @@
 //! everything it names exists.
 //!
 //! The rules come from the literature and from bugs of other implementations. A is safety, B persistence and flow
-//! control, C elections, D reads, E membership, F checkpoints, G disks, H deduplication (exactly-once), I many groups
-//! in one store, R further rules that tests name. "waits" means that a rule is for something that is not implemented.
+//! control, D reads, E membership, F checkpoints, G disks, H deduplication (exactly-once), I many groups in one store,
+//! L leader election, R further rules that tests name. "waits" means that a rule is for something that is not
+//! implemented.
 //!
 //! The simulator of the core (`dkc-sim core`) also checks after every step: election safety with a quorum's votes, log
 //! matching, leader completeness, state machine safety; that commits are durable on a quorum and of the leader's term;
@@ -42,18 +43,6 @@
 //! | B11 | an answer waits for commit and apply, and for nothing else | `nothing_is_answered_or_visible_before_it_is_durable` |
 //! | B12 | old entries are sent from memory, together with the term of the entry before them | `terms_are_known_from_the_entry_before_the_first_on` `a_slow_follower_gets_a_checkpoint_and_then_the_log` |
 //! | B13 | backpressure: a leader that cannot commit refuses proposals | `a_leader_that_cannot_commit_takes_only_so_much` |
-//! | C1 | election timeouts are random, and restart on contact with the leader | `election_timeouts_are_spread_over_an_interval` `heartbeats_keep_elections_away` `a_split_vote_is_followed_by_another_election` `pre_votes_that_cross_leave_one_candidate` `a_pre_vote_of_a_shorter_log_is_answered_with_a_pre_vote` |
-//! | C2 | pre-votes change no state | `votes_are_refused_while_a_leader_is_heard` `a_replica_that_lags_gets_no_pre_votes` |
-//! | C3 | a leader without answers from a quorum steps down; a leader with contact to its followers is not deposed | `leads-without-a-quorum` `candidates-depose-a-heard-leader` `a_leader_that_nobody_answers_steps_down` |
-//! | C4 | a replica in a later term answers with that term, so that the leader catches up with it | `old-leaders-not-answered` `a_replica_stuck_in_a_later_term_is_freed` |
-//! | C5 | votes do not depend on the voter's configuration; a removed server disturbs nobody | `only-members-get-votes` `a_learner_that_is_a_voter_unawares_votes` `a_removed_server_disturbs_nobody` |
-//! | C6 | a replica without a vote does not campaign | `dismissed-voters-do-not-lead` `a_voter_is_added_as_a_learner_first` |
-//! | C7 | leadership transfer: the log first, committed, no proposals meanwhile, no pre-vote, and a timeout | `transfers-never-end` `late-timeouts-heeded` `a_transfer_waits_for_the_log_and_beats_stickiness` `a_transfer_waits_until_the_log_is_committed` `a_transfer_that_comes_to_nothing_ends` `a_lost_request_to_take_over_is_sent_again` `a_late_request_to_lead_is_ignored` `a_dismissed_leader_hands_over_under_load` |
-//! | C8 | a leader with a stalled disk hands over to a better successor | `leads-with-a-stalled-log` `a_leader_whose_disk_stands_still_gives_way` `a_stalled_leader_that_cannot_send_a_snapshot_steps_down` |
-//! | C9 | the number of concurrent campaigns in a store is limited, and failed ones let others try | `lost-campaigns-keep-their-turn` |
-//! | C10 | a replica on a full disk leads only if no other can | `full-disks-lead` `a_replica_on_a_full_disk_lets_others_campaign_first` |
-//! | C11 | a group is formatted once, and everywhere in the same way | `log-begins-without-configuration` `the_meta_shard_writes_the_map_down_once` |
-//! | C12 | a message is for one replica and one run of its process | `strangers_have_no_vote` `replica-ids-reused` `read-numbers-begin-at-one` |
 //! | D1 | a linearizable read notes the commit index, then confirms leadership with a round, then waits until the index is applied | `reads-not-confirmed` `reads-before-the-own-term-commits` `reads-do-not-await-apply` `reads-join-the-round-under-way` `rounds-not-looked-at-after-changes` `a_leader_that_is_cut_off_answers_no_reads` `a_question_that_gets_no_answer_is_given_up` |
 //! | D2 | the leader numbers the rounds | `rounds-not-numbered` `read-numbers-begin-at-one` `a_late_answer_confirms_no_later_round` `reads_that_gather_share_a_round` `read_rounds_overlap_on_a_slow_network` |
 //! | D3 | a read is answered as of the index that was noted for it | `a_read_round_and_a_transfer_do_not_mix_up` `followers-read-by-themselves` |
@@ -105,6 +94,18 @@
 //! | I4 | the work of one loop iteration is limited | `tops_take_turns_with_everything_else` `a_lone_voter_leads_only_once_its_vote_is_durable` |
 //! | I5 | groups share log writes (group commit) | `one_write_is_under_way_and_the_rest_gathers` |
 //! | I6 | all groups on a stalled disk hand over | `leads-with-a-stalled-log` `a_sole_voter_with_a_slow_disk_goes_on` |
+//! | L1 | election timeouts are random, and restart on contact with the leader | `election_timeouts_are_spread_over_an_interval` `heartbeats_keep_elections_away` `a_split_vote_is_followed_by_another_election` `pre_votes_that_cross_leave_one_candidate` `a_pre_vote_of_a_shorter_log_is_answered_with_a_pre_vote` |
+//! | L2 | pre-votes change no state | `votes_are_refused_while_a_leader_is_heard` `a_replica_that_lags_gets_no_pre_votes` |
+//! | L3 | a leader without answers from a quorum steps down; a leader with contact to its followers is not deposed | `leads-without-a-quorum` `candidates-depose-a-heard-leader` `a_leader_that_nobody_answers_steps_down` |
+//! | L4 | a replica in a later term answers with that term, so that the leader catches up with it | `old-leaders-not-answered` `a_replica_stuck_in_a_later_term_is_freed` |
+//! | L5 | votes do not depend on the voter's configuration; a removed server disturbs nobody | `only-members-get-votes` `a_learner_that_is_a_voter_unawares_votes` `a_removed_server_disturbs_nobody` |
+//! | L6 | a replica without a vote does not campaign | `dismissed-voters-do-not-lead` `a_voter_is_added_as_a_learner_first` |
+//! | L7 | leadership transfer: the log first, committed, no proposals meanwhile, no pre-vote, and a timeout | `transfers-never-end` `late-timeouts-heeded` `a_transfer_waits_for_the_log_and_beats_stickiness` `a_transfer_waits_until_the_log_is_committed` `a_transfer_that_comes_to_nothing_ends` `a_lost_request_to_take_over_is_sent_again` `a_late_request_to_lead_is_ignored` `a_dismissed_leader_hands_over_under_load` |
+//! | L8 | a leader with a stalled disk hands over to a better successor | `leads-with-a-stalled-log` `a_leader_whose_disk_stands_still_gives_way` `a_stalled_leader_that_cannot_send_a_snapshot_steps_down` |
+//! | L9 | the number of concurrent campaigns in a store is limited, and failed ones let others try | `lost-campaigns-keep-their-turn` |
+//! | L10 | a replica on a full disk leads only if no other can | `full-disks-lead` `a_replica_on_a_full_disk_lets_others_campaign_first` |
+//! | L11 | a group is formatted once, and everywhere in the same way | `log-begins-without-configuration` `the_meta_shard_writes_the_map_down_once` |
+//! | L12 | a message is for one replica and one run of its process | `strangers_have_no_vote` `replica-ids-reused` `read-numbers-begin-at-one` |
 //! | R1 | a replica begins when the entry that adds it is committed, and never again once it was removed | `replicas-written-to-before-they-are-added` `replica-ids-reused` |
 //! | R4 | only committed entries are applied, and the leader counts its own copy when it is durable | `applied-before-committed` `leader-counts-what-is-not-durable` `a_leader_that_lost_its_own_tail_gets_it_back` |
 //! | R5 | a refused proposal is in no log | `refused-although-appended` |

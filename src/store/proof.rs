@@ -1,6 +1,6 @@
 //! How each rule of the store is shown to be kept: by tests, and by injected bugs that must be noticed (mutants,
 //! `src/mutant.rs`). The rules of consensus are in [`crate::raft::proof`]. A test reads this table and checks that
-//! everything it names exists. Each table numbers its own rules: C1 is about checkpoints here, and about elections there.
+//! everything it names exists. The two tables use different letters.
 //!
 //! Each rule prevents a history in which a count would be lost, counted twice or answered wrongly. C is about
 //! checkpoints, W about the write-ahead log, S and N about sessions, T about top-k, M about shards that are split or

@@ -334,7 +334,7 @@ fn a_leader_of_an_earlier_version_is_asked_for_a_read_index() {
     assert_eq!(one.group.caught_up_at(one.now), Some(at));
 }
 
-/// Rule C3: leader stickiness.
+/// Rule L3: leader stickiness.
 #[test]
 fn a_candidate_does_not_depose_a_leader_that_is_heard() {
     notices("candidates-depose-a-heard-leader", || {
@@ -351,7 +351,7 @@ fn a_candidate_does_not_depose_a_leader_that_is_heard() {
     });
 }
 
-/// Rule C7: leadership transfer.
+/// Rule L7: leadership transfer.
 #[test]
 fn a_request_to_lead_is_followed_in_time_only() {
     notices("late-timeouts-heeded", || {
@@ -370,7 +370,7 @@ fn a_request_to_lead_is_followed_in_time_only() {
     });
 }
 
-/// Rule C5: a replica also votes for candidates that are not in its own configuration.
+/// Rule L5: a replica also votes for candidates that are not in its own configuration.
 #[test]
 fn votes_go_by_log_and_term_and_not_by_the_own_configuration() {
     notices("only-members-get-votes", || {
@@ -491,7 +491,7 @@ fn check_table(path: &str, letters: &[(char, u32)]) -> String {
 /// The table in `src/raft/proof.rs` names scripts, tests and injected bugs that exist, and it names every script.
 #[test]
 fn every_proof_that_the_core_names_exists() {
-    let letters = [('A', 17), ('B', 13), ('C', 12), ('D', 8), ('E', 11), ('F', 10), ('G', 8), ('H', 7), ('I', 6)];
+    let letters = [('A', 17), ('B', 13), ('D', 8), ('E', 11), ('F', 10), ('G', 8), ('H', 7), ('I', 6), ('L', 12)];
     let essay = check_table("src/raft/proof.rs", &letters);
     let scripts = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft/scripts")).expect("scripts");
     for script in scripts {
