@@ -8,7 +8,7 @@ use super::links::ReplyKind;
 use super::numbers::SequenceNumbers;
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::verdict::Verdict;
-use super::{Answer, Client, ClusterAnswer, Delivery, LinkId, Named, OpId, SessionKey};
+use super::{Answer, Client, ClusterAnswer, Delivery, LinkId, Named, OpId, SessionKey, SessionNumber};
 use crate::client::ClientError;
 use crate::client::resolved::Resolved;
 use crate::types::error::ErrorCode;
@@ -26,6 +26,8 @@ impl Client {
         let Some(link) = self.links.get_mut(id) else { return };
         link.note_bytes(now);
         link.health.note_transfer(now);
+
+        // Replies that came before a fault in the bytes are valid, so they are handled before the link is closed.
         let mut result = link.pipeline.note_read(count);
         let map_changed = link.pipeline.take_map_changed();
         while let Some((request_id, reply)) = self.links.get_mut(id).and_then(|link| link.pipeline.take_reply(None)) {
@@ -34,10 +36,12 @@ impl Client {
                 break;
             }
         }
+
         if map_changed {
             // After the replies, because a welcome among them is out of date already.
             self.links.ask_for_map(id);
         }
+
         if let Err(error) = result {
             if self.links.get_mut(id).is_some_and(|link| link.pipeline.is_other_protocol()) {
                 self.links.note_misdirection(id);
@@ -53,6 +57,8 @@ impl Client {
     fn reply(&mut self, now: Micros, link_id: LinkId, request_id: u64, reply: Reply) -> Result<(), ClientError> {
         let violation = |reason| ClientError::Protocol { reason };
         let Some(link) = self.links.get_mut(link_id) else { return Ok(()) };
+
+        // The replies to a greeting and to a probe belong to no operation's attempt.
         if link.greeting == Some(request_id) {
             return match reply {
                 Reply::Welcome(welcome) => {
@@ -95,6 +101,8 @@ impl Client {
             let is_local = self.operations.get(&id).is_some_and(Pending::is_local);
             self.links.note_answer(link_id, !is_local && !is_refused);
         }
+
+        // If a second attempt has opened another session, nobody needs that one.
         let Some(pending) = self.operations.get_mut(&id) else {
             if let Reply::OpenSession(opened) = reply {
                 self.close_later(opened.credentials, Sequence(0));
@@ -104,6 +112,7 @@ impl Client {
         let index =
             pending.unanswered.iter().position(|attempt| (attempt.link, attempt.request_id) == (link_id, request_id));
         let Some(attempt) = index.map(|index| pending.unanswered.remove(index)) else { return Ok(()) };
+
         // If the caller was late to read the answer, this says nothing about the server's latency. Nor does a refusal:
         // it comes at once, so an overloaded cluster would get more hedged requests.
         let was_awaited = now < pending.wake.plus(CLIENT_HEDGE_MICROS_MIN);
@@ -115,7 +124,8 @@ impl Client {
         if !is_cut_off && !is_refused && !pending.is_local() {
             self.pacer.replied(pending.window_bytes, micros);
         }
-        // A scan is also lost when its shard is split.
+
+        // The shard map may be out of date. `ScanLost` counts too, because a split ends the scans of its shard.
         if let Reply::Error { code: ErrorCode::WrongShard | ErrorCode::ScanLost, .. } = reply {
             self.links.ask_for_map(link_id);
         }
@@ -149,8 +159,8 @@ impl Client {
         self.apply_verdict(now, id, verdict);
     }
 
-    /// An attempt of an operator's change was refused, and this or an earlier refusal is final. Nothing more is sent. The other
-    /// attempts that are under way decide whether the change is in doubt.
+    /// An attempt of an operator's change was refused, and this or an earlier refusal is final. Nothing more is sent.
+    /// The other attempts that are under way decide whether the change is in doubt.
     fn change_refused(&mut self, id: OpId, code: ErrorCode, text: String) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
         if code.is_transient() {
@@ -160,6 +170,7 @@ impl Client {
         if !pending.unanswered.is_empty() {
             return self.set_timer(id, Micros(u64::MAX));
         }
+
         let error = match pending.has_attempt_in_doubt() {
             true => {
                 let reason = format!("one attempt has no definite result, and another one was refused: {text}");
@@ -215,7 +226,7 @@ impl Client {
     /// another one is opened: its numbers tell which requests may have been applied, and servers answer each further
     /// request with the reason.
     fn note_session_ended(&mut self, id: OpId) {
-        if let Some((key, _)) = self.operations.get(&id).and_then(|pending| pending.number) {
+        if let Some(SessionNumber { key, .. }) = self.operations.get(&id).and_then(|pending| pending.number) {
             if let Some(numbers) = self.sessions.get_mut(&key) {
                 numbers.auto_close = false;
             }
@@ -250,10 +261,10 @@ impl Client {
     /// A request was not applied, and its session has ended: it gets a new number in the next session.
     fn renumber(&mut self, id: OpId) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
-        if let Some((key, number)) = pending.number.take()
+        if let Some(SessionNumber { key, sequence }) = pending.number.take()
             && let Some(numbers) = self.sessions.get_mut(&key)
         {
-            numbers.mark_answered(number);
+            numbers.mark_answered(sequence);
             pending.attempts = 0;
             pending.history = super::verdict::AttemptHistory::default();
             pending.stage = Stage::Unnumbered;
@@ -320,28 +331,34 @@ impl Client {
     /// A session was opened. If the request was sent twice, the other attempt opens another session, which is closed
     /// when its answer comes.
     fn opened(&mut self, now: Micros, id: OpId, attempt: Attempt, opened: Opened) -> Result<(), String> {
-        // From when the request was sent: the session cannot be older than that.
+        // The age counts from when the request was sent, because the session cannot be older than that.
         let time = (opened.age_micros_max / 2).clamp(CLIENT_SESSION_MICROS_MIN, CLIENT_SESSION_MICROS_MAX);
         let rotate_at = attempt.sent.plus(time);
         let Some(pending) = self.operations.get_mut(&id) else { return Ok(()) };
         let is_named = matches!(pending.request, Request::OpenNamed { .. });
         let session = opened.credentials.session;
+
+        // The client's own session replaces the current one. It must be new, or its numbers would be used twice.
         if !is_named {
             if session <= self.newest || opened.resumed || opened.progress != Sequence(0) {
                 self.retry_unless_in_flight(now, id);
                 return Err(format!("the server gave out session {session} twice"));
             }
+
             self.newest = session;
             self.opening_refusal = None;
             if let Some(before) = self.current.take() {
                 self.retire(before);
             }
             let mut numbers = SequenceNumbers::new(opened.credentials, Sequence(0), rotate_at);
-            (numbers.stale_at, numbers.auto_close) = (rotate_at.plus(time), true);
+            numbers.stale_at = rotate_at.plus(time);
+            numbers.auto_close = true;
             self.current = Some(self.install(numbers));
             self.end(id, Ok(Answer::Connected));
             return Ok(());
         }
+
+        // All input under this name was counted before, so the server has opened no session.
         if opened.input.is_some_and(|input| input.is_complete) {
             if let Some(before) = self.named.take() {
                 self.retire(before);
@@ -349,6 +366,8 @@ impl Client {
             self.end(id, Ok(Answer::Opened(named(&opened))));
             return Ok(());
         }
+
+        // An earlier holder of a resumed session may have sent more requests. `Attach` finds out how far it came.
         if !opened.resumed {
             return self.install_named(now, id, &opened, named(&opened), rotate_at);
         }
@@ -377,6 +396,7 @@ impl Client {
             self.retry_unless_in_flight(now, id);
             return Err(format!("the server sent an impossible sequence number, {reached}"));
         }
+
         let before = self.named.take();
         if let Some(before) = before {
             self.retire(before);

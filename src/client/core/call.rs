@@ -4,7 +4,8 @@ use super::{Answer, Op};
 use crate::client::ClientError;
 use crate::wire::calls::Call;
 
-/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its reply.
+/// Something that a client can run: any [`Op`], whose result is an [`Answer`], and any [`Call`], whose result is its
+/// reply.
 pub trait Operation {
     /// The result.
     type Output;

@@ -134,7 +134,7 @@ fn assert_settled(
             }
             Some(_) => true,
             // Not applied, because the session had ended: it continues under another number.
-            None => client.operations[below].number.is_none_or(|(key, number)| {
+            None => client.operations[below].number.is_none_or(|SessionNumber { key, sequence: number }| {
                 let numbers = &client.sessions[&key];
                 (numbers.credentials.session, number) != (session, *sequence)
             }),

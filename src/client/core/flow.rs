@@ -1,9 +1,9 @@
 //! Sending, retries, timers, broken links, and how operations end.
 
 use super::links::Link;
-use super::operation::{Attempt, Pending, Request, Stage};
+use super::operation::{Attempt, CachedRoute, Pending, Request, Stage};
 use super::verdict::Verdict;
-use super::{Answer, Client, Delivery, LinkId, NO_ROOM, OpId, SessionKey};
+use super::{Answer, Client, Closing, Delivery, LinkId, NO_ROOM, OpId, SessionKey, SessionNumber};
 use crate::client::pipeline::Expected;
 use crate::client::{ClientError, TOO_LATE};
 use crate::mutant::mutant;
@@ -45,6 +45,7 @@ impl Client {
         self.assign_numbers(now);
         self.close_old_sessions(now);
         self.links.close_first_link(now);
+
         // The queues may still list operations that have ended.
         let length_max = 2 * self.operations.len() + QUEUE_SLACK;
         for queue in [&mut self.ready_local, &mut self.ready, &mut self.unnumbered, &mut self.pacer.held] {
@@ -52,6 +53,7 @@ impl Client {
                 queue.retain(|id| self.operations.contains_key(id));
             }
         }
+
         self.dial_at = if self.operations.is_empty() { None } else { self.links.dial_if_needed(now) };
     }
 
@@ -79,10 +81,14 @@ impl Client {
                 self.unnumbered.pop_front();
                 continue;
             };
+
             let bytes = pending.outcome_bytes();
             let current = self.current.and_then(|key| Some((key, self.sessions.get(&key)?)));
             let Some((key, numbers)) = current else { return self.open_session(now) };
-            let (is_due, is_stale) = (numbers.rotate_at <= now, numbers.stale_at <= now);
+            let is_due = numbers.rotate_at <= now;
+            let is_stale = numbers.stale_at <= now;
+
+            // Answers make room in a full window, unless it begins with an unresolved number. That needs a new session.
             if !numbers.has_room(bytes) {
                 if !numbers.is_stuck() {
                     return;
@@ -90,6 +96,9 @@ impl Client {
                 self.retire(key);
                 continue;
             }
+
+            // The old session is used while the next one is opened. But servers may have evicted a stale one, so
+            // increments then wait a while for the next.
             if is_due {
                 self.open_session(now);
             }
@@ -99,11 +108,13 @@ impl Client {
                     return;
                 }
             }
+
+            // An increment gets its number only when it is first sent, so it needs a link first.
             let Some(link) = self.route(now, id) else { return };
             self.unnumbered.pop_front();
             let number = self.sessions.get_mut(&key).map(|numbers| numbers.take(bytes));
             if let Some(pending) = self.operations.get_mut(&id) {
-                pending.number = number.map(|number| (key, number));
+                pending.number = number.map(|sequence| SessionNumber { key, sequence });
             }
             self.send_by(now, id, link);
         }
@@ -127,7 +138,11 @@ impl Client {
     /// Until when to wait for the next session. `None` if none will come.
     fn new_session_deadline(&self) -> Option<Micros> {
         let is_refused = self.opening_refusal.as_ref().is_some_and(|(code, _)| !code.is_transient());
-        let opening = self.operations.get(&self.opening.filter(|_| !is_refused)?)?;
+        if is_refused {
+            return None;
+        }
+
+        let opening = self.operations.get(&self.opening?)?;
         // Counted from when it was sent: there may have been no link before.
         let asked = opening.unanswered.first().map_or(opening.submitted, |attempt| attempt.sent);
         Some(asked.plus(CLIENT_SESSION_WAIT_MICROS))
@@ -135,7 +150,7 @@ impl Client {
 
     /// Closes old sessions. Nobody waits for the answers: a session that is not closed expires on the servers.
     pub(super) fn close_old_sessions(&mut self, now: Micros) {
-        while let Some((credentials, progress)) = self.sessions_to_close.front()
+        while let Some(Closing { credentials, progress }) = self.sessions_to_close.front()
             && let Some(id) = self.links.choose_least_loaded(now)
             && let Some(link) = self.links.get_mut(id)
         {
@@ -152,7 +167,7 @@ impl Client {
         if self.sessions_to_close.len() == SESSIONS_TO_CLOSE_MAX {
             self.sessions_to_close.pop_front();
         }
-        self.sessions_to_close.push_back((credentials, progress));
+        self.sessions_to_close.push_back(Closing { credentials, progress });
     }
 
     /// Uses a session for no further requests. It is kept while requests in it are in flight.
@@ -188,25 +203,30 @@ impl Client {
         self.links.choose(now, shard_position, &pending.unanswered)
     }
 
-    /// The shard that owns most of an operation's keys, judged by a sample of them. Of several such shards, that of
-    /// the earliest key: any order of the shards would be the same in all clients.
+    /// The shard that owns most of an operation's keys, judged by a sample of them. In a tie, the shard of the earliest
+    /// key wins. A fixed order of the shards would send the ties of all clients to the same shard.
     fn shard_position_of(&mut self, id: OpId) -> Option<usize> {
-        let (shards, epoch) = self.links.shards()?;
+        let epoch = self.links.map_epoch()?;
         let pending = self.operations.get(&id)?;
-        if let Some((_, shard_position)) = pending.route.filter(|(by, _)| *by == epoch) {
-            return Some(shard_position);
+        if let Some(route) = pending.route.filter(|route| route.map_epoch == epoch) {
+            return Some(route.shard_position);
         }
-        let (keys, namespace) = (pending.keys()?, pending.scope.namespace);
+
+        let keys = pending.keys()?;
+        let namespace = pending.scope.namespace;
         let stride = keys.len().div_ceil(CLIENT_ROUTE_KEYS);
         let sample = keys.iter().step_by(stride.max(1)).filter_map(|key| self.links.shard_of(namespace, key));
+
+        // Sorted by shard and then by place in the sample, each shard's keys form a run that begins with its earliest.
         let mut numbered: Vec<(usize, usize)> = sample.zip(0..).collect();
         numbered.sort_unstable();
         let by_shard = numbered.chunk_by(|(one, _), (other, _)| one == other).map(|run| (run.len(), run[0]));
         let most = by_shard.max_by_key(|(count, (_, earliest))| (*count, Reverse(*earliest)));
         let shard_position = most.map(|(_, (shard_position, _))| shard_position);
-        let shard_position = shard_position.filter(|shard_position| *shard_position < shards)?;
+        let shard_position = shard_position.filter(|shard_position| *shard_position < self.links.shard_count())?;
+
         if let Some(pending) = self.operations.get_mut(&id) {
-            pending.route = Some((epoch, shard_position));
+            pending.route = Some(CachedRoute { map_epoch: epoch, shard_position });
         }
         Some(shard_position)
     }
@@ -224,12 +244,13 @@ impl Client {
 
     fn send_by(&mut self, now: Micros, id: OpId, link_id: LinkId) {
         let (Some(pending), Some(link)) = (self.operations.get_mut(&id), self.links.get_mut(link_id)) else { return };
-        let stamp = pending.number.and_then(|(key, sequence)| {
+        let stamp = pending.number.and_then(|SessionNumber { key, sequence }| {
             let numbers = self.sessions.get(&key)?;
             Some(SessionStamp { credentials: numbers.credentials, sequence, acked_up_to: numbers.acknowledged() })
         });
         let counts_once = pending.delivery().is_some_and(|delivery| delivery != Delivery::AtMostOnce);
         assert!(stamp.is_some() || !counts_once, "what may be sent again has a number, and its session is kept");
+
         link.note_request(now);
         let request_id = pending.write(&mut link.pipeline, stamp.as_ref());
         link.operations.insert(request_id, id);
@@ -237,6 +258,8 @@ impl Client {
         pending.unanswered.push(Attempt { link: link_id, request_id, sent: now });
         pending.history.sent();
         pending.stage = Stage::InFlight;
+
+        // The timer starts a hedged request or a retry. An increment without a session gets neither.
         let wake = if pending.delivery() == Some(Delivery::AtMostOnce) {
             pending.deadline
         } else {
@@ -262,6 +285,7 @@ impl Client {
     /// Handles all timers that are due, and closes links that have timed out.
     pub(super) fn handle_timers(&mut self, now: Micros) {
         self.replace_stalled_links(now);
+
         while let Some(&(at, id)) = self.timers.first()
             && at <= now
         {
@@ -279,6 +303,7 @@ impl Client {
                 Stage::Held | Stage::Unnumbered | Stage::Ready => {}
             }
         }
+
         for (link, reason) in self.links.links_to_close(now) {
             self.break_link(now, link, reason, true);
         }
@@ -325,32 +350,37 @@ impl Client {
     fn handle_late_answer(&mut self, now: Micros, id: OpId) {
         let Some(pending) = self.operations.get(&id) else { return };
         let Some(last) = pending.unanswered.last() else { return self.queue_to_send(id) };
-        // If answers usually take this long, more attempts would only add load.
+
+        // The timeout is at least the usual latency. An earlier retry would only add load.
         let timeout =
             pending.answer_timeout(pending.unanswered.len() as u32 - 1).max(self.hedging.hedge_delay_micros());
+
         // A long transfer may wait behind others, so only the time without progress on its link counts.
-        let (since, transfer_bytes) = match self.links.get(last.link).filter(|_| pending.is_long_transfer()) {
-            Some(link) => (last.sent.max(link.last_progress), pending.transfer_bytes()),
-            None => (last.sent, 0),
+        let (since, transfer_bytes) = match self.links.get(last.link) {
+            Some(link) if pending.is_long_transfer() => (last.sent.max(link.last_progress), pending.transfer_bytes()),
+            _ => (last.sent, 0),
         };
-        let in_full = since.plus(timeout);
+        let retry_at = since.plus(timeout);
         if pending.is_long_transfer() {
             let may_hedge = pending.may_be_hedged() && self.hedging.can_afford(transfer_bytes);
-            let late_at = if may_hedge { since.plus(self.hedging.hedge_delay_micros()) } else { in_full };
+            let late_at = if may_hedge { since.plus(self.hedging.hedge_delay_micros()) } else { retry_at };
             if now < late_at {
                 return self.set_timer(id, late_at);
             }
         }
+
+        // The answer is late. Before the retry is due, only a hedged request may be sent, if the budget allows it.
         self.links.avoid(now, last.link);
-        if now < in_full {
+        if now < retry_at {
             // Not to the same server: it would only do the same work twice.
             let has_untried =
                 pending.unanswered.len() < CLIENT_ATTEMPTS_MAX && self.links.has_untried(now, &pending.unanswered);
             if !(has_untried && self.hedging.take_hedge(transfer_bytes)) {
-                return self.set_timer(id, in_full);
+                return self.set_timer(id, retry_at);
             }
             return self.queue_to_send(id);
         }
+
         if pending.unanswered.len() >= CLIENT_ATTEMPTS_MAX {
             self.break_link(now, pending.unanswered[0].link, TOO_LATE, true);
         }
@@ -374,24 +404,29 @@ impl Client {
         if close {
             self.links.closes.push(id);
         }
+
         for (&request_id, &operation) in &link.operations {
             let Some(pending) = self.operations.get_mut(&operation) else { continue };
             let is_last =
                 pending.unanswered.last().is_some_and(|attempt| (attempt.link, attempt.request_id) == (id, request_id));
             pending.unanswered.retain(|attempt| (attempt.link, attempt.request_id) != (id, request_id));
-            let left = link.pipeline.was_sent(request_id) && !mutant!("loss-taken-for-never-sent");
-            match left {
+
+            // No server acts on half a frame, so only an attempt that was sent completely is in doubt.
+            let was_sent = link.pipeline.was_sent(request_id) && !mutant!("loss-taken-for-never-sent");
+            match was_sent {
                 true => pending.note_loss(&link.endpoint, reason),
                 false => pending.history.never_left(),
             }
+
             if !pending.unanswered.is_empty() {
-                // It was sent because the other attempts were late, so it is replaced.
+                // The last attempt was sent because the others were late. So if it is lost, it is replaced.
                 if is_last && pending.stage == Stage::InFlight {
                     self.queue_to_send(operation);
                 }
                 continue;
             }
-            if left && pending.delivery() == Some(Delivery::AtMostOnce) {
+
+            if was_sent && pending.delivery() == Some(Delivery::AtMostOnce) {
                 let reason = format!("{}: {reason}", link.endpoint);
                 self.end_increment(operation, Verdict::Unknown(reason, None));
             } else if pending.stage == Stage::InFlight {
@@ -406,11 +441,13 @@ impl Client {
         let wait = CLIENT_BACK_OFF_MICROS_MIN << pending.attempts.min(16);
         let wait =
             if pending.is_long_transfer() { wait.max(pending.bytes as u64 * BACK_OFF_MICROS_PER_BYTE) } else { wait };
+
         let is_overloaded = pending.history.hindrance() == Some(ErrorCode::Overloaded);
         if !is_overloaded {
             // One shard that is down or full must not hold up the batches of the others.
             self.pacer.release(&mut pending.window_bytes);
         }
+
         let is_full = pending.history.is_storage_full();
         let wait = if is_full { CLIENT_FULL_BACK_OFF_MICROS } else { wait.min(CLIENT_BACK_OFF_MICROS_MAX) };
         if pending.stage == Stage::InFlight {
@@ -429,13 +466,17 @@ impl Client {
             let verdict = pending.history.end();
             return self.end_increment(id, verdict);
         }
-        let (sent, in_doubt) = (pending.attempts > 0, pending.may_be_done());
-        // What a client does with its own session changes no count, so only an operator's change is reported as in doubt.
+
+        let sent = pending.attempts > 0;
+        let in_doubt = pending.may_be_done();
+        // What a client does with its own session changes no count, so only an operator's change is reported as in
+        // doubt.
         let is_reported = in_doubt && pending.is_operators_change();
         let unanswered = |reason, last| match is_reported {
             true => ClientError::InDoubt { reason, last },
             false => ClientError::Unreachable { reason },
         };
+
         let result = match pending.refusal.take() {
             Some((code, text)) if in_doubt => {
                 Err(unanswered(format!("no definite answer in time; last error: {}", code.cause_in(&text)), Some(code)))
@@ -462,16 +503,19 @@ impl Client {
         let increments = pending.increments();
         let numbered = pending.delivery().and_then(Delivery::number).is_some();
         let number = pending.number;
+
         // In a named session, a request that was fenced in some shards is not acknowledged, like one that was fenced in
         // all: the next holder has to find the fence, because that part of its input was not counted.
         let is_answered = |code: ErrorCode| code == ErrorCode::Ok || (code.settles() && code != ErrorCode::Fenced);
         let whole = matches!(&verdict, Verdict::Done(reply) if (0..reply.outcomes.len())
             .all(|position| is_answered(reply.outcome(position))));
+
+        // `answered` says whether the sequence number may be acknowledged. If not, the shards keep its outcome.
         let (answered, result) = match verdict {
             Verdict::Done(reply) => (whole || !numbered, Ok(Answer::Incremented(reply))),
             Verdict::Refused(code, text) => (!numbered, Err(ClientError::Refused { code, text })),
             Verdict::Unknown(reason, last) => {
-                let id = number.and_then(|(key, sequence)| self.request_id(key, sequence, increments));
+                let id = number.and_then(|number| self.request_id(number.key, number.sequence, increments));
                 (false, Err(ClientError::Unknown { increments: increments as u64, reason, last, id }))
             }
             Verdict::Unreachable if pending.stage == Stage::Held && self.links.is_any_up() => {
@@ -481,7 +525,8 @@ impl Client {
                 (!numbered, Err(self.never_sent(number.is_some())))
             }
         };
-        if let Some((key, sequence)) = number
+
+        if let Some(SessionNumber { key, sequence }) = number
             && let Some(numbers) = self.sessions.get_mut(&key)
         {
             if answered { numbers.mark_answered(sequence) } else { numbers.mark_unresolved(sequence) }
@@ -512,16 +557,21 @@ impl Client {
         self.pacer.release(&mut pending.window_bytes);
         self.timers.remove(&(pending.wake, id));
         self.bytes -= pending.bytes;
+
         // Each attempt to open a session can open one. Its answer is still needed, to close the session.
         let keeps_listening = matches!(pending.request, Request::OpenSession);
-        for attempt in pending.unanswered.iter().filter(|_| !keeps_listening) {
-            if let Some(link) = self.links.get_mut(attempt.link) {
-                link.operations.remove(&attempt.request_id);
+        if !keeps_listening {
+            for attempt in &pending.unanswered {
+                if let Some(link) = self.links.get_mut(attempt.link) {
+                    link.operations.remove(&attempt.request_id);
+                }
             }
         }
-        if let Some((key, _)) = pending.number {
+        if let Some(SessionNumber { key, .. }) = pending.number {
             self.drop_unused_session(key);
         }
+
+        // The client has started the opening of a session by itself, so no caller waits for that result.
         if self.opening == Some(id) {
             self.opening = None;
         } else {

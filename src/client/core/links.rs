@@ -8,14 +8,14 @@
 //!      └───────────┴── failed, timed out, or broke the protocol ──┴──► removed; the endpoint is dialled later
 //! ```
 //!
-//! Before *dialling*, a host name is *looked up*, with a timeout of its own: if the first name server does not answer, a
-//! resolver asks the second one only after 5 s. If the client had to be connected by then, it would never connect.
+//! Before *dialling*, a host name is *looked up*, with a timeout of its own: if the first name server does not answer,
+//! a resolver asks the second one only after 5 s. If the client had to be connected by then, it would never connect.
 //!
 //! The shard map is only a hint. Any store takes any request, so if a store cannot be reached, its requests go to
 //! another one. The client connects to a store only after several requests were meant for it.
 //!
-//! All clients run the same code, so a fixed order would send them all to the same store. Equally good links take turns,
-//! and a client moves off its `first_link`.
+//! All clients run the same code, so a fixed order would send them all to the same store. Equally good links take
+//! turns, and a client moves off its `first_link`.
 //!
 //! A server that is slow, or cut off from the others, is *avoided* for a while, and for longer each time. Envoy and
 //! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`.
@@ -115,7 +115,8 @@ impl Link {
 
     /// The server has shown that it reaches the other nodes, so it is not avoided.
     fn stop_avoiding(&mut self) {
-        (self.avoided_until, self.times_avoided) = (Micros(0), 0);
+        self.avoided_until = Micros(0);
+        self.times_avoided = 0;
     }
 
     /// Until when requests should wait for this link, rather than take one that is avoided. `None` if it is up.
@@ -146,7 +147,8 @@ impl Link {
 
     /// Records that the server has shown that it is there.
     pub(super) fn note_bytes(&mut self, now: Micros) {
-        (self.last_progress, self.silent_since) = (now, now);
+        self.last_progress = now;
+        self.silent_since = now;
     }
 
     /// When the server will have been silent for too long. Until then it answers each request, if only with an error.
@@ -284,6 +286,7 @@ impl Links {
             dials: Vec::new(),
             closes: Vec::new(),
         };
+
         for seed in seeds {
             links.order.push(Arc::clone(&seed));
             links.endpoints.insert(seed, Endpoint { seed: true, listed: true, ..Endpoint::default() });
@@ -390,7 +393,12 @@ impl Links {
         let rejections = || self.order.iter().map(|address| self.endpoints.get(address)?.rejection.as_ref());
         let of_token = rejections().flatten().find(|error| error.code().is_some() && self.options.token.is_some());
         let of_all = || rejections().collect::<Option<Vec<_>>>()?.first().copied();
-        let rejection = of_token.or_else(of_all).filter(|_| !self.is_any_up())?.clone();
+        let rejection = of_token.or_else(of_all)?;
+        if self.is_any_up() {
+            return None;
+        }
+
+        let rejection = rejection.clone();
         self.endpoints.values_mut().for_each(|endpoint| endpoint.rejection = None);
         Some(rejection)
     }
@@ -466,11 +474,14 @@ impl Links {
             return Err(format!("the server belongs to another cluster, {:032x}", welcome.cluster_id.0));
         }
         self.cluster = welcome.cluster_id;
+
         if self.links.get(&id).is_some_and(|link| link.is_spare && link.phase != Phase::Up) {
             self.spare_welcomed(now, id);
         }
 
-        if let Some(link) = self.links.get(&id).filter(|_| !self.is_any_up()) {
+        if let Some(link) = self.links.get(&id)
+            && !self.is_any_up()
+        {
             self.first = Some(FirstLink::new(Arc::clone(&link.endpoint), welcome.node));
         }
 
@@ -482,11 +493,16 @@ impl Links {
                 // A problem of one store of a node usually affects all of them.
                 (link.avoided_until, link.times_avoided) = avoided.unwrap_or((Micros(0), 0));
             }
-            (link.phase, link.greeting, link.node) = (Phase::Up, None, node);
+            link.phase = Phase::Up;
+            link.greeting = None;
+            link.node = node;
             if let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) {
-                (endpoint.node, endpoint.misdirected, endpoint.rejection) = (node, false, None);
+                endpoint.node = node;
+                endpoint.misdirected = false;
+                endpoint.rejection = None;
             }
         }
+
         self.judge_advertised(id, &welcome);
         if self.map.as_ref().is_none_or(|map| map.epoch <= welcome.map_epoch) {
             self.take_map(welcome);
@@ -494,9 +510,13 @@ impl Links {
         Ok(())
     }
 
-    /// Decides whether the addresses in a welcome may be used. Trust lasts: a cluster may shrink to one node that is no seed.
+    /// Decides whether the addresses in a welcome may be used. Trust lasts: a cluster may shrink to one node that is no
+    /// seed.
     fn judge_advertised(&mut self, id: LinkId, welcome: &Welcome) {
-        let Some(link) = self.links.get(&id).filter(|_| self.advertised != Advertised::Trusted) else { return };
+        let Some(link) = self.links.get(&id) else { return };
+        if self.advertised == Advertised::Trusted {
+            return;
+        }
         let judged = Advertised::judge(welcome, self.options.endpoints(), link.remote.as_deref());
 
         // Any link may report that the server has grown into a cluster. Only a seed shows where the named server is.
@@ -514,6 +534,7 @@ impl Links {
         self.endpoints.values_mut().for_each(|endpoint| endpoint.listed = endpoint.seed);
     }
 
+    /// Replaces the shard map, and the endpoints that the former map has named.
     fn take_map(&mut self, welcome: Welcome) {
         let mut addresses: BTreeMap<(NodeId, StoreId), Arc<str>> = BTreeMap::new();
         for store in welcome.stores {
@@ -521,7 +542,10 @@ impl Links {
                 addresses.insert((store.node, store.store), store.address.into());
             }
         }
+        // A server that may be a copy must not send the client to the original (see `advertised`).
         addresses.retain(|_, address| self.advertised != Advertised::Ignored || self.is_seed(address));
+
+        // The seeds are dialled first, and then the stores of this map.
         self.list_only_seeds();
         self.endpoints.values_mut().for_each(|endpoint| endpoint.is_advertised = false);
         for ((node, _), address) in &addresses {
@@ -532,28 +556,30 @@ impl Links {
                 self.order.push(Arc::clone(address));
             }
         }
+
         let shard = |range: &ShardRange| {
             let owner = addresses.get(&(range.node, range.store)).cloned();
             Shard { id: range.shard, start: range.start, owner, node: range.node }
         };
         let shards = welcome.shards.iter().map(shard).collect();
-        let says = welcome.node;
+        let sender = welcome.node;
         let stores = addresses.into_iter().map(|((node, _), address)| (node, address)).collect();
         let map = Map { epoch: welcome.map_epoch, routing_seed: welcome.routing_seed, shards, stores };
+
         let before = self.map.replace(map);
-        self.stop_avoiding_new_leaders(before.as_ref(), says);
+        self.stop_avoiding_new_leaders(before.as_ref(), sender);
         self.drop_unlisted_endpoints();
     }
 
     /// If the leader of a shard has changed, the new one was just elected, so it reaches a majority and is not avoided.
     /// What a server says about itself proves nothing: a leader that is cut off still says for a while that it leads.
-    fn stop_avoiding_new_leaders(&mut self, before: Option<&Map>, says: NodeId) {
+    fn stop_avoiding_new_leaders(&mut self, before: Option<&Map>, sender: NodeId) {
         let (Some(before), Some(map)) = (before, &self.map) else { return };
         let owner_before = |shard: &Shard| before.shards[before.position_of(shard.start)?].owner.as_ref();
         let changed = map.shards.iter().filter(|shard| owner_before(shard) != shard.owner.as_ref());
         for owner in changed.filter_map(|shard| shard.owner.as_ref()) {
             let id = self.endpoints.get(owner).and_then(|endpoint| endpoint.link);
-            if let Some(link) = id.and_then(|id| self.links.get_mut(&id)).filter(|link| link.node != Some(says)) {
+            if let Some(link) = id.and_then(|id| self.links.get_mut(&id)).filter(|link| link.node != Some(sender)) {
                 link.stop_avoiding();
             }
         }
@@ -580,9 +606,14 @@ impl Links {
         self.map.iter().flat_map(|map| &map.shards).map(|shard| (shard.id, shard.start))
     }
 
-    /// How many shards the map has, and its epoch.
-    pub(super) fn shards(&self) -> Option<(usize, u64)> {
-        self.map.as_ref().map(|map| (map.shards.len(), map.epoch))
+    /// The epoch of the map, if there is one.
+    pub(super) fn map_epoch(&self) -> Option<u64> {
+        self.map.as_ref().map(|map| map.epoch)
+    }
+
+    /// How many shards the map has; 0 without a map.
+    pub(super) fn shard_count(&self) -> usize {
+        self.map.as_ref().map_or(0, |map| map.shards.len())
     }
 
     /// Chooses the link for a request: that of its shard's owner if possible, otherwise the one with the least load
@@ -616,7 +647,7 @@ impl Links {
 
         // After a fault, the owner's node is no better than another one.
         let shard = shard_position.and_then(|shard_position| self.map.as_ref()?.shards.get(shard_position));
-        let owner_node = shard.filter(|_| attempts.is_empty()).map(|shard| shard.node);
+        let owner_node = if attempts.is_empty() { shard.map(|shard| shard.node) } else { None };
         let is_near = |link: &Link| link.node == owner_node && link.times_avoided == 0 && !link.is_avoided(now);
 
         let fastest_micros = self.fastest_micros(now);
@@ -625,15 +656,18 @@ impl Links {
             let faults = (link.health.is_stalled, link.is_spare, link.is_avoided(now));
             let is_slow = link.health.is_slow(now, fastest_micros);
             let place = (Some(**id) == leaving, !is_near(link));
-            let tie = match shard_position.filter(|_| !mutant!("oldest-link-wins-ties")) {
-                Some(_) => (0, link.last_turn),
-                None => self.seniority(**id, link),
+            let tie = if shard_position.is_some() && !mutant!("oldest-link-wins-ties") {
+                (0, link.last_turn)
+            } else {
+                self.seniority(**id, link)
             };
             (is_tried(attempts, **id), faults, is_slow, link.times_avoided > 0, place, link.load(), tie)
         };
         let (&id, best) = able.min_by_key(rank)?;
+
         if best.is_avoided(now) {
-            // Behind a load balancer, one dial of an advertised address follows another, and none succeeds.
+            // The request waits for a link that is about to be up, unless a dial is overdue. Behind a load balancer,
+            // one dial of an advertised address follows another, and none succeeds.
             let waits = self.links.values().any(|link| link.is_worth_waiting_for(now))
                 && !self.links.values().any(|link| link.is_overdue(now));
             return (!waits).then_some(id);
@@ -691,6 +725,7 @@ impl Links {
         let owner = shard_position
             .and_then(|shard_position| self.owner(shard_position))
             .and_then(|owner| self.endpoints.get(&owner)?.link);
+
         let able = self.links.iter().filter(|(_, link)| link.has_room());
         let rank = |(id, link): &(&LinkId, &Link)| {
             // A server that is cut off can still answer.
@@ -718,8 +753,8 @@ impl Links {
 
     /// A request goes to another store than its owner.
     ///
-    /// If the client cannot have links to all stores, it picks at random. Otherwise clients that go through the shards in
-    /// order would all fill their links with the same stores. One such pass is about enough to fill them.
+    /// If the client cannot have links to all stores, it picks at random. Otherwise clients that go through the shards
+    /// in order would all fill their links with the same stores. One such pass is about enough to fill them.
     fn dial_owner(&mut self, now: Micros, address: &Arc<str>) {
         let Some(map) = self.map.as_ref().filter(|map| map.stores.len() > CLIENT_LINKS_MAX) else {
             return self.dial_when_wanted(now, address);
@@ -764,12 +799,16 @@ impl Links {
         if avoided.len() >= CLIENT_AVOIDED_NODES_MAX {
             return None;
         }
+
+        // Choose the endpoint whose back-off ends first, among those without a link whose node is not avoided.
         let is_avoided = |endpoint: &Endpoint| endpoint.node.is_some_and(|node| avoided.contains(&node));
         let is_idle = |endpoint: &Endpoint| endpoint.link.is_none() && !is_avoided(endpoint);
         let idle = |address: &&Arc<str>| self.endpoints.get(*address).is_some_and(is_idle);
         let dial_after = |address: &Arc<str>| self.endpoints.get(address).map_or(Micros(u64::MAX), |e| e.not_before);
         let next = self.order.iter().filter(idle).min_by_key(|address| dial_after(address)).cloned()?;
-        let stagger = self.last_dial.filter(|_| !self.links.is_empty());
+
+        // While there are links, dials are staggered: the last one may still succeed.
+        let stagger = if self.links.is_empty() { None } else { self.last_dial };
         let at = stagger.map_or(Micros(0), |dial| dial.plus(CLIENT_DIAL_STAGGER_MICROS)).max(dial_after(&next));
         if at > now {
             return Some(at);
@@ -801,11 +840,14 @@ impl Links {
             last_turn: 0,
         };
         self.links.insert(id, link);
+
+        // An endpoint that has a link keeps it. The new link is then spare (see `replacement`).
         if let Some(endpoint) = self.endpoints.get_mut(address) {
             endpoint.link.get_or_insert(id);
             endpoint.redial_at = endpoint.redial_at.max(now.plus(REDIAL_MICROS_MIN));
             endpoint.wanted = 0;
         }
+
         self.last_dial = Some(now);
         self.dials.push((id, Arc::clone(address)));
     }

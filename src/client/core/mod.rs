@@ -111,6 +111,21 @@ pub struct LinkId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct SessionKey(u64);
 
+/// The sequence number of a request, and its session.
+#[derive(Clone, Copy, Debug)]
+struct SessionNumber {
+    key: SessionKey,
+    sequence: Sequence,
+}
+
+/// A session to close.
+#[derive(Clone, Copy, Debug)]
+struct Closing {
+    credentials: Credentials,
+    /// Its last sequence number.
+    progress: Sequence,
+}
+
 /// The delivery guarantee of increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
@@ -306,8 +321,7 @@ pub struct Client {
     opening_refusal: Option<(ErrorCode, String)>,
     /// The newest session that a server has opened for this client. Ids only grow.
     newest: SessionId,
-    /// Sessions to close, each with its last sequence number.
-    sessions_to_close: VecDeque<(Credentials, Sequence)>,
+    sessions_to_close: VecDeque<Closing>,
     /// Until when increments wait for a new session.
     session_wait_until: Option<Micros>,
     output: Output,
@@ -359,7 +373,11 @@ impl Client {
     pub fn begin_anew(&mut self, seed: u64) {
         let fresh = Client { scope: self.scope, ..Client::with_options(self.options().clone(), seed) };
         let before = std::mem::replace(self, fresh);
-        (self.last_operation, self.links.last_link) = (before.last_operation, before.links.last_link);
+
+        // Ids of operations and links are never reused.
+        self.last_operation = before.last_operation;
+        self.links.last_link = before.links.last_link;
+
         self.output.done = before.output.done;
         for (id, pending) in before.operations.into_iter().filter(|(id, _)| Some(*id) != before.opening) {
             // Without a request id: resolving it here would cancel the request of the parent.
@@ -387,6 +405,8 @@ impl Client {
     /// Too much is in flight, or the operation is invalid. It was not sent.
     pub fn submit(&mut self, now: Micros, op: Op, deadline: Micros) -> Result<OpId, SubmitError> {
         check(&op)?;
+
+        // A numbered request that was answered before is not sent again.
         let number = match &op {
             Op::Increment { delivery, .. } => delivery.number(),
             _ => None,
@@ -398,6 +418,7 @@ impl Client {
             self.output.done.push((id, Ok(Answer::Settled)));
             return Ok(id);
         }
+
         if deadline <= now {
             // It may have waited for room until its deadline.
             return Err(SubmitError::Refused(self.too_late(&op)));
@@ -407,6 +428,7 @@ impl Client {
         if self.is_full(bytes) || !self.has_room(number, &op) {
             return Err(SubmitError::Full(op));
         }
+
         let request = Request::of(op, closing, self.next_opening());
         Ok(self.enqueue(now, Pending::new(request, bytes, now, deadline), number))
     }
@@ -429,9 +451,11 @@ impl Client {
         if let Request::Resolve { keys, .. } = &mut pending.request
             && self.scope != Scope::default()
         {
-            // Servers would look for them where such keys of the default namespace are. Without keys, they ask all shards.
+            // Servers would look for them where such keys of the default namespace are. Without keys, they ask all
+            // shards.
             *keys = None;
         }
+
         if number.is_some_and(|number| self.was_used(number)) {
             // The number was used before, by this client or an earlier holder of the session. The answer to that
             // attempt will not come here, so it stays in doubt.
@@ -439,27 +463,31 @@ impl Client {
         }
         pending.number = number.and_then(|number| self.take_number(number, pending.outcome_bytes()));
         let id = self.next_operation();
-        let automatic = pending.delivery() == Some(Delivery::ExactlyOnce);
+
+        let needs_number = pending.delivery() == Some(Delivery::ExactlyOnce);
         // A small batch does not overtake a large one.
         let is_held = pending.delivery().is_some() && (pending.is_paced() || !self.pacer.held.is_empty());
         pending.stage = if is_held {
             Stage::Held
-        } else if automatic {
+        } else if needs_number {
             Stage::Unnumbered
         } else {
             Stage::Ready
         };
+
+        // The request tells the server which number is the last, so no further number may be used.
         if matches!(pending.request, Request::Close { .. })
             && let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key))
         {
             numbers.closing = !mutant!("numbers-after-close");
         }
+
         self.bytes += pending.bytes;
         self.timers.insert((pending.wake, id));
         self.operations.insert(id, pending);
         if is_held {
             self.pacer.held.push_back(id);
-        } else if automatic {
+        } else if needs_number {
             self.unnumbered.push_back(id);
         } else {
             self.push_ready(id);
@@ -674,8 +702,8 @@ impl Client {
         self.links.shard_starts().map(|(shard, _)| shard).collect()
     }
 
-    /// The same in the order of their ranges, each with its first hash. A shard that was split is replaced by those that
-    /// begin within its range.
+    /// The same in the order of their ranges, each with its first hash. A shard that was split is replaced by those
+    /// that begin within its range.
     #[must_use]
     pub fn shard_starts(&self) -> Vec<(ShardId, crate::types::ids::KeyHash)> {
         self.links.shard_starts().collect()
@@ -700,8 +728,9 @@ impl Client {
         numbers.mark_answered(number);
     }
 
-    /// Makes the shards keep the outcomes of the named session's requests after this number, although they are answered. A
-    /// run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards have little room.
+    /// Makes the shards keep the outcomes of the named session's requests after this number, although they are
+    /// answered. A run that resumes then gets the same replies. `None` ends that. Keep it to a few requests: shards
+    /// have little room.
     pub fn keep_outcomes_after(&mut self, number: Option<Sequence>) {
         if let Some(numbers) = self.named.and_then(|key| self.sessions.get_mut(&key)) {
             numbers.acknowledged_max = number;
@@ -718,7 +747,9 @@ impl Client {
         let Some(numbers) = self.named.and_then(|key| self.sessions.get(&key)) else {
             return Err(refused(ErrorCode::BadSession, "no named session is open".to_owned()));
         };
-        let (number_state, next) = (numbers.number_state(number), numbers.next());
+
+        let number_state = numbers.number_state(number);
+        let next = numbers.next();
         let (code, text) = match number_state {
             Some(NumberState::Answered) => return Ok(number_state),
             _ if numbers.closing => {
@@ -752,7 +783,7 @@ impl Client {
         }
     }
 
-    fn take_number(&mut self, number: Sequence, outcome_bytes: usize) -> Option<(SessionKey, Sequence)> {
+    fn take_number(&mut self, number: Sequence, outcome_bytes: usize) -> Option<SessionNumber> {
         let key = self.named?;
         let numbers = self.sessions.get_mut(&key)?;
         if numbers.number_state(number).is_some() {
@@ -760,27 +791,30 @@ impl Client {
         } else {
             numbers.take(outcome_bytes);
         }
-        Some((key, number))
+        Some(SessionNumber { key, sequence: number })
     }
 
     /// The named session and its last sequence number, if all of its requests are answered.
-    fn closing(&self) -> Result<(Credentials, Sequence), SubmitError> {
+    fn closing(&self) -> Result<Closing, SubmitError> {
         let Some(numbers) = self.named.and_then(|key| self.sessions.get(&key)) else {
             return Err(refused(ErrorCode::BadSession, "no named session is open".to_owned()));
         };
+
         let answered = numbers.acked_up_to();
         if numbers.next() != answered.next() {
             let text = format!("request {} was not answered, so the session cannot be closed yet", answered.next());
             return Err(refused(ErrorCode::Malformed, text));
         }
+
+        // If the session were closed below an earlier holder's requests, these would count again in the next session.
         if answered < numbers.reached && !mutant!("closed-short-of-former-holder") {
-            let (settled, reached) = (answered, numbers.reached);
+            let reached = numbers.reached;
             let text = format!(
-                "an earlier run sent requests up to {reached}, answered up to {settled}; send the others again"
+                "an earlier run sent requests up to {reached}, answered up to {answered}; send the others again"
             );
             return Err(refused(ErrorCode::Malformed, text));
         }
-        Ok((numbers.credentials, answered))
+        Ok(Closing { credentials: numbers.credentials, progress: answered })
     }
 }
 

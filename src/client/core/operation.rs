@@ -1,7 +1,7 @@
 //! One operation, from its submission to its answer.
 
 use super::verdict::AttemptHistory;
-use super::{ClusterOp, Delivery, LinkId, Op, SessionKey};
+use super::{Closing, ClusterOp, Delivery, LinkId, Op, SessionNumber};
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::request_id::RequestId;
@@ -31,9 +31,11 @@ const OUTCOME_EVENT_BYTES: usize = 24;
 const OUTCOME_OPERATION_BYTES: usize = 28;
 /// Estimated bytes of an operation beside its keys and deltas.
 pub(super) const OPERATION_BYTES: usize = 512;
-/// From this size on, an attempt is a *long transfer*: it takes time on a slow link, and repeating it adds noticeable load.
+/// From this size on, an attempt is a *long transfer*: it takes time on a slow link, and repeating it adds noticeable
+/// load.
 const LONG_TRANSFER_BYTES_MIN: usize = 4 << 10;
-/// A long transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow commit.
+/// A long transfer waits this many times the usual time for progress. That covers the gateway's queue and a slow
+/// commit.
 const LONG_TRANSFER_TIMEOUTS_MIN: u64 = 3;
 /// A long transfer waits the usual time once more for each this many bytes.
 const TRANSFER_BYTES_PER_TIMEOUT: u64 = 512 << 10;
@@ -126,6 +128,13 @@ pub(super) struct Attempt {
     pub(super) sent: Micros,
 }
 
+/// The shard that an operation is for. It is valid as long as the shard map has this epoch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CachedRoute {
+    pub(super) map_epoch: u64,
+    pub(super) shard_position: usize,
+}
+
 /// An operation that has no answer yet.
 #[derive(Debug)]
 pub(super) struct Pending {
@@ -137,7 +146,7 @@ pub(super) struct Pending {
     /// The timer that is set.
     pub(super) wake: Micros,
     pub(super) stage: Stage,
-    pub(super) number: Option<(SessionKey, Sequence)>,
+    pub(super) number: Option<SessionNumber>,
     pub(super) history: AttemptHistory,
     pub(super) unanswered: Vec<Attempt>,
     /// How often it was sent since it last made progress.
@@ -150,8 +159,7 @@ pub(super) struct Pending {
     pub(super) final_refusal: Option<(ErrorCode, String)>,
     /// Whether an attempt that has ended may have been applied. Increments use `history` instead.
     was_in_doubt: bool,
-    /// An epoch of the shard map, and the position in it of the shard that the operation is for.
-    pub(super) route: Option<(u64, usize)>,
+    pub(super) route: Option<CachedRoute>,
     pub(super) bytes: usize,
     /// Its bytes in the window of `pacing`.
     pub(super) window_bytes: usize,
@@ -289,7 +297,9 @@ impl Pending {
 
     /// The operation goes on with another request, of which no attempt was sent yet.
     pub(super) fn continue_with(&mut self, request: Request) {
-        (self.request, self.attempts, self.was_in_doubt) = (request, 0, false);
+        self.request = request;
+        self.attempts = 0;
+        self.was_in_doubt = false;
     }
 
     /// Records a temporary refusal. One that leaves the outcome in doubt is not replaced.
@@ -328,8 +338,8 @@ impl Pending {
         }
     }
 
-    /// Whether it has a throttle, and memory or a disk is full. Retries would hold each worker of a web server until its
-    /// timeout.
+    /// Whether it has a throttle, and memory or a disk is full. Retries would hold each worker of a web server until
+    /// its timeout.
     pub(super) fn is_throttle_without_room(&self) -> bool {
         let Request::Increment { batch, .. } = &self.request else { return false };
         self.history.is_storage_full() && batch.operations().and_then(Operations::first_throttle).is_some()
@@ -356,12 +366,15 @@ impl Pending {
     /// Queues an attempt on a connection. Returns its request id.
     pub(super) fn write(&self, pipeline: &mut Pipeline, stamp: Option<&SessionStamp>) -> u64 {
         pipeline.within(self.scope);
+
+        // A batch with conditional operations is a request of another kind, whatever its delivery is.
         if let Request::Increment { batch, delivery, .. } = &self.request {
             let input_digest = if let Delivery::Tracked { input_digest, .. } = delivery { *input_digest } else { 0 };
             if let Some(id) = pipeline.operate(batch, stamp, input_digest) {
                 return id;
             }
         }
+
         match &self.request {
             Request::Increment { batch, delivery: Delivery::Tracked { input_digest, .. }, .. }
                 if let Some(stamp) = stamp =>
@@ -460,11 +473,12 @@ impl Request {
         Request::Call(Box::new(call))
     }
 
-    /// The request for an operation that was submitted. `closing` is the session to close, with its last sequence
-    /// number. `opening` identifies this opening of a named session.
-    pub(super) fn of(op: Op, closing: Option<(Credentials, Sequence)>, opening: OpeningId) -> Request {
+    /// The request for an operation that was submitted. `closing` is the session to close. `opening` identifies this
+    /// opening of a named session.
+    pub(super) fn of(op: Op, closing: Option<Closing>, opening: OpeningId) -> Request {
         let close = |input| {
-            let (credentials, progress) = closing.expect("asked of the session when the operation was checked");
+            let Closing { credentials, progress } =
+                closing.expect("asked of the session when the operation was checked");
             Request::Close { credentials, progress, input }
         };
         match op {

@@ -1,4 +1,5 @@
-//! Flow control for large batches of increments. Only as many are in flight as the cluster handles in about half a second.
+//! Flow control for large batches of increments. Only as many are in flight as the cluster handles in about half a
+//! second.
 //!
 //! The others wait here, in order. They cost no bandwidth, and are not in doubt when their deadline comes.
 
@@ -13,7 +14,8 @@ use crate::types::window::{CongestionWindow, weight_of};
 
 /// The first and smallest window, bytes.
 pub(super) const WINDOW_BYTES_MIN: usize = 512 << 10;
-/// The queueing delay to aim for. It is above that of a gateway's window, and far below the wait after which it refuses.
+/// The queueing delay to aim for. It is above that of a gateway's window, and far below the wait after which it
+/// refuses.
 const DELAY_MICROS_TARGET: u64 = 500_000;
 
 /// The window of a client, and the increments that wait for it.
@@ -41,7 +43,9 @@ impl Pacer {
     /// Records the latency of a reply. `window_bytes` are those that its operation holds.
     pub(super) fn replied(&mut self, window_bytes: usize, micros: u64) {
         self.latency_micros_min = self.latency_micros_min.min(micros);
-        self.waiting_since.take_if(|_| window_bytes > 0);
+        if window_bytes > 0 {
+            self.waiting_since = None;
+        }
         self.window.adapt(window_bytes, micros, self.latency_micros_min);
     }
 
@@ -64,11 +68,13 @@ impl Pending {
 }
 
 impl Client {
-    /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should if the
-    /// window is full. But a cluster that applies no batch for a third of the timeout may be down rather than slow.
+    /// Whether a caller that can wait should do so before it submits this operation, and starts its timeout. It should
+    /// if the window is full. But a cluster that applies no batch for a third of the timeout may be down rather than
+    /// slow.
     pub(in crate::client) fn should_wait(&mut self, now: Micros, op: &AnyOp, timeout_micros: u64) -> bool {
+        let AnyOp::Op(op @ Op::Increment { batch, .. }) = op else { return false };
         !self.pacer.window.has_room()
-            && matches!(op, AnyOp::Op(op @ Op::Increment { batch, .. }) if may_be_bulk(batch.len(), operation::bytes(op)))
+            && may_be_bulk(batch.len(), operation::bytes(op))
             && now < self.pacer.waiting_since.get_or_insert(now).plus(timeout_micros / 3)
     }
 
@@ -84,6 +90,7 @@ impl Client {
                     pending.window_bytes = pending.bytes;
                     self.pacer.window.acquire(pending.bytes);
                 }
+
                 let (stage, queue) = match pending.delivery() {
                     Some(Delivery::ExactlyOnce) => (Stage::Unnumbered, &mut self.unnumbered),
                     _ => (Stage::Ready, &mut self.ready),

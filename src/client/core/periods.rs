@@ -1,8 +1,8 @@
 //! Requests for a period that has not begun, as from a caller whose clock is ahead.
 //!
 //! `NoPeriod` means too old or too new, and the client has no wall clock. So it sends a *probe* to the server that has
-//! refused: a local read of the present period, whose reply has the cluster's time. The request is retried if the cluster
-//! reaches the request's time before the deadline. Otherwise the refusal is final, and says which case it is.
+//! refused: a local read of the present period, whose reply has the cluster's time. The request is retried if the
+//! cluster reaches the request's time before the deadline. Otherwise the refusal is final, and says which case it is.
 
 use super::operation::{Attempt, Pending, Request, Stage};
 use super::{Client, Delivery, LinkId, OpId};
@@ -54,15 +54,19 @@ impl Client {
         let (Some(pending), Some(link)) = (self.operations.get_mut(&id), self.links.get_mut(attempt.link)) else {
             return;
         };
+
         pending.history.not_applied();
         pending.note_missing_period(text.clone());
         pending.stage = Stage::BackOff;
+
+        // Any key will do: only the time in the reply is used.
         let mut keys = PackedKeys::default();
         keys.push(b"?");
         link.note_request(now);
         link.pipeline.within(Scope { at: None, ..pending.scope });
         let request_id = link.pipeline.get(&keys, ReadConsistency::Local);
         self.probes.insert((attempt.link, request_id), Probe { operation: id, attempted: attempt.sent, text });
+
         let retry_at = now.plus(pending.answer_timeout(pending.attempts));
         self.set_timer(id, retry_at);
     }
@@ -76,6 +80,7 @@ impl Client {
             pending.stage = Stage::InFlight;
             return self.back_off(now, id);
         }
+
         let time = if let Reply::Get(reply) = reply { reply.time } else { None };
         let Some((at, time)) = pending.scope.at.zip(time) else { return self.give_up(id) };
         // The period may have begun since the refusal.
@@ -85,7 +90,9 @@ impl Client {
             pending.stage = Stage::InFlight;
             return self.back_off(now, id);
         }
-        let (seconds, side) = (at.0.abs_diff(time.0), if was_past { "behind" } else { "ahead of" });
+
+        let seconds = at.0.abs_diff(time.0);
+        let side = if was_past { "behind" } else { "ahead of" };
         pending.note_missing_period(format!("{text}: the time is {seconds} s {side} the cluster's clock"));
         self.give_up(id);
     }

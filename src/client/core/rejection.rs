@@ -4,8 +4,8 @@
 //!
 //! - if a server refuses the client's token, and no other connection is up. All nodes have the same users, and one that
 //!   is behind replies `Unavailable`.
-//! - otherwise only if all endpoints are rejected. One address may belong to another cluster by now, and while a cluster
-//!   becomes secure, some of its nodes still serve clients without a login.
+//! - otherwise only if all endpoints are rejected. One address may belong to another cluster by now, and while a
+//!   cluster becomes secure, some of its nodes still serve clients without a login.
 //!
 //! A rejection says nothing about earlier attempts. If one of them had no reply, the outcome is unknown.
 
@@ -19,9 +19,10 @@ impl Client {
     pub(super) fn fail_link(&mut self, now: Micros, id: LinkId, error: &ClientError) {
         let is_rejection =
             matches!(error, ClientError::Tls { .. } | ClientError::Refused { code: ErrorCode::Unauthenticated, .. });
-        if let Some(link) = self.links.get_mut(id).filter(|_| is_rejection) {
+        if is_rejection && let Some(link) = self.links.get_mut(id) {
             link.rejection = Some(error.clone().at(&link.endpoint));
         }
+
         let refused = if error.code().is_some() { "refused: " } else { "" };
         self.break_link(now, id, &format!("{refused}{}", error.reason()), true);
         if is_rejection {

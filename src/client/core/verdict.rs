@@ -7,7 +7,7 @@
 //!
 //! | # | event | other attempts | the request |
 //! |--:|---|---|---|
-//! | 1 | every increment decided: `Ok`, `Overflow`, `Fenced`, `OutOfBounds`, `NoKey`, or a known event id | any | ends with this answer |
+//! | 1 | every increment decided | any | ends with this answer |
 //! | 2 | `Fenced` as a whole | any | ends refused: nothing was applied, nothing will be |
 //! | 3 | some increments `Unknown`, or refused temporarily | any | is retried as a whole |
 //! | 4 | refused as a whole, temporarily | any | is retried |
@@ -23,7 +23,8 @@
 //! | 14 | the connection breaks before all of an attempt was sent | | is retried; that attempt does not count |
 //! | 15 | the connection breaks later, or no answer comes in time | | is retried; that attempt stays in doubt |
 //!
-//! - Row 1: the shards speak of the sequence number, and so of every attempt.
+//! - Row 1: *decided* means `Ok`, `Overflow`, `Fenced`, `OutOfBounds`, `NoKey`, or a known event id. The shards speak
+//!   of the sequence number, and so of every attempt.
 //! - Row 3: shards that have applied their part repeat their answer.
 //! - Rows 6 and 9: what was refused was not applied.
 //! - Row 10 includes `SessionExpired` and `Forgotten`. In a new session the request might count twice.
@@ -87,11 +88,15 @@ impl AttemptHistory {
         if reply.outcomes.is_empty() || codes().all(is_decided) {
             return Verdict::Done(reply);
         }
+
         let retry = codes().any(ErrorCode::is_transient);
         self.hindrance = codes().find(|code| is_full(*code)).or_else(|| codes().find(|code| code.is_transient()));
+
+        // The attempt is no longer in doubt if the answer is definite about all of it.
         if codes().all(|code| code.is_definite() || code == ErrorCode::Ok) {
             self.in_doubt = self.in_doubt.saturating_sub(1);
         }
+
         if codes().any(is_decided) {
             self.keep_partial(reply);
         } else {

@@ -1,8 +1,8 @@
 //! Moves a client off its first link. All clients are given the same endpoints, so they all begin at the same store.
 //!
-//! After some requests with keys or for a TopK, the client picks a random store of the same node. Once that store serves, the first
-//! link gets no more requests, and is closed when it is idle. The client stays with the node, because the user has
-//! named it: it may be the nearest node, or the one whose status is wanted.
+//! After some requests with keys or for a TopK, the client picks a random store of the same node. Once that store
+//! serves, the first link gets no more requests, and is closed when it is idle. The client stays with the node, because
+//! the user has named it: it may be the nearest node, or the one whose status is wanted.
 
 use super::{Link, LinkId, Links};
 use crate::mutant::mutant;
@@ -76,8 +76,8 @@ impl Links {
     /// The first link, if its successor serves.
     pub(super) fn leaving_link(&self, now: Micros) -> Option<LinkId> {
         let FirstLink { endpoint, stage: Stage::Leaving { successor }, .. } = self.first.as_ref()? else { return None };
-        self.current_link(successor).filter(|link| link.has_room() && !link.is_avoided(now))?;
-        self.endpoints.get(endpoint)?.link
+        let serves = self.current_link(successor).is_some_and(|link| link.has_room() && !link.is_avoided(now));
+        if serves { self.endpoints.get(endpoint)?.link } else { None }
     }
 
     /// Closes the first link, if the client is leaving it and no reply is awaited. That is no failure of its endpoint.
@@ -101,8 +101,8 @@ impl Links {
         self.first.as_ref().is_some_and(|first| link.node == Some(first.node))
     }
 
-    /// Breaks ties for requests without keys; the lowest wins. They take the oldest link. After a move they stay with the
-    /// first node, so the TopK requests of all clients share their rounds there.
+    /// Breaks ties for requests without keys; the lowest wins. They take the oldest link. After a move they stay with
+    /// the first node, so the TopK requests of all clients share their rounds there.
     pub(super) fn seniority(&self, id: LinkId, link: &Link) -> (u8, u64) {
         let has_moved = matches!(&self.first, Some(FirstLink { stage: Stage::Leaving { .. } | Stage::Left, .. }));
         (u8::from(has_moved && !self.is_on_first_node(link)), id.0)

@@ -30,12 +30,19 @@ struct Awaited {
     is_local: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct LongTransfer {
+    request_id: u64,
+    /// How long it may make no progress.
+    stall_micros: u64,
+}
+
 #[derive(Debug, Default)]
 pub(in crate::client::core) struct Health {
     /// The requests without a reply, by id.
     awaited: BTreeMap<u64, Awaited>,
-    /// The id of the last long transfer while it is awaited, and how long it may make no progress.
-    long_transfer: Option<(u64, u64)>,
+    /// The last long transfer, while it is awaited.
+    long_transfer: Option<LongTransfer>,
     /// The smoothed latency of results.
     pub(super) latency_micros: u64,
     pub(super) unserved_since: Option<Micros>,
@@ -53,7 +60,7 @@ impl Health {
         self.unserved_since.get_or_insert(now);
         if pending.is_long_transfer() {
             // A replacement must be up by the time of the retry.
-            self.long_transfer = Some((request_id, pending.answer_timeout(0) / 2));
+            self.long_transfer = Some(LongTransfer { request_id, stall_micros: pending.answer_timeout(0) / 2 });
         }
     }
 
@@ -67,7 +74,7 @@ impl Health {
     /// Returns whether the link has served.
     pub(super) fn note_reply(&mut self, now: Micros, request_id: u64, kind: ReplyKind) -> bool {
         let Some(request) = self.awaited.remove(&request_id) else { return false };
-        self.long_transfer.take_if(|(id, _)| *id == request_id);
+        self.long_transfer.take_if(|transfer| transfer.request_id == request_id);
         if kind == ReplyKind::CutOff && !mutant!("errors-taken-for-service") {
             self.is_cut_off |= self.last_served <= Some(request.sent);
             return false;
@@ -98,8 +105,12 @@ impl Health {
 
     /// When the link becomes stalled, unless it serves before.
     pub(super) fn stalls_at(&self) -> Option<Micros> {
-        let since = self.unserved_since.filter(|_| !self.is_stalled && !mutant!("silent-connections-kept"))?;
-        let transfer_micros = self.long_transfer.map_or(0, |(_, micros)| micros);
+        let since = self.unserved_since?;
+        if self.is_stalled || mutant!("silent-connections-kept") {
+            return None;
+        }
+
+        let transfer_micros = self.long_transfer.map_or(0, |transfer| transfer.stall_micros);
         Some(since.plus(self.stall_micros().max(transfer_micros)))
     }
 

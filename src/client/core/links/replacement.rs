@@ -1,4 +1,5 @@
-//! Replaces stalled links. A firewall may have dropped the connection, or a load balancer may know a better node by now.
+//! Replaces stalled links. A firewall may have dropped the connection, or a load balancer may know a better node by
+//! now.
 //!
 //! The server may also just be slow. So the client dials the same endpoint again, and keeps the old link. The one that
 //! serves first becomes the endpoint's link. The others are *spare*, and are closed when that repeats no long transfer.
@@ -64,7 +65,8 @@ impl Links {
             return;
         }
 
-        // The node is at fault if it says that it is cut off, or if a new connection to its own address has stalled too.
+        // The node is at fault if it says that it is cut off, or if a new connection to its own address has stalled
+        // too.
         let is_advertised = self.endpoints.get(&link.endpoint).is_some_and(|endpoint| endpoint.is_advertised);
         let may_be_lost = |old: &Link| {
             let was_futile = is_advertised && old.health.first_served.is_none();
@@ -75,7 +77,9 @@ impl Links {
         let others = || self.links.iter().filter(|(other, link)| **other != id && link.phase == Phase::Up);
         let is_on_trial = others().all(|(_, other)| other.endpoint != link.endpoint || may_be_lost(other))
             || others().all(|(_, other)| other.is_avoided(now));
-        self.on_trial = is_on_trial.then_some(id).or(self.on_trial);
+        if is_on_trial {
+            self.on_trial = Some(id);
+        }
         self.promote(id);
     }
 
@@ -150,7 +154,8 @@ impl Links {
             return self.links.iter().min_by_key(|(_, link)| rank(link)).map(|(id, _)| *id);
         }
 
-        // If no redial was needed for long, this is a new fault. A client with only local reads has no other sign of that.
+        // If no redial was needed for long, this is a new fault. A client with only local reads has no other sign of
+        // that.
         let endpoint = self.endpoints.get(&address)?;
         let is_new_fault = endpoint.redial_at.plus(REDIAL_MICROS_MAX) <= now || mutant!("redials-never-back-off");
         let redials = if is_new_fault { 1 } else { endpoint.redials.saturating_add(1) };
@@ -184,7 +189,8 @@ impl Links {
         stalls.chain(closes).chain(self.next_redial(now).map(|(at, _)| at)).min()
     }
 
-    /// The links that others have replaced. `can_move` says whether the operations of a link are cheap and safe to repeat.
+    /// The links that others have replaced. `can_move` says whether the operations of a link are cheap and safe to
+    /// repeat.
     pub(in crate::client::core) fn replaced(&self, now: Micros, can_move: impl Fn(&Link) -> bool) -> Vec<LinkId> {
         let mut replaced = Vec::new();
         for (&id, link) in self.links.iter().filter(|(_, link)| link.is_spare && link.phase == Phase::Up) {
@@ -192,13 +198,16 @@ impl Links {
             if !(is_dead && can_move(link)) {
                 // Of the stalled links the oldest is kept, because a slow server answers it first.
                 let has_older = self.links.range(..id).any(|(_, other)| other.endpoint == link.endpoint);
-                replaced.extend((link.operations.is_empty() && (has_older || link.is_working())).then_some(id));
+                if link.operations.is_empty() && (has_older || link.is_working()) {
+                    replaced.push(id);
+                }
                 continue;
             }
             replaced.push(id);
 
             // A firewall drops all connections at once. To find them one by one would cost a request for each.
-            if let Some(current) = self.current_link(&link.endpoint).filter(|_| link.is_silent())
+            if let Some(current) = self.current_link(&link.endpoint)
+                && link.is_silent()
                 && !mutant!("lost-connections-found-one-by-one")
             {
                 let is_lost = |other: &Link| other.phase == Phase::Up && other.last_progress < current.dialled;
