@@ -1,8 +1,8 @@
 //! How many file descriptors a node sets aside for its links.
 //!
 //! Each kind of link is counted as if it shared no connection with another kind, and as if all its lanes were open. So
-//! healthy clusters use about a quarter of the result. Where the replicas are is not known in advance, so their number is
-//! estimated, with a margin.
+//! healthy clusters use about a quarter of the result. Where the replicas are is not known in advance, so their number
+//! is estimated, with a margin.
 
 use crate::types::limits::{DIRECT_PAIRS_MAX, GROUP_VOTERS_MAX};
 
@@ -76,7 +76,8 @@ impl LinkShape {
         let nodes = self.others.len() as u64;
         let control = CONTROL_CONNECTIONS * (remote + own * nodes.min(GROUP_VOTERS_MAX as u64) + nodes);
 
-        // If the link between two other nodes breaks, all further nodes share its connections, with two sockets for each.
+        // If the link between two other nodes breaks, all further nodes share its connections, with two sockets for
+        // each.
         let direct = parts + raft + control;
         let relayed = (2 * direct).checked_div(nodes * nodes.saturating_sub(1)).unwrap_or(0);
 

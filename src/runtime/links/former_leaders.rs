@@ -1,8 +1,8 @@
 //! Parts that are at another store than the leader of their shard.
 //!
-//! That store answers or redirects them, unless it hangs or is cut off. To give up an increment makes its outcome `Unknown`.
-//! So the store is pinged, and is given up only when it has been silent for an election timeout. A leader that hangs has
-//! been silent for that long when it is replaced.
+//! That store answers or redirects them, unless it hangs or is cut off. An increment that is given up has the outcome
+//! `Unknown`. So the store is pinged, and is given up only when it has been silent for an election timeout. A leader
+//! that hangs has been silent for that long when it is replaced.
 //!
 //! A part gets there in two ways:
 //!

@@ -231,7 +231,8 @@ impl Incoming {
     ) -> Result<(), Refusal> {
         match greeter.check(|handshake, known| handshake.admit(now, known, hello)) {
             Ok(welcome) => {
-                (self.from, self.level) = (Some((hello.from, hello.start)), hello.level);
+                self.from = Some((hello.from, hello.start));
+                self.level = hello.level;
                 self.is_held = greeter.identities.with(|known| known.needs_probe(hello.from, hello.start));
                 encoder.welcome(self.socket.queue(), &welcome);
                 Ok(())

@@ -1,8 +1,8 @@
 //! Which connection a message takes.
 //!
-//! While appends or parts flow to a store, heartbeats and votes have a connection of their own. So they wait behind no data
-//! in the send queue, in the socket buffers of either kernel, or in a relay. Without data they use the main connection,
-//! so an idle cluster keeps only one open. They also use it until their own has opened.
+//! While appends or parts flow to a store, heartbeats and votes have a connection of their own. So they wait behind no
+//! data in the send queue, in the socket buffers of either kernel, or in a relay. Without data they use the main
+//! connection, so an idle cluster keeps only one open. They also use it until their own has opened.
 
 use super::outgoing::Outgoing;
 use super::{Links, link_to};
@@ -29,11 +29,12 @@ impl Links {
         }
     }
 
-    /// The control connection beside a main connection, if it is needed and open. Begins to connect if it is only needed.
+    /// The control connection beside a main connection, if it is needed and open. Begins to connect if it is only
+    /// needed.
     fn control_route(&mut self, now: Micros, main: Route) -> Option<Route> {
         let path = self.outgoing.get(&main).filter(|link| link.needs_control_connection(now)).map(Outgoing::path)?;
         let route = Route { purpose: Purpose::Control, ..main };
-        link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (route, path))?.is_open().then_some(route)
+        link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route, path)?.is_open().then_some(route)
     }
 
     /// Closes the connections beside the main connection to a store, if they use a path that is given up.

@@ -10,9 +10,10 @@
 //! - **One connection per direction.** A store connects to another one when it has something to send. So there is never
 //!   a question of which of two connections counts. Answers to parts return on the connection that the parts came by:
 //!   if it breaks, its owner knows which of them will never be answered.
-//! - **Idle links are closed** by the store that has connected (`timers.rs`). So only stores that share a shard, or that
-//!   have requests for each other, stay connected. The controller stays connected with all. In a large cluster only one
-//!   store of a node sends parts to a remote store (`gateway/neighbours.rs`); `descriptors.rs` counts the links.
+//! - **Idle links are closed** by the store that has connected (`timers.rs`). So only stores that share a shard, or
+//!   that have requests for each other, stay connected. The controller stays connected with all. In a large cluster
+//!   only one store of a node sends parts to a remote store (`gateway/neighbours.rs`); `descriptors.rs` counts the
+//!   links.
 //! - **Bounded queues.** What cannot be sent is queued up to a limit. Beyond it, messages are dropped, which Raft
 //!   tolerates; parts are refused, and their gateway learns that at once; and a store that does not read the answers to
 //!   its own parts is disconnected.
@@ -28,15 +29,17 @@
 //!   and counts as lost.
 //! - **Identity.** Both sides name their node's incarnation. A node that was formatted again after it lost its disk has
 //!   forgotten its votes and what it acknowledged, so it is refused for ever. Both also say what
-//!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process ends.
-//!   A copy that runs beside the original is refused (`probes.rs`). The engine has these rules (`store/peer/handshake/`).
+//!   they remember of the other's last start. An old copy of a data directory is detected by that, and its process
+//!   ends. A copy that runs beside the original is refused (`probes.rs`). The engine has these rules
+//!   (`store/peer/handshake/`).
 //! - **TLS.** A secure peer port takes only mutual TLS, and its node dials only TLS. An open one takes both
 //!   (`store/peer/handshake/encryption.rs`).
 //! - **Nodes come, move and go.** The cluster state says who belongs to the cluster, and where. Every connection begins
 //!   with the address of this node, which may be newer than the other side's state, and with the state that this node
-//!   knows, if the welcome names an older one: the other node may have been off while a third one moved. A node that has joined may be unknown to one
-//!   that was off meanwhile. It is refused, connects again, and sends its cluster state behind its hello. The links of a
-//!   node that was removed are closed. When it connects again, it is told, and its process ends.
+//!   knows, if the welcome names an older one: the other node may have been off while a third one moved. A node that
+//!   has joined may be unknown to one that was off meanwhile. It is refused, connects again, and sends its cluster
+//!   state behind its hello. The links of a node that was removed are closed. When it connects again, it is told, and
+//!   its process ends.
 
 mod descriptors;
 mod dialler;
@@ -269,8 +272,8 @@ impl Links {
         }
         let lane = message.lane();
         let route = self.route(now, to, lane);
-        let way = (route, self.relay_paths.path(to));
-        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else { return };
+        let path = self.relay_paths.path(to);
+        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route, path) else { return };
         if let Some(queue) = link.queue_for_messages(message.level(), self.nodes.level()) {
             self.encoder.message_with_durable(queue, message, self.durable);
             if lane == Lane::Control {
@@ -291,8 +294,8 @@ impl Links {
 
         // A part never waits here for a connection. Its gateway tries again.
         let route = Route { to, purpose: Purpose::Messages };
-        let way = (route, self.relay_paths.path(to));
-        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way) else {
+        let path = self.relay_paths.path(to);
+        let Some(link) = link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route, path) else {
             return Err(unsent(part));
         };
         if link.is_about_to_open(now, self.timing.round_trip_micros) || self.draining.contains_key(&to) {
@@ -350,10 +353,12 @@ impl Links {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
         match result {
             Ok(socket) => {
+                // A store that may not know this node yet gets the cluster state behind the hello.
                 let hello = self.greeter.identities.with(|known| self.greeter.handshake.hello(known, route.to));
                 let nodes = link.may_be_unknown().then(|| self.greeter.identities.cluster());
                 let nodes = nodes.filter(|nodes| !nodes.is_empty());
-                let (encoder, path) = (&mut self.encoder, link.path());
+                let encoder = &mut self.encoder;
+                let path = link.path();
                 let greet = |queue: &mut Vec<u8>| {
                     match path {
                         Path::Direct => encoder.hello(queue, &hello),
@@ -363,11 +368,18 @@ impl Links {
                         encoder.message(queue, &PeerMessage::Control(ControlMessage::Cluster(nodes)));
                     }
                 };
+
                 if let Err(error) = link.send_hello(now, &self.greeter, socket, greet) {
-                    tracing::debug!(node = route.to.node.0, store = route.to.store.0, %error, "cannot set up a connection to another store");
+                    tracing::debug!(
+                        node = route.to.node.0,
+                        store = route.to.store.0,
+                        %error,
+                        "cannot set up a connection to another store"
+                    );
                     link.back_off(now);
                 }
-                // What has come already is not reported again.
+
+                // Bytes that have arrived already are not reported again, so the link is visited once.
                 self.inbox.wake(Source::LinkTo(route));
                 self.dirty_outgoing.insert(route);
             }
@@ -375,11 +387,19 @@ impl Links {
                 if link.is_node_down(&error) {
                     self.arrived.push(LinkEvent::NodeDown(route.to.node));
                 }
+
                 // Logged once per outage, or a node that is down would fill the logs of all others.
                 if route.purpose == Purpose::Messages && link.path() == Path::Direct && link.note_failure(&error) {
                     let address = self.addresses.address(route.to);
-                    tracing::warn!(node = route.to.node.0, store = route.to.store.0, address, %error, "cannot connect to another store; will retry");
+                    tracing::warn!(
+                        node = route.to.node.0,
+                        store = route.to.store.0,
+                        address,
+                        %error,
+                        "cannot connect to another store; will retry"
+                    );
                 }
+
                 link.back_off(now);
                 self.path_failed(now, route);
                 self.end_probe(now, route, None);
@@ -396,6 +416,8 @@ impl Links {
             }
             return self.watch(route);
         }
+
+        // A reply is passed on only if its part still waits for one.
         let was_open = link.is_open();
         let mut take = |event: LinkEvent| {
             if let LinkEvent::Reply(reply) = &event {
@@ -411,6 +433,7 @@ impl Links {
             Ok(false) => {}
             Err(error) => self.outgoing_failed(now, route, error),
         }
+
         if !was_open && self.outgoing.get(&route).is_some_and(Outgoing::is_open) {
             self.path_opened(now, route);
             if route.purpose == Purpose::Messages {
@@ -423,6 +446,7 @@ impl Links {
     /// A connection to another store has ended with an error.
     fn outgoing_failed(&mut self, now: Micros, route: Route, error: LinkError) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
+
         let (node, store) = (route.to.node.0, route.to.store.0);
         let (kind, why) = match error {
             LinkError::Refused(kind, why) => (kind, why),
@@ -431,6 +455,7 @@ impl Links {
                 return self.reconnect(now, route);
             }
         };
+
         tracing::debug!(node, store, why, "a handshake with another store has failed");
         match kind {
             RefusalKind::TlsRequired if link.note_tls_required() => {
@@ -453,8 +478,8 @@ impl Links {
         self.redial(now, route, true);
     }
 
-    /// A connection has opened: tells the other store where this node is, and which others there are. Otherwise two nodes
-    /// that have moved could not find each other.
+    /// A connection has opened: tells the other store where this node is, and which others there are. Otherwise two
+    /// nodes that have moved could not find each other.
     fn introduce(&mut self, route: Route) {
         let nodes = self.greeter.identities.cluster();
         let Some(link) = self.outgoing.get_mut(&route) else { return };
@@ -504,7 +529,7 @@ impl Links {
     fn dial(&mut self, now: Micros, route: Route) {
         let path = if route.purpose == Purpose::DirectTrial { Path::Direct } else { self.relay_paths.path(route.to) };
         if let Some(link) = self.outgoing.get_mut(&route) {
-            link.dial(now, (route, path), &self.addresses, &self.inbox);
+            link.dial(now, route, path, &self.addresses, &self.inbox);
         }
     }
 
@@ -532,15 +557,19 @@ impl Links {
     /// Handles a connection from another store that is ready.
     pub fn visit_incoming(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
         let Some(link) = self.incoming.get_mut(&id) else { return self.visit_relayed(now, id, allowance) };
-        let (arrived, was_known) = (self.arrived.len(), link.from().is_some());
+        let events_before = self.arrived.len();
+        let was_known = link.from().is_some();
         let visited = link.visit(now, &self.greeter, allowance, &mut self.encoder, &mut self.arrived);
-        for event in &self.arrived[arrived..] {
+
+        // A node's own address may be newer than the cluster state. It is learned even if the connection has ended.
+        for event in &self.arrived[events_before..] {
             if let LinkEvent::Message(from, PeerMessage::Control(ControlMessage::Describe(description))) = event
                 && description.node == from.node
             {
                 self.addresses.learn_description(description);
             }
         }
+
         match visited {
             Ok(Visited::More) => self.inbox.wake(Source::LinkFrom(id)),
             Ok(Visited::Done) => {}
@@ -554,7 +583,11 @@ impl Links {
                 return self.end(id);
             }
         }
-        let (from, is_held) = (link.from(), link.is_held());
+
+        // The first hello registers the link. If it shows that the other store has restarted, the link to that store
+        // need not wait for its backoff.
+        let from = link.from();
+        let is_held = link.is_held();
         if let Some((from, start)) = from {
             if !was_known && !self.register(id, from) {
                 return self.end(id);
@@ -570,7 +603,8 @@ impl Links {
                 self.greeter.handshake.note_seen(now, from, start);
             }
         }
-        if self.arrived[arrived..].iter().any(|arrived| matches!(arrived, LinkEvent::Part(_))) {
+
+        if self.arrived[events_before..].iter().any(|event| matches!(event, LinkEvent::Part(_))) {
             // If a store has two links, the later one is alive. Answers to parts that are still read from the other go
             // there, too.
             let latest = from.map(|(from, _)| self.answer_links.entry(from).or_insert(id));
@@ -599,7 +633,7 @@ impl Links {
     fn visit_relayed(&mut self, now: Micros, id: LinkId, allowance: &mut TurnBudget) {
         let Some(link) = self.relayed.get_mut(&id) else { return };
         let source = Source::LinkFrom(id);
-        match link.visit(now, (&self.inbox, source), &mut self.relay_buffer, allowance) {
+        match link.visit(now, &self.inbox, source, &mut self.relay_buffer, allowance) {
             Ok(true) => self.inbox.wake(source),
             Ok(false) => self.timers.extend(link.deadline().map(|until| (until, Timer::Relayed(id)))),
             Err(error) => {
@@ -691,13 +725,15 @@ impl Links {
     }
 }
 
-/// The link to a store. Connects if there is none, unless that failed a moment ago. `None` if the store has no address.
+/// The link to a store. Connects if it is not connected, unless that failed a moment ago. `None` if the store has no
+/// address.
 fn link_to<'a>(
     outgoing: &'a mut BTreeMap<Route, Outgoing>,
     addresses: &Arc<PeerAddresses>,
     inbox: &Rc<Inbox>,
     now: Micros,
-    (route, path): (Route, Path),
+    route: Route,
+    path: Path,
 ) -> Option<&'a mut Outgoing> {
     if !outgoing.contains_key(&route) {
         addresses.address(route.to)?;
@@ -705,7 +741,7 @@ fn link_to<'a>(
     let link = outgoing.entry(route).or_default();
     link.note_use(now);
     if link.may_dial(now) {
-        link.dial(now, (route, path), addresses, inbox);
+        link.dial(now, route, path, addresses, inbox);
     }
     Some(link)
 }

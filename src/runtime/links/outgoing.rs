@@ -193,8 +193,8 @@ impl Outgoing {
         std::mem::replace(&mut self.has_data_until, now.plus(CONTROL_CONNECTION_MICROS)) <= now
     }
 
-    /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a store.
-    /// Programs up to the level of splits accept three, and a relay path needs the third to try the direct path.
+    /// Whether heartbeats should avoid this connection. Programs without relays accept only two connections from a
+    /// store. Programs up to the level of splits accept three, and a relay path needs the third to try the direct path.
     pub(super) fn needs_control_connection(&self, now: Micros) -> bool {
         let has_room = match self.path() {
             Path::Direct => self.level >= RELAY_LEVEL,
@@ -229,8 +229,8 @@ impl Outgoing {
         }
     }
 
-    /// Pings through a relay. Returns false if the connection is dead: too many pings had no reply, and nothing else has
-    /// arrived since the last check. On a full link, pings wait behind data.
+    /// Pings through a relay. Returns false if the connection is dead: too many pings had no reply, and nothing else
+    /// has arrived since the last check. On a full link, pings wait behind data.
     pub(super) fn keep_alive(&mut self, now: Micros, encoder: &mut Encoder) -> bool {
         let State::Open(stream) = &mut self.state else { return false };
         self.ping_at = Some(now.plus(PING_MICROS));
@@ -273,7 +273,8 @@ impl Outgoing {
         if self.is_open() {
             self.immediate_retries = 0;
             if has_lasted || self.failures == 0 {
-                (self.failures, self.immediate_retries) = (u32::from(!has_lasted), IMMEDIATE_RETRIES_MAX);
+                self.failures = u32::from(!has_lasted);
+                self.immediate_retries = IMMEDIATE_RETRIES_MAX;
             }
         }
         let is_worth_it = self.immediate_retries > 0;
@@ -285,12 +286,14 @@ impl Outgoing {
     pub(super) fn dial(
         &mut self,
         now: Micros,
-        (route, path): (Route, Path),
+        route: Route,
+        path: Path,
         addresses: &Arc<PeerAddresses>,
         inbox: &Rc<Inbox>,
     ) {
         self.waiting.clear();
-        (self.path, self.dialled_at) = (path, now);
+        self.path = path;
+        self.dialled_at = now;
         let dialler = match path {
             Path::Direct => {
                 let found = addresses.find(now, route.to, self.failures > 0);
@@ -315,13 +318,14 @@ impl Outgoing {
     /// Waits before the next attempt to connect, longer each time.
     pub(super) fn back_off(&mut self, now: Micros) {
         let wait = LINK_BACK_OFF_MICROS_MIN << self.failures.min(16);
-        (self.failures, self.immediate_retries) = (self.failures.saturating_add(1), 0);
+        self.failures = self.failures.saturating_add(1);
+        self.immediate_retries = 0;
         self.waiting.clear();
         self.state = State::Resting(now.plus(wait.min(LINK_BACK_OFF_MICROS_MAX)));
     }
 
-    /// The other store has connected to this store. If it was restarted, the backoff ends: until the link is open, votes for
-    /// it are lost. That happens once for each start, so two stores cannot keep each other connecting.
+    /// The other store has connected to this store. If it was restarted, the backoff ends: until the link is open,
+    /// votes for it are lost. That happens once for each start, so two stores cannot keep each other connecting.
     /// Returns whether the link starts over, so that it should try the direct path first.
     pub(super) fn note_hello(&mut self, now: Micros, start: Start) -> bool {
         if std::mem::replace(&mut self.announced, start).id == start.id {
@@ -435,6 +439,7 @@ impl Outgoing {
             if !allowance.is_left() {
                 return Ok(true);
             }
+
             let (State::Greeting { stream, .. } | State::Open(stream)) = &mut self.state else { return Ok(false) };
             let Some(frame) = stream.frames.decoder.next_frame().map_err(|error| error.to_string())? else {
                 match stream.frames.receive(&mut stream.socket) {
@@ -443,8 +448,11 @@ impl Outgoing {
                     end => return Err(why_ended(&stream.socket, end, self.failures, greeter.security.peer_port)),
                 }
             };
+
             allowance.spend(frame.payload.len());
-            (self.last_seen_at, self.awaited_since) = (now, None);
+            self.last_seen_at = now;
+            self.awaited_since = None;
+
             match decode(frame.kind, frame.payload, greeter.handshake.here.from).map_err(|error| error.text)? {
                 PeerFrame::Reply(reply) => take(LinkEvent::Reply(reply)),
                 PeerFrame::Welcome(welcome) if !self.is_open() => self.welcomed(now, greeter, route, &welcome)?,
@@ -495,10 +503,14 @@ impl Outgoing {
     fn open(&mut self, now: Micros, purpose: Purpose, level: FormatLevel) {
         let State::Greeting { mut stream, .. } = std::mem::take(&mut self.state) else { return };
         stream.socket.queue().append(&mut self.waiting);
-        (self.opened_at, self.was_open, self.refused, self.level) = (now, true, None, level);
+        self.opened_at = now;
+        self.was_open = true;
+        self.refused = None;
+        self.level = level;
         self.may_be_unknown = false;
         let is_pinged = purpose == Purpose::Messages && self.path != Path::Direct;
-        (self.ping_at, self.pings) = (is_pinged.then_some(now), Pings::default());
+        self.ping_at = is_pinged.then_some(now);
+        self.pings = Pings::default();
         self.state = State::Open(stream);
     }
 

@@ -1,6 +1,7 @@
 //! The addresses of other stores, and a cache of resolved host names.
 //!
-//! The addresses are those in the node's own file, until the cluster's log has others. They change while the server runs.
+//! The addresses come from the node's own file at first, and later from the cluster's log. So they change while the
+//! server runs.
 //!
 //! A name server may be slow, or not answer at all. So names are resolved on separate threads, one query at a time for
 //! each name, and the last good result is kept: a name server that is down must not separate stores that have found
@@ -36,14 +37,15 @@ struct Addresses {
     revision: Revision,
     /// As nodes have said when they connected.
     told: BTreeMap<StoreLocation, String>,
-    /// Where the noted address is used, although the store has told another one. Nobody can say which one is newer, so if
-    /// nobody is reached at one, the other is tried.
+    /// Where the noted address is used, although the store has told another one. Nobody can say which one is newer, so
+    /// if nobody is reached at one, the other is tried.
     prefers_noted: BTreeSet<StoreLocation>,
 }
 
 impl Addresses {
     fn of(&self, location: StoreLocation) -> Option<&String> {
-        let (noted, told) = (self.noted.get(&location), self.told.get(&location));
+        let noted = self.noted.get(&location);
+        let told = self.told.get(&location);
         if self.prefers_noted.contains(&location) { noted.or(told) } else { told.or(noted) }
     }
 
@@ -128,25 +130,29 @@ impl PeerAddresses {
         if again {
             self.addresses().try_other(location);
         }
+
         let address = self.address(location)?;
         if let Ok(address) = address.parse() {
             return Some(Ok(vec![address]));
         }
+
+        // The address has a host name. It is looked up on another thread, so this call returns the last result.
         let (name, port) = address.rsplit_once(':')?;
         let port = port.parse().ok()?;
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         let host = hosts.entry(name.to_owned()).or_default();
-        let rest = match &host.found {
+        let pause_micros = match &host.found {
             None => Some(0),
             // Nodes that are started together may get their names only now.
             Some(Err(_)) => Some(LINK_BACK_OFF_MICROS_MAX),
             Some(Ok(_)) => again.then_some(LINK_LOOKUP_CACHE_MICROS),
         };
-        let is_due = rest.is_some_and(|rest| host.asked_at.plus(rest) <= now);
+        let is_due = pause_micros.is_some_and(|pause| host.asked_at.plus(pause) <= now);
         if is_due && !host.is_asked {
             host.asked_at = now;
             host.is_asked = self.look_up(name).is_ok();
         }
+
         Some(match host.found.as_ref()? {
             Ok(found) => Ok(found.iter().map(|address| with_port(*address, port)).collect()),
             Err(why) => Err(io::Error::other(why.clone())),
@@ -155,10 +161,11 @@ impl PeerAddresses {
 
     /// Resolves a name on a thread of its own, which may outlive the caller.
     fn look_up(self: &Arc<PeerAddresses>, name: &str) -> io::Result<()> {
-        let (names, name) = (Arc::clone(self), name.to_owned());
+        let shared = Arc::clone(self);
+        let name = name.to_owned();
         let look = move || {
-            let found = (names.resolve)(&name);
-            let mut hosts = names.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+            let found = (shared.resolve)(&name);
+            let mut hosts = shared.hosts.lock().unwrap_or_else(PoisonError::into_inner);
             hosts.entry(name).or_default().take(found);
         };
         helper_thread::spawn("resolver", look).map(drop)

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use crate::types::ids::Micros;
 
-/// The time between the first two measurements. It doubles with each one. A store that has just started replies late, so
-/// the first samples come quickly.
+/// The time between the first two measurements. It doubles with each one. A store that has just started replies late,
+/// so the first samples come quickly.
 const PAUSE_MICROS_MIN: u64 = 100_000;
 /// The longest time between two measurements.
 const PAUSE_MICROS_MAX: u64 = 5_000_000;

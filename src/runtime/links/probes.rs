@@ -30,8 +30,8 @@ impl Links {
             let route = Route { to, purpose: Purpose::Checkpoints };
             let found = self.outgoing.get(&route).and_then(Outgoing::welcomed_by);
             let is_over = found.is_some() || until <= now;
-            let way = (route, self.relay_paths.path(to));
-            if is_over || link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, way).is_none() {
+            let path = self.relay_paths.path(to);
+            if is_over || link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route, path).is_none() {
                 self.end_probe(now, route, found);
             } else {
                 self.schedule_tick(now.plus(LINK_BACK_OFF_MICROS_MIN));

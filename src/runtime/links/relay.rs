@@ -68,7 +68,8 @@ impl RelayedLink {
     pub(super) fn visit(
         &mut self,
         now: Micros,
-        (inbox, source): (&Inbox, Source),
+        inbox: &Inbox,
+        source: Source,
         buffer: &mut Decoder,
         allowance: &mut TurnBudget,
     ) -> io::Result<bool> {
@@ -82,6 +83,7 @@ impl RelayedLink {
             socket.queue().append(greeting);
             self.destination = Destination::Connected(Box::new(socket));
         }
+
         let Destination::Connected(destination) = &mut self.destination else { return Ok(false) };
         loop {
             // Replies first: a destination that refuses the origin says why, and closes the connection at once.
@@ -90,6 +92,7 @@ impl RelayedLink {
             if replies.is_none() && requests.is_none() {
                 return Ok(false);
             }
+
             allowance.spend(replies.unwrap_or(0) + requests.unwrap_or(0));
             if !allowance.is_left() {
                 return Ok(true);

@@ -110,6 +110,7 @@ pub(crate) fn begin(
         Err(error) if error.kind() == io::ErrorKind::NotFound => StartHistory::default(),
         Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
     };
+
     let before = starts.clone();
     let start = starts.begin(id, found);
     let content = StartsContent { format: FORMAT, starts: starts.iter().map(StartLine::of).collect() };
@@ -117,7 +118,12 @@ pub(crate) fn begin(
         Ok(()) => Ok((starts, start)),
         Err(FileError { action, path, error }) => {
             let path = path.display();
-            tracing::warn!(store = store.0, %path, %error, "cannot {action} a file; other nodes will not detect it if this data directory is an old copy");
+            tracing::warn!(
+                store = store.0,
+                %path,
+                %error,
+                "cannot {action} a file; other nodes will not detect it if this data directory is an old copy"
+            );
             Ok((before, Start::default()))
         }
     }
@@ -153,7 +159,11 @@ pub(crate) fn read_peers(data_directory: &Path) -> KnownStarts {
             (location, line.start.start())
         })),
         Err(error) => {
-            tracing::warn!(path = %path.display(), error, "cannot read what was saved about other nodes; starting without it");
+            tracing::warn!(
+                path = %path.display(),
+                error,
+                "cannot read what was saved about other nodes; starting without it"
+            );
             KnownStarts::default()
         }
     }
@@ -182,7 +192,8 @@ impl PeersFile {
             peer_identities: Arc::clone(peer_identities),
             saved: Mutex::new(Some(peer_identities.memory())),
         });
-        let (kept, interval) = (Arc::clone(&file), Duration::from_secs(PEERS_SAVED_SECONDS));
+        let kept = Arc::clone(&file);
+        let interval = Duration::from_secs(PEERS_SAVED_SECONDS);
         Builder::new().name("peers".into()).spawn(move || {
             // `peer_identities` holds the sending end, so the channel is never closed.
             while save_requests.recv_timeout(interval) != Err(RecvTimeoutError::Disconnected) {

@@ -1,7 +1,8 @@
 //! Connections that go through a relay, as their origin sees them. `store/peer/relay_paths.rs` chooses the paths.
 //!
 //! - The main connection decides the path, and the connections of the other lanes follow it.
-//! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the connection.
+//! - A relay that hangs keeps its connections open. So the destination is pinged, and missing replies end the
+//!   connection.
 //! - With each ping a direct connection is tried. Once one opens, the relay path takes no new parts,
 //!   and is closed when those under way are answered. A part that outlasts that wait is `Unknown`.
 
@@ -33,7 +34,8 @@ impl Links {
         let path = link.path();
         // Not when the relay path opens: a node that has just started is often reached through a relay first.
         if route.purpose == Purpose::DirectTrial && link.note_failure(&ErrorKind::TimedOut.into()) {
-            let (node, store, address) = (route.to.node.0, route.to.store.0, self.addresses.address(route.to));
+            let (node, store) = (route.to.node.0, route.to.store.0);
+            let address = self.addresses.address(route.to);
             tracing::warn!(node, store, address, "another store is reachable only through a relay; check the network");
         }
         if matches!(route.purpose, Purpose::Messages | Purpose::DirectTrial) {
@@ -73,7 +75,7 @@ impl Links {
         self.dirty_outgoing.insert(route);
         if !self.draining.contains_key(&route.to) {
             let trial = Route { purpose: Purpose::DirectTrial, ..route };
-            link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (trial, Path::Direct));
+            link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, trial, Path::Direct);
         }
     }
 
@@ -87,7 +89,7 @@ impl Links {
             if self.outgoing.get(&route).is_some_and(|link| link.path() != Path::Direct) {
                 self.outgoing.remove(&route);
                 self.lose_parts(|location| location == to);
-                link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, (route, Path::Direct));
+                link_to(&mut self.outgoing, &self.addresses, &self.inbox, now, route, Path::Direct);
             }
         }
     }

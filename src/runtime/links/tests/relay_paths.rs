@@ -173,8 +173,9 @@ fn a_relay_path_with_a_snapshot_opens_no_more_connections_than_the_other_program
         let (now, to) = (cluster.now, cluster.peers[1].at);
         let links = &mut cluster.peers[0].links;
         for lane in [Lane::Data, Lane::Control, Lane::Snapshots] {
-            let way = (links.route(now, to, lane), links.relay_paths.path(to));
-            link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, way);
+            let route = links.route(now, to, lane);
+            let path = links.relay_paths.path(to);
+            link_to(&mut links.outgoing, &links.addresses, &links.inbox, now, route, path);
         }
         links.check_relay_path(now, Route { to, purpose: Purpose::Messages });
         assert_eq!(links.outgoing.keys().filter(|route| route.to == to).count(), accepted);
