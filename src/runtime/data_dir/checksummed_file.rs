@@ -22,7 +22,8 @@ pub(crate) struct FileError {
 
 /// Replaces a file in a directory, durably. After an error the file is the old one or the new one.
 pub(crate) fn replace(directory: &Path, name: &str, unfinished_name: &str, text: &str) -> Result<(), FileError> {
-    let (path, unfinished) = (directory.join(name), directory.join(unfinished_name));
+    let path = directory.join(name);
+    let unfinished = directory.join(unfinished_name);
     write_whole(&unfinished, text)?;
     fs::rename(&unfinished, &path).map_err(failed("rename a file to", &path))?;
     sync(directory)

@@ -1,8 +1,8 @@
 //! The cluster file: the members of a new cluster, and the settings that they must agree on. Nodes are formatted from
 //! it.
 //!
-//! `dkc-server new-cluster` makes it once, and an operator copies it to each node. It contains the cluster's secret, which
-//! is the key to the whole cluster. It is not needed any more once every node is formatted.
+//! `dkc-server new-cluster` makes it once, and an operator copies it to each node. It contains the cluster's secret,
+//! which is the key to the whole cluster. It is not needed any more once every node is formatted.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::node_file::Shape;
 use crate::node_file::checksum::{hex, strip_checksum};
 use crate::node_file::members::ClusterMember;
 use crate::runtime::data_dir::checksummed_file::create;
-use crate::runtime::data_dir::node::{Node, NodeError, random_cluster, random_id, random_incarnation};
+use crate::runtime::data_dir::node::{Node, NodeError, RandomCluster, random_cluster, random_id, random_incarnation};
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId};
@@ -21,8 +21,10 @@ use crate::types::limits::{CLUSTER_STORES_MAX, GROUP_VOTERS_MAX, SHARDS_MAX};
 
 /// Version of the file at format level 0. It grows with the level, as that of the node file does.
 const FORMAT: u32 = 1;
-const HEADING: &str = "# A new cluster. Format each of its nodes from this file: dkc-server format --cluster-file FILE --node N\n\
-     # Not to be edited: the last line is a checksum of the others. Keep it secret: it is the key to the whole cluster.\n";
+const HEADING: &str = "\
+    # A new cluster. Format each of its nodes from this file: dkc-server format --cluster-file FILE --node N\n\
+    # Not to be edited: the last line is a checksum of the others. Keep it secret: it is the key to the whole \
+    cluster.\n";
 
 /// What all nodes of a cluster agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,7 +132,7 @@ impl ClusterFile {
             let node = NodeId(random_id()?);
             nodes.push(ClusterMember { node, stores, clients: clients.clone(), peers: peers.clone(), met: None });
         }
-        let (cluster, routing_seed, session_secret) = random_cluster()?;
+        let RandomCluster { cluster, routing_seed, session_secret } = random_cluster()?;
         let level = FormatLevel::NEWEST;
         let file = ClusterFile { cluster, routing_seed, session_secret, shards, copies, nodes, level };
         file.content().check().map_err(NodeError::Impossible)?;

@@ -1,8 +1,9 @@
 //! The invitation file, with which a new node joins a cluster.
 //!
-//! `dkc-server invite` prints it from the data directory of a member. It describes the cluster as it was created, so that
-//! the new node computes the same cluster map, and has some addresses at which to request admission. The cluster admits
-//! one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it is used.
+//! `dkc-server invite` prints it from the data directory of a member. It describes the cluster as it was created, so
+//! that the new node computes the same cluster map, and has some addresses at which to request admission. The cluster
+//! admits one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it
+//! is used.
 //!
 //! From format level 5 on the file has the certificate of the cluster's CA, and the admission brings the secret. Below
 //! that level the file has the secret itself. During a rotation it has the secrets in encrypted form, and no code.
@@ -29,11 +30,13 @@ use crate::types::operator::{InvitationPurpose, JoinProof};
 /// Maximum number of addresses in an invitation.
 const CONTACTS_MAX: usize = 16;
 
-/// Version of the file at format level 0. It grows with the level, as that of the node file does: the new node's program
-/// has to know the level that the cluster has.
+/// Version of the file at format level 0. It grows with the level, as that of the node file does: the new node's
+/// program has to know the level that the cluster has.
 const FORMAT: u32 = 1;
-const HEADING: &str = "# Invites one new node to a cluster, for 24 hours. On its machine: dkc-server join FILE --at HOST:PORT\n\
-     # Not to be edited: the last line is a checksum of the others. Keep it secret: it gives access to the whole cluster.\n";
+const HEADING: &str = "\
+    # Invites one new node to a cluster, for 24 hours. On its machine: dkc-server join FILE --at HOST:PORT\n\
+    # Not to be edited: the last line is a checksum of the others. Keep it secret: it gives access to the whole \
+    cluster.\n";
 
 /// The content of the file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,8 +85,12 @@ impl InvitationFile {
     ) -> Result<InvitationFile, NodeError> {
         let secrets = node.secrets()?;
         let new = sealing_secret(secrets, new)?;
-        let (secret, number) = (secrets.signing(), random_id()?);
+        let secret = secrets.signing();
+        let number = random_id()?;
         let expires = UnixSeconds(unix_seconds().0 + INVITATION_SECONDS);
+
+        // Below format level 5 the file has the secret. From that level on it has the CA's certificate, and a code
+        // unless it is made during a rotation.
         let (mac, ca, cluster) = if node.level < FormatLevel::CALLS {
             (secret.invitation_mac(number, replaces), None, ClusterContent::of_node(node, Some(secret)))
         } else if new.is_some() {
@@ -92,6 +99,7 @@ impl InvitationFile {
             let code = secret.admission_code(number, replaces, InvitationPurpose::Join { expires });
             (code, Some(node.ca_pem()?), ClusterContent::of_node(node, None))
         };
+
         contacts.truncate(CONTACTS_MAX);
         Ok(InvitationFile {
             format: FORMAT + node.level.0,
@@ -122,7 +130,8 @@ impl InvitationFile {
     }
 
     fn parse(bytes: &[u8]) -> Result<InvitationFile, String> {
-        let (text, invalid) = (strip_checksum(bytes)?, |error: toml::de::Error| error.message().to_owned());
+        let text = strip_checksum(bytes)?;
+        let invalid = |error: toml::de::Error| error.message().to_owned();
         let AnyContent { format } = toml::from_str(text).map_err(invalid)?;
         if !(FORMAT..=FORMAT + FormatLevel::NEWEST.0).contains(&format) {
             return Err("the cluster runs a newer version; install that here, too".into());
@@ -186,6 +195,7 @@ impl InvitationFile {
         new: Option<&SessionSecret>,
     ) -> Result<Node, NodeError> {
         own.check().map_err(NodeError::Impossible)?;
+
         let (node, incarnation) = identity_of(proof);
         let expires_unix_seconds = self.expires_unix_seconds;
         let join = JoinRecord {
@@ -196,6 +206,7 @@ impl InvitationFile {
             number: 0,
             pending: self.ca.clone().map(|ca| PendingAdmission { expires_unix_seconds, proof: proof.0, ca }),
         };
+
         Ok(Node {
             cluster: self.cluster(),
             node,
@@ -215,7 +226,8 @@ impl InvitationFile {
     }
 }
 
-/// The secret that seals an invitation. `None` if the node has not begun the rotation, and so can admit a node as usual.
+/// The secret that seals an invitation. `None` if the node has not begun the rotation, and so can admit a node as
+/// usual.
 fn sealing_secret<'a>(
     secrets: &Secrets,
     new: Option<&'a SessionSecret>,

@@ -15,7 +15,8 @@ use crate::runtime::os::durable_directory::create_directory;
 /// Name of the lock file. It stays when the server ends; the kernel releases the lock with the process, however that
 /// ends.
 pub(crate) const LOCK_FILE: &str = "LOCK";
-/// How long to wait for a holder that was killed. The kernel frees its memory first, which takes seconds if it is large.
+/// How long to wait for a holder that was killed. The kernel frees its memory first, which takes seconds if it is
+/// large.
 const EXIT_WAIT_MAX: Duration = Duration::from_secs(120);
 /// How often the lock is tried meanwhile.
 const EXIT_POLL: Duration = Duration::from_millis(10);
@@ -99,11 +100,14 @@ fn lock(
     is_exiting: fn(u32) -> bool,
     mut on_wait: impl FnMut(),
 ) -> Result<(), LockError> {
-    let (since, mut is_logged, mut notify_after) = (Instant::now(), false, Duration::ZERO);
+    let since = Instant::now();
+    let mut is_logged = false;
+    let mut notify_after = Duration::ZERO;
     loop {
-        // Before the attempt: a holder that ends between the two has released the lock.
+        // The holder is read before the attempt. If it ends in between, it has released the lock.
         let holder = fs::read_to_string(path).unwrap_or_default();
         let will_be_free = holder.trim().parse().is_ok_and(is_exiting) && since.elapsed() < EXIT_WAIT_MAX;
+
         match flock(file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(()),
             Err(Errno::WOULDBLOCK) if will_be_free => {

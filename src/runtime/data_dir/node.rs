@@ -13,8 +13,8 @@
 //! ```
 //!
 //! A node that is a cluster by itself is formatted at its first start. The nodes of a larger cluster are
-//! formatted from the same cluster file ([`crate::runtime::data_dir::cluster_file`]), which tells them each other's ids and
-//! addresses. A node that joins later is formatted from an invitation (`invitation_file.rs`), which has the same
+//! formatted from the same cluster file ([`crate::runtime::data_dir::cluster_file`]), which tells them each other's ids
+//! and addresses. A node that joins later is formatted from an invitation (`invitation_file.rs`), which has the same
 //! founding nodes. So all nodes compute the same cluster map.
 
 use std::os::unix::fs::PermissionsExt;
@@ -82,13 +82,22 @@ pub enum NodeError {
     Random(getrandom::Error),
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("{path} is not a valid cluster file ({what}); make one with `dkc-server new-cluster`", path = .path.display())]
+    #[error(
+        "{path} is not a valid cluster file ({what}); make one with `dkc-server new-cluster`",
+        path = .path.display()
+    )]
     BadClusterFile { path: PathBuf, what: String },
-    #[error("{path} is not a valid invitation ({what}); make another one with `dkc-server invite`", path = .path.display())]
+    #[error(
+        "{path} is not a valid invitation ({what}); make another one with `dkc-server invite`",
+        path = .path.display()
+    )]
     BadInvitation { path: PathBuf, what: String },
     #[error("{0}")]
     Impossible(String),
-    #[error("{directory} is already formatted, and is never overwritten; choose another --data-dir", directory = .directory.display())]
+    #[error(
+        "{directory} is already formatted, and is never overwritten; choose another --data-dir",
+        directory = .directory.display()
+    )]
     Formatted { directory: PathBuf },
     #[error(
         "this node does not have the cluster's secret: it was not admitted yet, or it was removed; use another node"
@@ -97,20 +106,32 @@ pub enum NodeError {
     #[error("{directory} has the log of a store ({entry}) but no {FILE}; restore {FILE}, or choose another --data-dir",
         directory = .directory.display())]
     StoresWithoutNodeFile { directory: PathBuf, entry: String },
-    #[error("{directory} is neither empty nor a server's data directory (it contains {entry}); choose another --data-dir",
-        directory = .directory.display())]
+    #[error(
+        "{directory} is neither empty nor a server's data directory (it contains {entry}); choose another --data-dir",
+        directory = .directory.display()
+    )]
     ForeignDirectory { directory: PathBuf, entry: String },
-    #[error("{directory} belongs to a node that was removed from its cluster for ever. The directory can be deleted. To add this \
-        machine again, invite it as a new node (`dkc-server invite`), and let it join with an empty --data-dir", directory = .directory.display())]
+    #[error(
+        "{directory} belongs to a node that was removed from its cluster for ever. The directory can be deleted. To \
+         add this machine again, invite it as a new node (`dkc-server invite`), and let it join with an empty \
+         --data-dir",
+        directory = .directory.display()
+    )]
     Removed { directory: PathBuf },
     #[error("{directory} is no data directory: it has no {FILE}", directory = .directory.display())]
     NoDataDirectory { directory: PathBuf },
-    #[error("{path}, the log of a store, is missing, although this node has used it; is its disk mounted? If the log is lost, \
-        run `dkc-server rebuild` on a node of a cluster, and `dkc-server salvage` on a single server", path = .path.display())]
+    #[error(
+        "{path}, the log of a store, is missing, although this node has used it; is its disk mounted? If the log is \
+         lost, run `dkc-server rebuild` on a node of a cluster, and `dkc-server salvage` on a single server",
+        path = .path.display()
+    )]
     MissingStore { path: PathBuf },
-    #[error("{requested} does not match {directory}, which was formatted with {found}; set it to {found}, or \
-        choose another --data-dir. To change it and keep the counts, restore a backup into a new data directory, or in a \
-        cluster let a new node join and decommission the old node", directory = .directory.display())]
+    #[error(
+        "{requested} does not match {directory}, which was formatted with {found}; set it to {found}, or choose \
+         another --data-dir. To change it and keep the counts, restore a backup into a new data directory, or in a \
+         cluster let a new node join and decommission the old node",
+        directory = .directory.display()
+    )]
     OtherShape { directory: PathBuf, requested: String, found: u64 },
 }
 
@@ -304,7 +325,7 @@ impl Node {
 
     /// A new node that is a new cluster by itself.
     fn random(shape: Shape) -> Result<Node, NodeError> {
-        let (cluster, routing_seed, session_secret) = random_cluster()?;
+        let RandomCluster { cluster, routing_seed, session_secret } = random_cluster()?;
         Ok(Node {
             cluster,
             node: NodeId(random_id()?),
@@ -371,16 +392,25 @@ pub(crate) fn check_node_file(directory: &Path) {
     }
     for path in [FILE, COPY_FILE].map(|name| directory.join(name)) {
         if fs::metadata(&path).is_ok_and(|found| found.permissions().mode() & OTHERS_MODE != 0) {
-            tracing::warn!(path = %path.display(), "other users have access to the cluster's secret; run `chmod 600` on this file");
+            tracing::warn!(
+                path = %path.display(),
+                "other users have access to the cluster's secret; run `chmod 600` on this file"
+            );
         }
     }
 }
 
-/// Random values that all nodes of a cluster share: its id, the seed of its routing hash, and its session
-/// secret.
-pub(crate) fn random_cluster() -> Result<(ClusterId, u64, SessionSecret), NodeError> {
+/// The random values that all nodes of a cluster share.
+pub(crate) struct RandomCluster {
+    pub(crate) cluster: ClusterId,
+    pub(crate) routing_seed: u64,
+    pub(crate) session_secret: SessionSecret,
+}
+
+pub(crate) fn random_cluster() -> Result<RandomCluster, NodeError> {
     let routing_seed = getrandom::u64().map_err(NodeError::Random)?;
-    Ok((ClusterId(u128::from_le_bytes(random_bytes()?) | 1), routing_seed, random_secret()?))
+    let cluster = ClusterId(u128::from_le_bytes(random_bytes()?) | 1);
+    Ok(RandomCluster { cluster, routing_seed, session_secret: random_secret()? })
 }
 
 /// A new secret for a cluster.

@@ -2,8 +2,8 @@
 //! heard of a change.
 //!
 //! With it a node finds the others after a restart, even if all nodes that it was formatted with have been replaced. It
-//! is only a copy of what the cluster's log has. If it is missing or damaged, or the disk was full, the node starts with
-//! the nodes that the cluster was created with, and the others tell it the rest.
+//! is only a copy of what the cluster's log has. If it is missing or damaged, or the disk was full, the node starts
+//! with the nodes that the cluster was created with, and the others tell it the rest.
 
 use std::path::Path;
 use std::{fs, io};
@@ -69,7 +69,8 @@ pub(crate) fn contacts(node: &Node, state: &ClusterState) -> Vec<String> {
     let own = node.member().map(|own| own.clients.clone());
     let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
     let listed = present.map(|(_, record)| record.description.clients.clone());
-    let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| member.clients.clone());
+    let founders = if state.is_empty() { node.nodes.as_slice() } else { &[] };
+    let founders = founders.iter().map(|member| member.clients.clone());
     let others = listed.chain(founders).filter(|address| !address.is_empty() && Some(address) != own.as_ref());
     own.iter().cloned().chain(others).collect()
 }

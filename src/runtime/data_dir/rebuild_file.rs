@@ -85,7 +85,8 @@ impl RebuildFile {
         if content.format != FORMAT {
             return Err("it was written by a newer version".into());
         }
-        let (old, successor) = (NodeId(content.old_node), NodeId(content.successor));
+        let old = NodeId(content.old_node);
+        let successor = NodeId(content.successor);
         Ok(RebuildFile {
             rebuild: Rebuild { old, successor, step: content.next_step, is_given_up: content.given_up },
             proof: JoinProof(content.proof),
@@ -121,7 +122,8 @@ pub(crate) fn check_movable(directory: &Path) -> Result<(), NodeError> {
             if fs::symlink_metadata(&path).is_ok_and(|found| found.is_symlink() || found.dev() != device) {
                 return Err(NodeError::Impossible(format!(
                     "{} is a link or a mount point, which a rebuild cannot move. Replace the node instead: \
-                     `dkc-server invite --replaces NODE` on another node, and `dkc-server join` with an empty directory",
+                     `dkc-server invite --replaces NODE` on another node, and `dkc-server join` with an empty \
+                     directory",
                     path.display()
                 )));
             }

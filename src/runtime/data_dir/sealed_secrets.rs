@@ -1,7 +1,8 @@
 //! A node's secrets in an invitation that is made during a rotation, encrypted with the new secret.
 //!
-//! During a rotation the cluster sends no secret to anybody, because an old disk can pose as either end of a connection.
-//! So the operator carries the new secret to the new node, as to every other node. An old disk cannot open the invitation.
+//! During a rotation the cluster sends no secret to anybody, because an old disk can pose as either end of a
+//! connection. So the operator carries the new secret to the new node, as to every other node. An old disk cannot open
+//! the invitation.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};

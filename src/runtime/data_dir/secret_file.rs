@@ -10,8 +10,9 @@ use crate::runtime::data_dir::node::NodeError;
 use crate::sessions::token::SessionSecret;
 
 const FORMAT: u32 = 1;
-const HEADING: &str = "# A new secret for a cluster: dkc-server secret add FILE. Keep it secret, and delete it after the rotation.\n\
-     # Not to be edited: the last line is a checksum of the others.\n";
+const HEADING: &str = "\
+    # A new secret for a cluster: dkc-server secret add FILE. Keep it secret, and delete it after the rotation.\n\
+    # Not to be edited: the last line is a checksum of the others.\n";
 
 /// The content of a secret's file.
 #[derive(Serialize, Deserialize)]
