@@ -53,14 +53,22 @@ struct Slot {
     pending: Option<Pending>,
 }
 
+/// When the request in a slot times out, unless the slot has another generation by then.
+#[derive(Clone, Copy)]
+struct Deadline {
+    at: Micros,
+    slot: u32,
+    generation: u64,
+}
+
 /// All requests in flight.
 pub(crate) struct InFlight {
     origin: StoreLocation,
     first_generation: u64,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Time, slot and generation, the earliest first. Deadlines of answered requests are removed lazily.
-    deadlines: VecDeque<(Micros, u32, u64)>,
+    /// The earliest first. Deadlines of answered requests are removed lazily.
+    deadlines: VecDeque<Deadline>,
     /// No request times out before this time.
     timeouts_extended_until: Micros,
     requests: usize,
@@ -125,12 +133,14 @@ impl InFlight {
             self.slots.push(Slot { generation, window_bytes: 0, pending: None });
             self.slots.len() as u32 - 1
         });
-        // Otherwise one stuck request would keep the deadlines of all that were answered after it.
+
+        // Remove the deadlines of answered requests. Otherwise one stuck request would keep all that are behind it.
         if self.deadlines.len() > 2 * self.slots.len() + DEADLINES_SLACK {
-            self.deadlines.retain(|&(_, slot, generation)| self.slots[slot as usize].generation == generation);
+            self.deadlines.retain(|deadline| self.slots[deadline.slot as usize].generation == deadline.generation);
         }
+
         let generation = self.slots[slot as usize].generation;
-        self.deadlines.push_back((now.plus(REQUEST_WAIT_MICROS_MAX), slot, generation));
+        self.deadlines.push_back(Deadline { at: now.plus(REQUEST_WAIT_MICROS_MAX), slot, generation });
         Ticket { origin: self.origin, slot, generation, part: 0 }
     }
 
@@ -149,7 +159,8 @@ impl InFlight {
     #[inline]
     pub(crate) fn get(&mut self, ticket: Ticket) -> Option<&mut Pending> {
         let slot = self.slots.get_mut(ticket.slot as usize)?;
-        slot.pending.as_mut().filter(|_| slot.generation == ticket.generation)
+        let pending = slot.pending.as_mut()?;
+        if slot.generation == ticket.generation { Some(pending) } else { None }
     }
 
     pub(crate) fn state(&mut self, ticket: Ticket) -> Option<&mut RequestState> {
@@ -164,10 +175,13 @@ impl InFlight {
     pub(crate) fn close(&mut self, now: Micros, timing: GatewayTiming, ticket: Ticket) -> Option<Pending> {
         let slot = self.slots.get_mut(ticket.slot as usize).filter(|slot| slot.generation == ticket.generation)?;
         let Pending { context, state, started, .. } = slot.pending.as_ref()?;
+
+        // With the next generation, late answers and the request's deadline no longer match the slot.
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(ticket.slot);
         self.requests -= 1;
         self.charged_bytes -= context.charged_bytes;
+
         if let RequestState::Increment(write) = state {
             // A refusal, or a wait for a leader or the clock, says nothing about the queues.
             if write.refusal().is_none() && !matches!(context.info.wait, Wait::Leader | Wait::Clock) {
@@ -180,8 +194,8 @@ impl InFlight {
 
     /// Lets a request time out at this time, unless it does earlier.
     pub(crate) fn add_deadline(&mut self, ticket: Ticket, deadline: Micros) {
-        let position = self.deadlines.partition_point(|(other, ..)| *other <= deadline);
-        self.deadlines.insert(position, (deadline, ticket.slot, ticket.generation));
+        let position = self.deadlines.partition_point(|other| other.at <= deadline);
+        self.deadlines.insert(position, Deadline { at: deadline, slot: ticket.slot, generation: ticket.generation });
     }
 
     /// Gives a request a new ticket and deadline. Answers and timers with the old ticket are dropped.
@@ -198,19 +212,21 @@ impl InFlight {
 
     /// The next request whose deadline has passed. The caller closes or renews it.
     pub(crate) fn pop_timed_out(&mut self, now: Micros) -> Option<Ticket> {
-        self.next_timeout().filter(|at| *at <= now)?;
-        let (_, slot, generation) = self.deadlines.pop_front()?;
+        if self.next_timeout()? > now {
+            return None;
+        }
+        let Deadline { slot, generation, .. } = self.deadlines.pop_front()?;
         Some(Ticket { origin: self.origin, slot, generation, part: 0 })
     }
 
     #[inline]
     fn next_timeout(&mut self) -> Option<Micros> {
-        while let Some(&(_, slot, generation)) = self.deadlines.front()
+        while let Some(&Deadline { slot, generation, .. }) = self.deadlines.front()
             && self.slots[slot as usize].generation != generation
         {
             self.deadlines.pop_front();
         }
-        self.deadlines.front().map(|(deadline, ..)| (*deadline).max(self.timeouts_extended_until))
+        self.deadlines.front().map(|deadline| deadline.at.max(self.timeouts_extended_until))
     }
 
     /// The next time at which a request times out, or a queue needs a check.

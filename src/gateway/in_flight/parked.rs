@@ -36,8 +36,10 @@ pub(crate) enum Queue {
 /// A request that waits.
 pub(crate) struct Parked {
     pub(crate) context: ReplyContext,
-    /// Its kind and payload as a frame.
-    frame: (u8, Vec<u8>),
+    /// The kind of its frame.
+    kind: u8,
+    /// The payload of its frame.
+    payload: Vec<u8>,
 }
 
 /// A request that has left its queue, and no longer counts as in flight.
@@ -51,30 +53,32 @@ impl Parked {
     /// Copies a request. `payload` is that of its frame, if it came in one.
     #[cold]
     pub(crate) fn new(encoder: &mut Encoder, context: ReplyContext, payload: &[u8], request: &Request<'_>) -> Parked {
-        let frame = match request {
+        let (kind, payload) = match request {
             Request::Increment(increment) if !context.is_framed => {
                 assert!(increment.events.is_none(), "events come in a frame");
                 let mut keys = PackedKeys::default();
                 let mut encoded = Vec::new();
                 increment.keys.iter().for_each(|key| keys.push(key));
                 let deltas: Vec<i64> = increment.deltas().collect();
+
                 let stamp = increment.stamp.as_ref();
                 encoder.within(increment.scope);
                 match increment.update {
                     Update::Add => encoder.increment(&mut encoded, 0, &keys, &deltas, true, stamp),
                     update => encoder.update(&mut encoded, 0, (&keys, &deltas), update, stamp),
                 }
+
                 // A request that is too large for a frame is refused when it is decoded.
                 let frame = Frame::parse(&encoded, REQUEST_BYTES_MAX).ok().flatten();
                 frame.map_or((context.info.kind, Vec::new()), |frame| (frame.kind, frame.payload.to_vec()))
             }
             _ => (context.info.kind, payload.to_vec()),
         };
-        Parked { context, frame }
+        Parked { context, kind, payload }
     }
 
     pub(crate) fn decode(&self) -> Result<Request<'_>, PayloadError> {
-        decode_request(self.frame.0, &self.frame.1)
+        decode_request(self.kind, &self.payload)
     }
 
     fn reply_bytes(&self) -> usize {
@@ -145,7 +149,11 @@ impl InFlight {
     pub(crate) fn unpark_top(&mut self, now: Micros) -> Option<Unparked> {
         let fits = self.has_room_for_top(self.awaiting_memory.front()?.reply_bytes());
         let is_due = fits || self.memory_deadline()? <= now;
-        let top = self.awaiting_memory.pop_front_if(|_| is_due)?;
+        if !is_due {
+            return None;
+        }
+
+        let top = self.awaiting_memory.pop_front()?;
         self.unreserved_bytes -= top.reply_bytes();
         Some(self.unpark(top, (!fits).then_some((ErrorCode::Overloaded, OVERLOADED))))
     }

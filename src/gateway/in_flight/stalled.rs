@@ -20,10 +20,16 @@ use crate::types::limits::SHARD_STALL_MICROS;
 /// adds load to all other shards.
 pub(crate) const GRACE_BYTES: usize = 1 << 20;
 
+/// The write that probes a stalled shard. It has ended once its slot has another generation.
+#[derive(Clone, Copy)]
+struct Probe {
+    slot: u32,
+    generation: u64,
+}
+
 /// The state of a stalled shard.
 pub(crate) struct Stall {
-    /// Slot and generation of the write that probes the shard.
-    probe: (u32, u64),
+    probe: Probe,
     /// The rest of [`GRACE_BYTES`].
     grace_bytes: usize,
 }
@@ -47,29 +53,33 @@ impl InFlight {
             {
                 self.write_queue.release(mem::take(&mut slot.window_bytes), pending.context.is_bulk);
                 for shard in write.unapplied_shards() {
-                    let probe = (number, slot.generation);
+                    let probe = Probe { slot: number, generation: slot.generation };
                     self.stalled.entry(shard).or_insert(Stall { probe, grace_bytes: GRACE_BYTES }).probe = probe;
                 }
             }
         }
+
         self.stalled.retain(|shard, _| map.contains(*shard));
     }
 
     /// Applies these rules to a part of a write that has just started. Returns whether the part is refused.
     #[cold]
     pub(crate) fn sheds(&mut self, part: &PartRequest, write: &ReplyContext) -> bool {
-        let Some(Stall { probe: (slot, generation), grace_bytes }) = self.stalled.get_mut(&part.shard) else {
+        let Some(Stall { probe, grace_bytes }) = self.stalled.get_mut(&part.shard) else {
             return false;
         };
-        if self.slots[*slot as usize].generation != *generation {
+
+        if self.slots[probe.slot as usize].generation != probe.generation {
             // The last probe has ended, so this write is the next.
-            (*slot, *generation) = (part.ticket.slot, part.ticket.generation);
+            *probe = Probe { slot: part.ticket.slot, generation: part.ticket.generation };
         } else if write.is_bulk {
             if *grace_bytes == 0 {
                 return true;
             }
             *grace_bytes = grace_bytes.saturating_sub(write.payload_bytes);
         }
+
+        // The write goes to the stalled shard, so it must not hold room in the window.
         self.write_queue.release(mem::take(&mut self.slots[part.ticket.slot as usize].window_bytes), write.is_bulk);
         false
     }

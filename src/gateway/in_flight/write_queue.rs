@@ -94,6 +94,7 @@ impl WriteQueue {
         if !self.window.has_room() {
             return None;
         }
+
         let (due, connection) = self.schedule.pop_first()?;
         let queue = self.queues.get_mut(&connection)?;
         let write = queue.pop_front()?;
@@ -102,6 +103,7 @@ impl WriteQueue {
         } else {
             self.queues.remove(&connection);
         }
+
         self.virtual_time = due;
         self.queued_bytes -= write.context.payload_bytes;
         Some(write)
@@ -113,6 +115,7 @@ impl WriteQueue {
             return None;
         }
         self.check_at = now.plus(CHECK_MICROS);
+
         let mut expired = Vec::new();
         self.queues.retain(|_, queue| {
             while let Some(write) =
