@@ -1,5 +1,5 @@
-//! The commands that print what clients need: `credentials`, `ca` and `operator-key`. They only read the data directory,
-//! so the server may run meanwhile.
+//! The commands that print what clients need: `credentials`, `ca` and `operator-key`. They only read the data
+//! directory, so the server may run meanwhile.
 
 use std::path::Path;
 

@@ -23,12 +23,13 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     let node = open_member(&wanted.data_dir)?;
     let Some(own) = node.member() else {
         let what = format!(
-            "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. Otherwise \
-             restart it with --listen HOST:PORT --peer-listen HOST:PORT, from then on always; then invite",
+            "other nodes cannot connect to the single server in {}. If you meant another node, set --data-dir. \
+             Otherwise restart it with --listen HOST:PORT --peer-listen HOST:PORT, from then on always; then invite",
             wanted.data_dir.display()
         );
         return Err(NodeError::Impossible(what).into());
     };
+
     let state = nodes_file::read(&wanted.data_dir);
     let replaces = match &wanted.replaces {
         Some(name) => Some(find(state.as_ref().map_err(|why| NodeError::Impossible(why.clone()))?, name)?),
@@ -38,19 +39,21 @@ pub fn invite(wanted: &Invite) -> Result<(), ServeError> {
     if let Some(warning) = loopback_warning(own) {
         warn(&warning);
     }
+
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
     let invitation = InvitationFile::new(&node, contacts, replaces, new.as_ref())?;
     if node.secrets.as_ref().is_some_and(|secrets| secrets.other().is_some() && secrets.replaced().is_none()) {
         warn(
             "the rotation began before the upgrade was finished, so this node cannot tell the new secret from the old \
-             secret. If `--secret` has the file of an earlier rotation, delete this invitation: an old disk can read it",
+             secret. If `--secret` has the file of an earlier rotation, delete this invitation: an old disk can read \
+             it",
         );
     }
     print_secret(&invitation.to_text())
 }
 
-/// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the cluster is
-/// meant for one machine; `join` warns if it is used on another.
+/// A warning if only one of a node's two addresses can be reached from other machines. With both on loopback, the
+/// cluster is meant for one machine; `join` warns if it is used on another.
 fn loopback_warning(own: &ClusterMember) -> Option<String> {
     let (address, option) = match (is_loopback(&own.clients), is_loopback(&own.peers)) {
         (true, false) => (&own.clients, "--listen"),
@@ -58,8 +61,8 @@ fn loopback_warning(own: &ClusterMember) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "this node has the loopback address {address}, so a node on another machine cannot join. Restart this server with \
-         `{option} HOST:PORT`, and invite again"
+        "this node has the loopback address {address}, so a node on another machine cannot join. Restart this server \
+         with `{option} HOST:PORT`, and invite again"
     ))
 }
 
@@ -73,8 +76,8 @@ pub(super) fn open_member(data_dir: &Path) -> Result<Node, NodeError> {
         return Err(NodeError::Impossible("this node was not admitted to the cluster yet; use another node".into()));
     }
     if node.level == FormatLevel::FIRST {
-        let what = "the cluster still uses the formats of an older version, in which its nodes cannot change. When all nodes run this \
-                    version, run `dkc cluster finalize`; name a lost node with `--without NODE`";
+        let what = "the cluster still uses the formats of an older version, in which its nodes cannot change. When all \
+            nodes run this version, run `dkc cluster finalize`; name a lost node with `--without NODE`";
         return Err(NodeError::Impossible(what.into()));
     }
     Ok(node)

@@ -77,18 +77,23 @@ const MEMORY_VARIABLE: &str = "DKC_MEMORY_MAX";
 /// If such a cluster is impossible, or the file cannot be written.
 pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     let impossible = |what: String| ServeError::Node(NodeError::Impossible(what));
+
+    // Without --peers, each node's peer port is at a fixed distance above its client port.
     let peers = match &wanted.peers[..] {
         [] => wanted.nodes.iter().map(|clients| peers_above(clients).ok_or(clients)).collect::<Result<Vec<_>, _>>(),
         peers => Ok(peers.to_vec()),
     };
     let peers = peers.map_err(|clients| {
         impossible(format!(
-            "{clients} must be a HOST:PORT, such as db1:7400. If there is no port {PEER_PORTS_ABOVE} above it, set --peers, too"
+            "{clients} must be a HOST:PORT, such as db1:7400. If there is no port {PEER_PORTS_ABOVE} above it, set \
+             --peers, too"
         ))
     })?;
     if peers.len() != wanted.nodes.len() {
         return Err(impossible(format!("--peers names {} addresses for {} nodes", peers.len(), wanted.nodes.len())));
     }
+
+    // Nothing is written for a cluster whose nodes could not open all their links.
     let count = wanted.nodes.len();
     let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
     let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));
@@ -97,11 +102,12 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     let descriptors = ClusterShape::uniform(count, wanted.stores, shards, copies).descriptors_min();
     if descriptors > DESCRIPTORS_MAX {
         return Err(impossible(format!(
-            "each node would need {descriptors} file descriptors, and Linux allows {DESCRIPTORS_MAX} by default; choose fewer \
-             --stores or fewer nodes"
+            "each node would need {descriptors} file descriptors, and Linux allows {DESCRIPTORS_MAX} by default; \
+             choose fewer --stores or fewer nodes"
         )));
     }
     file.write(&wanted.cluster_file)?;
+
     let path = wanted.cluster_file.display();
     if copies == 2 {
         print_to_stdout(
@@ -153,12 +159,14 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
     // The receiver is gone only when the main thread has ended, and the process with it.
     let tell = move |_| drop(signals.send(NodeEvent::Signal));
     handle_signals(tell).map_err(|error| ServeError::Process("listen for signals", error))?;
+
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     let (cluster, _reserved) = prepare(wanted)?;
+
     let count = cluster.nodes.len();
     let share = memory::default_for_counters(memory::process_limit() / count as u64, cluster.nodes[0].stores)
         .max(MEMORY_BYTES_MIN);
-    let memory_bytes = std::env::var_os(MEMORY_VARIABLE).is_none_or(|said| said.is_empty()).then_some(share);
+    let memory_bytes = std::env::var_os(MEMORY_VARIABLE).is_none_or(|value| value.is_empty()).then_some(share);
     let mut nodes = Nodes {
         folder: wanted.data_dir.clone(),
         memory_bytes,
@@ -167,18 +175,21 @@ pub fn run(wanted: &Local) -> Result<(), ServeError> {
         pids: BTreeMap::new(),
         consoles: BTreeMap::new(),
     };
-    let is_there = |number: &usize| !nodes.is_removed(*number) && !nodes.is_lost(*number);
-    let present: Vec<usize> = (1..=count).filter(is_there).collect();
+
+    let can_start = |number: &usize| !nodes.is_removed(*number) && !nodes.is_lost(*number);
+    let present: Vec<usize> = (1..=count).filter(can_start).collect();
     for number in &present {
         nodes.start(*number)?;
     }
     if !nodes.wait_until_ready(&event_receiver, present.len())? {
         return nodes.stop(&event_receiver);
     }
+
     print_to_stdout(&greeting(&cluster, &nodes));
     let manager = ServiceManager::from_process();
     manager.notify_ready();
     nodes.supervise(&event_receiver);
+
     manager.notify_stopping();
     nodes.stop(&event_receiver)
 }
@@ -326,7 +337,9 @@ impl Nodes {
 
     /// What the port of a running node accepts. That follows from the flags and the environment that it got.
     fn port_security(&self, address: SocketAddr) -> PortSecurity {
-        let inherited = |variable: &str| std::env::var_os(variable).filter(|_| !NODE_VARIABLES.contains(&variable));
+        let inherited = |variable: &str| {
+            if NODE_VARIABLES.contains(&variable) { None } else { std::env::var_os(variable) }
+        };
         match Config::parse(["dkc-server"].into_iter().chain(self.flags.iter().map(String::as_str)), inherited) {
             Ok(Invocation::Serve(config)) => config.security.of_port(address),
             _ => PortSecurity::Secure,
@@ -346,7 +359,8 @@ impl Nodes {
             let directory = node_folder(&self.folder, number);
             let directory = directory.display();
             print_to_stdout(&format!(
-                "node {number} is not started: {directory} is gone. To replace the node, use `dkc-server invite --replaces {number}`\n"
+                "node {number} is not started: {directory} is gone. To replace the node, use \
+                 `dkc-server invite --replaces {number}`\n"
             ));
         }
         is_lost
@@ -379,10 +393,12 @@ impl Nodes {
     /// Restarts nodes that have ended, until a signal comes.
     fn supervise(&mut self, event_receiver: &Receiver<NodeEvent>) {
         let clock = Clock::start();
+        // The nodes to restart, and when. All wait equally long, so the first one is due first.
         let mut dead: Vec<(Micros, usize)> = Vec::new();
         loop {
             let next = dead.first().map_or(Micros(u64::MAX), |(at, _)| *at);
             let left = Duration::from_micros(next.0.saturating_sub(clock.now().0).min(LOCAL_RESTART_MICROS));
+
             match event_receiver.recv_timeout(left) {
                 Ok(NodeEvent::Signal) => return,
                 Ok(NodeEvent::Ready(number, _)) => print_to_stdout(&format!("node {number} is ready again\n")),

@@ -1,9 +1,9 @@
-//! `dkc-server salvage`: writes all that is left in a stopped node into a backup file. [`crate::store::salvage`] decides
-//! what that is; this module opens the files, and prints the report.
+//! `dkc-server salvage`: writes all that is left in a stopped node into a backup file. [`crate::store::salvage`]
+//! decides what that is; this module opens the files, and prints the report.
 //!
-//! It holds the lock of the data directory, so no server starts meanwhile, and it changes nothing there. Stores are read
-//! one after another, so it needs the memory of the largest one. The report goes to standard error, because the file may go
-//! to standard output.
+//! It holds the lock of the data directory, so no server starts meanwhile, and it changes nothing there. Stores are
+//! read one after another, so it needs the memory of the largest one. The report goes to standard error, because the
+//! file may go to standard output.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -53,7 +53,8 @@ impl From<SalvageError> for ServeError {
 /// Writes the file, and prints what it has and what may be missing.
 ///
 /// # Errors
-/// The directory is in use or has no readable node file, nothing is left in it, or the output fails. Damage is no error.
+/// If the directory is in use or has no readable node file, nothing is left in it, or the output fails. Damage is not
+/// an error.
 pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
     let _lock = DirectoryLock::acquire_read_only(&args.data_dir)?;
     let nodes = read_nodes(&args.data_dir)?;
@@ -73,7 +74,8 @@ pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
 fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
     let replaced = data_dir.join(REPLACED);
     let directories = [data_dir.to_path_buf()].into_iter().chain(replaced.is_dir().then_some(replaced));
-    let (mut nodes, mut errors) = (Vec::<(PathBuf, Node)>::new(), Vec::new());
+    let mut nodes: Vec<(PathBuf, Node)> = Vec::new();
+    let mut errors = Vec::new();
     for directory in directories {
         match Node::read_identity(&directory) {
             Ok(node) if nodes.first().is_some_and(|(_, first)| first.cluster != node.cluster) => {
@@ -99,6 +101,7 @@ fn write(
     let header = Header { cluster: first.cluster, routing_seed: first.routing_seed, salvaged: Some(first.node) };
     let mut salvage = Salvage::new(BufWriter::new(output), &header)?;
     let mut replicas = Vec::new();
+
     // Each store reuses the memory of the one before.
     let pool = memory::pool(false);
     for (directory, node) in nodes {
@@ -107,6 +110,7 @@ fn write(
             Ok(state) => salvage.add_cluster_state(state),
             Err(why) => say(&format!("{why}; going on without it\n")),
         }
+
         let founding_map = node.cluster_map();
         for store in (0..node.shape.stores).map(StoreId) {
             let mut files = ReadOnlyStore::default();
@@ -126,6 +130,7 @@ fn write(
             replicas.extend(found.replicas);
         }
     }
+
     salvage.ids_left_out().lines().for_each(|line| say(&format!("{line}\n")));
     Ok((replicas, salvage.finish()?))
 }
@@ -153,9 +158,11 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
     let notes = notes.chain(found.rejected.iter().map(|error| format!("cannot use {error}")));
     let mut text: String = notes.map(|note| format!("store {store}: {note}\n")).collect();
+
     for SalvagedReplica { shard, freshness, has_diverged, keys, pieces, .. } in &found.replicas {
         let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key", "keys") };
-        let complete_before = freshness.complete_before.filter(|_| !pieces.iter().any(|piece| piece.is_damaged));
+        let is_damaged = pieces.iter().any(|piece| piece.is_damaged);
+        let complete_before = if is_damaged { None } else { freshness.complete_before };
         let freshness = Freshness { complete_before, ..*freshness };
         let state = if *has_diverged { DIVERGED.to_owned() } else { describe_freshness(&freshness) };
         text += &format!("store {store}, shard {shard}: {content}, {state}\n");
@@ -188,21 +195,26 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
         replicas.iter().map(|one| one.shard).filter(|shard| *shard != ShardId::META).collect();
     shards.sort_unstable();
     shards.dedup();
+
     // Each split that the replicas show has added a shard.
     let map = node.cluster_map();
     let splits: BTreeSet<ShardId> = shards.iter().flat_map(|shard| map.ancestors_of(*shard)).collect();
-    let (keys, found, all) = (counted(totals.keys, "key", "keys"), shards.len(), map.shards.len() + splits.len());
+    let keys = counted(totals.keys, "key", "keys");
+    let found = shards.len();
+    let all = map.shards.len() + splits.len();
+
     let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
     if totals.ids > 0 {
         text += &format!("salvaged {}\n", counted(totals.ids, "event id", "event ids"));
     }
     text += &describe_losses(replicas, totals.ids > 0);
     text += "Requests that were never answered may be included.\n";
+
     let file = if is_standard_output(file) || !file.is_file() { Path::new("FILE") } else { file }.display();
     if node.member().is_some() {
         text += &format!(
-            "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the old \
-             nodes off, and run `dkc restore {file} OTHER_FILES`.\n"
+            "Other nodes may have newer entries, so salvage each node that is left. Then make a new cluster, keep the \
+             old nodes off, and run `dkc restore {file} OTHER_FILES`.\n"
         );
     } else {
         text += &format!("Start a server with an empty data directory, and run `dkc restore {file}`.\n");

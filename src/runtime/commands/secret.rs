@@ -1,7 +1,7 @@
 //! `dkc-server secret`: the steps of a rotation of the cluster's secret ([`crate::sessions::secrets`]).
 //!
-//! The operator carries the new secret to each node in a file. It never crosses a link between nodes, or the log: an old
-//! disk can pose as a node until the rotation is finished.
+//! The operator carries the new secret to each node in a file. It never crosses a link between nodes, or the log: an
+//! old disk can pose as a node until the rotation is finished.
 
 use std::path::Path;
 

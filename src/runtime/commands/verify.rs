@@ -38,8 +38,8 @@ use crate::types::status::StoreStatus;
 use crate::wal::recovery::RecoveryCase;
 use crate::wal::{CheckpointFile, DiskAction, DiskDone};
 
-/// `dkc-server --verify` runs a store on a simulated disk until it is open. It gives up after this many loop iterations;
-/// a few are enough.
+/// `dkc-server --verify` runs a store on a simulated disk until it is open. It gives up after this many loop
+/// iterations; a few are enough.
 const VERIFY_TURNS_MAX: usize = 10_000;
 
 /// Checks a data directory, and prints a line for each store and each shard.
@@ -78,6 +78,7 @@ fn check(config: &Config, node: &Node, map: &Arc<FoundingMap>, id: StoreId, text
         text.push_str(&format!("store {id}: never opened\n"));
         return Ok(true);
     }
+
     let random = || getrandom::u64().map_err(|error| format!("no random numbers: {error}"));
     let store_config = node.store_config(config, map, id, HashSecret([random()?, random()?]));
     let pool = memory::pool(config.huge_pages);
@@ -91,12 +92,16 @@ fn check(config: &Config, node: &Node, map: &Arc<FoundingMap>, id: StoreId, text
         let nodes = Arc::new(nodes_file::read(&config.data_dir).unwrap_or_default());
         refusal(&error, &config.data_dir, &StoreConfig { cluster_state: nodes, ..store_config.clone() })
     })?;
+
     run_until_ready(&mut store, clock.now())?;
     let status = store.status();
     drop(store);
+
+    // Recovery has read only the checkpoints that it needed, so the others are checked now.
     let mut rejected: Vec<_> = found.shards.iter().flat_map(|shard| shard.rejected.clone()).collect();
     let identity = store_config.identity();
     rejected.extend(check_unread(&CheckpointChecker { store: identity, map, pool: &pool }, &mut directory, &found));
+
     describe(map, &found, &status, text);
     for (_, error) in &rejected {
         text.push_str(&format!(
@@ -106,8 +111,8 @@ fn check(config: &Config, node: &Node, map: &Arc<FoundingMap>, id: StoreId, text
     Ok(rejected.is_empty())
 }
 
-/// Checks the checkpoints that recovery did not read, because it could use a newer one. Returns those that are unusable,
-/// and why.
+/// Checks the checkpoints that recovery did not read, because it could use a newer one. Returns those that are
+/// unusable, and why.
 fn check_unread(
     checker: &CheckpointChecker<'_>,
     directory: &mut ReadOnlyStore,
@@ -154,7 +159,8 @@ fn run_until_ready(store: &mut Store, now: Micros) -> Result<(), String> {
 }
 
 fn describe(map: &FoundingMap, found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
-    let (store, log) = (status.store, &found.log);
+    let store = status.store;
+    let log = &found.log;
     let end = match log.case {
         RecoveryCase::NeverOpened => "never written".to_string(),
         RecoveryCase::TornTail => format!(
@@ -168,17 +174,21 @@ fn describe(map: &FoundingMap, found: &RecoveryReport, status: &StoreStatus, tex
         [one] => format!("segment {:x}", one.epoch.0),
         [first, .., last] => format!("segments {:x} to {:x}", first.epoch.0, last.epoch.0),
     };
-    let (records, lsn) = (log.records, log.lsn);
+    let records = log.records;
+    let lsn = log.lsn;
     text.push_str(&format!("store {store}: log of {segments}, {records} records, up to lsn {lsn}: {end}\n"));
     text.extend(log.junk_notes().map(|note| format!("store {store}: {note}\n")));
+
     for restored in &found.shards {
         let shard = restored.shard;
         let group = log.groups.get(&shard).copied().unwrap_or_default();
-        let (base, last) = (log.base_of(shard, group.replica).last_index, group.last_index);
+        let base = log.base_of(shard, group.replica).last_index;
+        let last = group.last_index;
         // The log of a child continues that of its parent.
         let origin = map.parent_of(shard).and_then(|parent| Some((parent, log.groups.get(&parent)?.split_entry()?)));
         let origin = origin.filter(|(_, entry)| entry.index <= last);
         let base = origin.map_or(base, |(_, entry)| base.max(entry.index));
+
         let from = match (restored.checkpoint, origin) {
             (Some(one), _) => format!("checkpoint {} of entries {} to {}", one.number, one.from.index, one.to.index),
             (None, Some((parent, _))) => format!("its half of shard {parent}"),

@@ -75,7 +75,8 @@ fn reserve(address: SocketAddr) -> io::Result<Socket> {
 fn addresses_from(listen: SocketAddr, nodes: usize, stores: u16) -> Result<Vec<(String, String)>, NodeError> {
     if nodes * usize::from(stores) > usize::from(PEER_PORTS_ABOVE) {
         return Err(NodeError::Impossible(format!(
-            "{nodes} nodes of {stores} stores need more than the {PEER_PORTS_ABOVE} ports above {listen}; choose fewer stores"
+            "{nodes} nodes of {stores} stores need more than the {PEER_PORTS_ABOVE} ports above {listen}; choose fewer \
+             stores"
         )));
     }
 
