@@ -43,8 +43,8 @@ pub enum ServerCommand {
     /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
     /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
     Salvage(Salvage),
-    /// Check whether this machine suits a server: kernel, limits, memory, clock, file system and the latency of the disk.
-    /// The exit code is 1 if a check fails. Changes nothing, and works while the server runs
+    /// Check whether this machine suits a server: kernel, limits, memory, clock, file system and the latency of the
+    /// disk. The exit code is 1 if a check fails. Changes nothing, and works while the server runs
     Doctor(Doctor),
 }
 
@@ -68,10 +68,14 @@ pub struct NewCluster {
     pub peers: Vec<String>,
 
     /// Number of stores of each node, best one per physical core. Cannot be changed later
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
+    #[arg(
+        long, value_name = "N", default_value_t = 1,
+        value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64)
+    )]
     pub stores: u16,
 
-    /// Number of shards at first. They split when nodes join [default: one per store; below 12 stores two, and at least 12]
+    /// Number of shards at first. They split when nodes join
+    /// [default: one per store; below 12 stores two, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -111,7 +115,10 @@ pub struct Format {
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Local {
     /// Number of nodes
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64))]
+    #[arg(
+        long, value_name = "N", default_value_t = 3,
+        value_parser = clap::value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64)
+    )]
     pub nodes: u8,
 
     /// Directory of the cluster: created if missing, reused if present, with the same --nodes
@@ -127,7 +134,8 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards at first. They split when nodes join [default: one per store; below 12 stores two, and at least 12]
+    /// Number of shards at first. They split when nodes join
+    /// [default: one per store; below 12 stores two, and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -152,8 +160,8 @@ pub struct Invite {
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 
-    /// The node that the new one replaces, because its disk is lost: its number, or its HOST:PORT. The new node may have
-    /// the same address
+    /// The node that the new one replaces, because its disk is lost: its number, or its HOST:PORT. The new node may
+    /// have the same address
     #[arg(long, value_name = "NODE")]
     pub replaces: Option<String>,
 
@@ -178,8 +186,8 @@ pub struct Join {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peers: Option<String>,
 
-    /// Number of stores. Cannot be changed later [default: as many as the inviting node has, if this machine has the cores,
-    /// the memory and the disk space]
+    /// Number of stores. Cannot be changed later [default: as many as the inviting node has, if this machine has the
+    /// cores, the memory and the disk space]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
@@ -274,13 +282,16 @@ pub struct Rebuild {
 
     /// Give up if the cluster has not agreed after this time. It agrees 10s after it has last seen the node, at the
     /// earliest
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS))]
+    #[arg(
+        long, value_name = "TIME", default_value = "60s",
+        value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS)
+    )]
     pub timeout: u64,
 }
 
-/// Default number of shards of a new cluster whose nodes have this many stores each. A batch has a part for each shard, so
-/// a store gets only one. A small cluster gets more, to keep its snapshots small. Twelve shards can be spread evenly over
-/// two, three, four and six stores.
+/// Default number of shards of a new cluster whose nodes have this many stores each. A batch has a part for each shard,
+/// so a store gets only one. A small cluster gets more, to keep its snapshots small. Twelve shards can be spread evenly
+/// over two, three, four and six stores.
 #[must_use]
 pub fn shards_for(nodes: usize, stores: u16) -> u32 {
     let all_stores = nodes * usize::from(stores);

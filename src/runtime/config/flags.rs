@@ -24,7 +24,8 @@ const NETWORK_WAIT_MICROS_MAX: u64 = 3_600_000_000;
 /// Shortest and longest interval of scrubbing.
 const SCRUB_EVERY_MICROS: RangeInclusive<u64> = 100_000..=365 * 24 * 3_600_000_000;
 
-/// The range of `--election-timeout`. It covers three heartbeats at least, and a failover ends before a request times out.
+/// The range of `--election-timeout`. It covers three heartbeats at least, and a failover ends before a request times
+/// out.
 const ELECTION_MICROS: RangeInclusive<u64> = 150_000..=4_000_000;
 
 /// Explains in the help where settings come from.
@@ -32,8 +33,8 @@ const SOURCES: &str = "\
 Without a command, `dkc-server` starts the server; `dkc-server start` does the same.
 
 Settings:
-  Every option but --config, --print-config, --verify, --help and --version is a setting. Its value comes from the first \
-of these that has it: the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration file \
+  Every option but --config, --print-config, --verify, --help and --version is a setting. Its value comes from the \
+first of these that has it: the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration file \
 (data_dir = \"...\"), the default. The file is TOML without tables; unknown settings in it are errors.";
 
 /// A distributed, durable, exact key counter: the server.
@@ -58,8 +59,8 @@ pub(super) struct Flags {
     pub(super) verify: bool,
 
     /// Data directory. If it is missing or empty it is formatted, except with --member, --peer-listen, or --insecure
-    /// without --listen: these mean that this is a node of a cluster, whose directory `dkc-server format` or `dkc-server join`
-    /// makes
+    /// without --listen: these mean that this is a node of a cluster, whose directory `dkc-server format` or
+    /// `dkc-server join` makes
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     data_dir: PathBuf,
 
@@ -81,17 +82,18 @@ pub(super) struct Flags {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address of /metrics, /livez, /readyz and /status. Off loopback and beside a secure client port, all but /livez
-    /// and /readyz need HTTPS and a token [default: loopback, 2000 ports above the first port for clients]
+    /// HTTP address of /metrics, /livez, /readyz and /status. Off loopback and beside a secure client port, all but
+    /// /livez and /readyz need HTTPS and a token [default: loopback, 2000 ports above the first port for clients]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 
-    /// At the start, wait this long for this node's host name to resolve and for its address to be assigned; 0 is not at all
+    /// At the start, wait this long for this node's host name to resolve and for its address to be assigned; 0 is not
+    /// at all
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_network_wait)]
     network_wait: u64,
 
-    /// Host (and port of store 0) at which clients are told to reach this node. With --peer-listen, other nodes are told
-    /// the same host, so a new one moves the node [default: the address listened on, or the one in cluster.toml]
+    /// Host (and port of store 0) at which clients are told to reach this node. With --peer-listen, other nodes are
+    /// told the same host, so a new one moves the node [default: the address listened on, or the one in cluster.toml]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_advertise)]
     advertise: Option<Advertise>,
 
@@ -124,8 +126,8 @@ pub(super) struct Flags {
     )]
     huge_pages: bool,
 
-    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no answer, and may differ
-    /// between nodes and between starts
+    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no answer, and may
+    /// differ between nodes and between starts
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
@@ -182,8 +184,8 @@ pub(super) struct Flags {
     )]
     session_age: u64,
 
-    /// Maximum number of client connections per store. Further ones are refused. The limit of open files also bounds the
-    /// connections of the whole node
+    /// Maximum number of client connections per store. Further ones are refused. The limit of open files also bounds
+    /// the connections of the whole node
     #[arg(
         long, value_name = "N", default_value_t = STORE_CONNECTIONS_MAX as u32,
         value_parser = clap::value_parser!(u32).range(1..=STORE_CONNECTIONS_MAX as i64)
@@ -209,7 +211,8 @@ pub(super) struct Flags {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
     reply_timeout: u64,
 
-    /// Disconnect a client that sends no request for this long; 0 is never. Not for clients that speak the Redis protocol
+    /// Disconnect a client that sends no request for this long; 0 is never. Not for clients that speak the Redis
+    /// protocol
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_idle_timeout)]
     idle_timeout: u64,
 

@@ -9,7 +9,7 @@ use clap::{CommandFactory, FromArgMatches, Subcommand};
 
 use super::commands::{Doctor, Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
 use super::flags::Flags;
-use super::layers::{self, Layers};
+use super::layers::{self, ChosenDefault, Layers};
 use super::settings::{Config, JoinSettings};
 use crate::runtime::os::journal::{self, Priority};
 use crate::types::limits::CLIENT_PORT_DEFAULT;
@@ -34,7 +34,8 @@ pub enum Invocation {
 pub fn command() -> clap::Command {
     let flags = Flags::command();
     // `augment_subcommands` would replace the description by that of the commands.
-    let (about, long) = (flags.get_about().cloned(), flags.get_long_about().cloned());
+    let about = flags.get_about().cloned();
+    let long = flags.get_long_about().cloned();
     ServerCommand::augment_subcommands(flags)
         .about(about.unwrap_or_default())
         .long_about(long.unwrap_or_default())
@@ -78,6 +79,7 @@ impl Config {
         if arguments.get(1).is_some_and(|first| first == "start") {
             arguments.remove(1);
         }
+
         // The command line comes first, because it may be a command, ask for help, or name the file.
         let definition = command();
         let typed = definition.clone().try_get_matches_from(&arguments)?;
@@ -112,16 +114,21 @@ impl Config {
             }
             return Ok(Invocation::Command(command));
         }
+
+        // The environment and the file become the defaults of the flags, and the command line is parsed again.
         let typed = Flags::from_arg_matches(&typed)?;
         let file = typed.config.or_else(|| environment(layers::FILE_VARIABLE).map(PathBuf::from));
         let layers = Layers::read(&definition, file.as_deref(), environment).map_err(refused)?;
         let matches = layers.under(Flags::command()).try_get_matches_from(&arguments)?;
         let flags = Flags::from_arg_matches(&matches)?;
         flags.security.check().map_err(refused)?;
-        let (print, verify) = (flags.print_config, flags.verify);
+
+        let print = flags.print_config;
+        let verify = flags.verify;
         let mut config = Config::from(flags);
         config.is_first_try = file.is_none() && !layers.is_set(&matches, "data_dir");
         config.shape.sources = ["stores", "shards", "wal_segment"].map(|setting| layers.source_of(&matches, setting));
+
         Ok(match (print, verify) {
             (true, _) => Invocation::Print(layers.print(&definition, &matches, &config.chosen())),
             (false, true) => Invocation::Verify(Box::new(config)),
@@ -158,31 +165,32 @@ impl Config {
 
     /// The values that the server chooses itself if a setting has no fixed default. A formatted data directory has its
     /// own shape, whatever a new one would get.
-    fn chosen(&self) -> Vec<(&'static str, String, &'static str)> {
+    fn chosen(&self) -> Vec<ChosenDefault> {
         const SHAPE: &str = "default for a new data directory; an existing one keeps its own";
+        let chosen = |setting, value, reason| ChosenDefault { setting, value, reason };
         let shape = self.new_shape();
         vec![
-            (
+            chosen(
                 "listen",
                 format!("127.0.0.1:{CLIENT_PORT_DEFAULT}"),
                 "default: that, or this node's address in cluster.toml",
             ),
-            ("peer_listen", String::new(), "default: this node's address in cluster.toml, or the last one"),
-            ("admin_listen", String::new(), "default: loopback, 2,000 ports above the first for clients"),
-            ("advertise", String::new(), "default: the address listened on, or the one in cluster.toml"),
-            ("zone", String::new(), "default: none"),
-            ("tls_name", String::new(), "default: none"),
-            ("tls_certificate", String::new(), "default: none"),
-            ("tls_key", String::new(), "default: none"),
-            ("stores", shape.stores.to_string(), SHAPE),
-            ("shards", shape.shards.to_string(), SHAPE),
-            (
+            chosen("peer_listen", String::new(), "default: this node's address in cluster.toml, or the last one"),
+            chosen("admin_listen", String::new(), "default: loopback, 2,000 ports above the first for clients"),
+            chosen("advertise", String::new(), "default: the address listened on, or the one in cluster.toml"),
+            chosen("zone", String::new(), "default: none"),
+            chosen("tls_name", String::new(), "default: none"),
+            chosen("tls_certificate", String::new(), "default: none"),
+            chosen("tls_key", String::new(), "default: none"),
+            chosen("stores", shape.stores.to_string(), SHAPE),
+            chosen("shards", shape.shards.to_string(), SHAPE),
+            chosen(
                 "memory_max",
                 self.memory_bytes_for(shape.stores).to_string(),
                 "default: 80 % of the memory that is left after caches, requests and replies",
             ),
-            ("wal_segment", shape.segment_bytes.to_string(), SHAPE),
-            (
+            chosen("wal_segment", shape.segment_bytes.to_string(), SHAPE),
+            chosen(
                 "checkpoint_rate",
                 self.checkpoints_for(shape.stores).bytes_per_second.to_string(),
                 "default: 512 MiB divided by the number of stores, and at most 64 MiB",

@@ -39,7 +39,15 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The values from environment and file: by setting, the one that counts.
+/// The value that the server chooses for a setting without a fixed default.
+pub(super) struct ChosenDefault {
+    pub(super) setting: &'static str,
+    /// Empty if it is not known yet.
+    pub(super) value: String,
+    pub(super) reason: &'static str,
+}
+
+/// The values from the environment and the file, by setting. If both have a setting, that of the environment is kept.
 #[derive(Debug, Default)]
 pub(super) struct Layers {
     configured: BTreeMap<String, (OsString, Origin)>,
@@ -89,10 +97,9 @@ impl Layers {
         }
     }
 
-    /// The effective configuration as a file, with the source of each value. `chosen` has the settings without a fixed
-    /// default: name, value (empty if it is not known yet) and reason. They are written as comments, because nobody has
-    /// set them.
-    pub(super) fn print(&self, command: &Command, matches: &ArgMatches, chosen: &[(&str, String, &str)]) -> String {
+    /// The effective configuration as a file, with the source of each value. The `chosen` values are written as
+    /// comments, because nobody has set them.
+    pub(super) fn print(&self, command: &Command, matches: &ArgMatches, chosen: &[ChosenDefault]) -> String {
         let mut text = format!("# The configuration of dkc-server {}.\n", env!("CARGO_PKG_VERSION"));
         let mut print = |line: &str, source: &dyn fmt::Display| {
             writeln!(text, "{line:<40} # {source}").expect("text takes everything");
@@ -101,7 +108,7 @@ impl Layers {
             let values =
                 matches.get_raw(&setting).map(|values| values.map(|one| one.to_string_lossy()).collect::<Vec<_>>());
             let Some(value) = values.map(|values| toml_of(&values.join(","))) else {
-                for (_, value, reason) in chosen.iter().filter(|(chosen, ..)| *chosen == setting) {
+                for ChosenDefault { value, reason, .. } in chosen.iter().filter(|chosen| chosen.setting == setting) {
                     print(&format!("# {setting} = {}", toml_of(value)), reason);
                 }
                 continue;
@@ -133,6 +140,7 @@ fn read_file(command: &Command, path: &Path) -> Result<BTreeMap<String, (OsStrin
     };
     let content: BTreeMap<Spanned<String>, Value> = toml::from_str(&text)
         .map_err(|error| format!("{}: {}", origin(error.span().unwrap_or_default()), error.message()))?;
+
     let known = settings(command);
     let mut configured = BTreeMap::new();
     for (setting, value) in content {
@@ -141,13 +149,14 @@ fn read_file(command: &Command, path: &Path) -> Result<BTreeMap<String, (OsStrin
         if !known.contains(&setting) {
             return Err(format!("{origin}: there is no setting {setting}; the settings are {}", known.join(", ")));
         }
+
         let value = match value {
             Value::String(text) => text,
             Value::Integer(number) => number.to_string(),
             Value::Boolean(truth) => truth.to_string(),
             _ => return Err(format!("{origin}: {setting} has to be text, a whole number, true or false")),
         };
-        // As for the environment: an empty value is none.
+        // As in the environment, an empty value counts as not set.
         if value.is_empty() {
             continue;
         }

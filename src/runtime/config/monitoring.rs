@@ -14,7 +14,8 @@ const SLOW_REQUEST_MICROS: RangeInclusive<u64> = 1_000..=REQUEST_WAIT_MICROS_MAX
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 #[allow(missing_docs)]
 pub struct MonitoringSettings {
-    /// Log requests that take this long, with what they waited for; 0 is never. A store logs one every 5 seconds at most
+    /// Log requests that take this long, with what they waited for; 0 is never. A store logs one every 5 seconds at
+    /// most
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = parse_slow_request)]
     pub slow_request: u64,
 

@@ -25,13 +25,13 @@ pub struct SecuritySettings {
     #[arg(long, value_name = "WHERE", value_enum, default_value_t = TlsMode::Auto)]
     pub tls: TlsMode,
 
-    /// A further host name or IP address for this node's certificate, such as a name for all nodes. Redis libraries verify
-    /// the name that they connect to. Repeat the option, or separate names by commas [default: none]
+    /// A further host name or IP address for this node's certificate, such as a name for all nodes. Redis libraries
+    /// verify the name that they connect to. Repeat the option, or separate names by commas [default: none]
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_tls_name)]
     pub tls_name: Vec<String>,
 
-    /// PEM file with a certificate of your own CA, and its intermediates, for Redis clients and the admin port. It is read
-    /// again every 10 seconds [default: none]
+    /// PEM file with a certificate of your own CA, and its intermediates, for Redis clients and the admin port. It is
+    /// read again every 10 seconds [default: none]
     #[arg(long, value_name = "FILE")]
     pub tls_certificate: Option<PathBuf>,
 
@@ -39,8 +39,8 @@ pub struct SecuritySettings {
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 
-    /// Accept plain text without a login also on addresses that other machines can reach. Anybody who reaches them can read
-    /// and change every count
+    /// Accept plain text without a login also on addresses that other machines can reach. Anybody who reaches them can
+    /// read and change every count
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set

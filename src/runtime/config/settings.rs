@@ -102,8 +102,8 @@ impl Config {
         self.memory_bytes_max.unwrap_or_else(|| memory::default_for_counters(memory::process_limit(), stores))
     }
 
-    /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk, and
-    /// even hashing makes their checkpoints due together. So they share the default rate.
+    /// When each store of a node with this many stores makes checkpoints, and at which rate. The stores share one disk,
+    /// and even hashing makes their checkpoints due together. So they share the default rate.
     #[must_use]
     pub fn checkpoints_for(&self, stores: u16) -> CheckpointConfig {
         let share = (NODE_CHECKPOINT_RATE_DEFAULT / u64::from(stores)).min(CHECKPOINT_RATE_DEFAULT);

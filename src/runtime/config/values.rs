@@ -27,7 +27,8 @@ pub struct Advertise {
 pub enum Listen {
     /// An IP address and a port.
     Address(SocketAddr),
-    /// A `host:port` with a host name. Each attempt to listen resolves it, because at boot its address may be missing or old.
+    /// A `host:port` with a host name. Each attempt to listen resolves it, because at boot its address may be missing
+    /// or old.
     Name(String),
 }
 
@@ -75,8 +76,8 @@ pub(in crate::runtime) fn resolve(text: &str) -> io::Result<SocketAddr> {
     preferred(&addresses).ok_or_else(|| io::Error::other("the host name has no address"))
 }
 
-/// The first address, but of loopback addresses that of IPv4. `dkc` and `redis-cli` connect to 127.0.0.1 by default, and
-/// clients that are given `localhost` try both.
+/// The first address, but of loopback addresses that of IPv4. `dkc` and `redis-cli` connect to 127.0.0.1 by default,
+/// and clients that are given `localhost` try both.
 fn preferred(addresses: &[SocketAddr]) -> Option<SocketAddr> {
     let first = addresses.first()?;
     let loopback = addresses.iter().find(|one| first.ip().is_loopback() && one.ip().is_loopback() && one.is_ipv4());
