@@ -71,10 +71,13 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
     let files = if args.files.is_empty() { standard_input.as_slice() } else { &args.files };
     let interrupt = Interrupt::listen()?;
     let sources = open_all(files, args).context("nothing was counted")?;
+
     let started = Instant::now();
     let session = args.session.as_ref().map(|name| session_name(client, name));
     let report = Report { unit: noun, session: session.as_deref(), files, interrupt: &interrupt };
     let mut input = Input::new(progress(files), &interrupt);
+
+    // The reply to opening a named session says whether it tracks its input.
     let begin = session.as_ref().map_or(Op::Connect, |name| Op::OpenTracked { name: name.as_bytes().to_vec() });
     let begun = call(client, &interrupt, begin);
     let outcome = match (begun, &session) {
@@ -92,6 +95,7 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
         },
         (Some(Ok(_)), _) => input.count(args, files, sources, Unnamed::new(client, has_maximum())),
     };
+
     input.finish();
     let code = report.write(&input.stats, &outcome, started.elapsed());
     if code != 0 && session.is_some() && is_at_relative() {
@@ -162,7 +166,9 @@ fn splitter(args: &CountArgs, index: usize, path: &Path) -> Splitter {
 /// at the same position.
 fn check_field(mut file: &File, mut splitter: Splitter) -> io::Result<()> {
     let position = file.stream_position()?;
-    let (mut source, mut chunk, mut has_field) = (Decoded::new(file), Vec::new(), false);
+    let mut source = Decoded::new(file);
+    let mut chunk = Vec::new();
+    let mut has_field = false;
     let mut is_whole = false;
     while !has_field && !is_whole {
         chunk.clear();
@@ -256,7 +262,8 @@ impl<'a> Input<'a> {
         if self.session != SessionKind::Unnamed {
             self.progress.suspend(|| {
                 warn(&format!(
-                    "with --session, input from a pipe or a terminal is sent in steps of {} keys, and the rest when it ends",
+                    "with --session, input from a pipe or a terminal is sent in steps of {} keys, and the rest when it \
+                     ends",
                     HumanCount(REQUEST_KEYS as u64)
                 ));
             });
@@ -271,10 +278,12 @@ impl<'a> Input<'a> {
         sources: Vec<OpenedInput>,
         sink: impl ClusterSink,
     ) -> Outcome {
-        let (unit, sink) = (if args.words { Unit::Words } else { Unit::Lines }, RefCell::new(sink));
+        let unit = if args.words { Unit::Words } else { Unit::Lines };
+        let sink = RefCell::new(sink);
         if args.fields.field.is_some() {
             sink.borrow_mut().select_columns(&field_options(&args.fields));
         }
+
         let mut end = EndReason::Whole;
         for (index, (path, source)) in files.iter().zip(sources).enumerate() {
             let source = match source {
@@ -290,6 +299,7 @@ impl<'a> Input<'a> {
             let lines = keys.counts().lines;
             self.stats.keys += keys.counts();
             let read = ReadState { file: index, lines, is_cut: keys.is_cut(), keys: self.stats.keys };
+
             match result {
                 Ok(()) => self.check_skipped(path, skip, lines),
                 Err(SourceError::Unreadable(error)) if self.session == SessionKind::Unnamed => {
@@ -307,9 +317,12 @@ impl<'a> Input<'a> {
                 }
             }
         }
+
+        // The sink may have counted less than was read. Then the rest begins where the sink says.
         let outcome = sink.into_inner().finish(end);
         if let Some(read) = outcome.rest {
-            (self.stats.is_cut_off, self.stats.keys) = (true, read.keys);
+            self.stats.is_cut_off = true;
+            self.stats.keys = read.keys;
             self.stats.rest = Some(Rest::new(files, read, args));
         }
         if let Some(Difference::Grown { from, is_cut }) = outcome.difference {
@@ -319,12 +332,13 @@ impl<'a> Input<'a> {
         outcome
     }
 
-    /// Reports a file that has fewer lines than were to be skipped. Probably it is not the file that was begun: logs are
-    /// rotated.
+    /// Reports a file that has fewer lines than were to be skipped. Probably it is not the file that was begun: logs
+    /// are rotated.
     fn check_skipped(&mut self, path: &Path, skip: u64, lines: u64) {
         if skip > lines {
             self.note(&format!(
-                "{}: nothing was counted: it has {} lines, and --skip-lines {skip} skips them all; is it another file than before?",
+                "{}: nothing was counted: it has {} lines, and --skip-lines {skip} skips them all; is it another file \
+                 than before?",
                 shown(path),
                 HumanCount(lines)
             ));
@@ -361,6 +375,7 @@ impl<'a> Input<'a> {
             if source.was_converted() {
                 sink.borrow_mut().note_legacy_difference()?;
             }
+
             let end = held + count;
             let sink = &mut *sink.borrow_mut();
             if count == 0 {
@@ -368,6 +383,7 @@ impl<'a> Input<'a> {
                 keys.finish(|event, before| self.forward(file, event, before, sink))?;
                 return Ok(());
             }
+
             let line_end = memrchr(b'\n', &chunk[held..end]).map(|at| held + at + 1);
             // A line that fills the chunk is processed in parts.
             let taken = line_end.unwrap_or(if end == chunk.len() { end } else { 0 });
@@ -398,7 +414,8 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Gives a key to the sink, or prints what else was found in a file. `before` is what was found in the lines before.
+    /// Gives a key to the sink, or prints what else was found in a file. `before` is what was found in the lines
+    /// before.
     #[inline]
     fn forward(
         &mut self,
@@ -437,6 +454,7 @@ impl<'a> Input<'a> {
                 return Err(Stopped);
             }
         };
+
         self.progress.suspend(|| warn(&format!("{}, line {line}: {text}", shown(file.path))));
         Ok(())
     }

@@ -66,13 +66,19 @@ impl Rest {
         let is_short = files.len() <= FILES_NAMED_MAX && files.iter().all(|file| file.is_file());
         let named = if is_short { files } else { &files[..1] };
         let names: Option<Vec<_>> = named.iter().map(|file| file.to_str().map(shell::quote_path)).collect();
-        let command = names.filter(|_| files[0].is_file() && !read.is_cut).map(|names| {
+        // A command can continue only in a regular file, and only between two lines.
+        let command = if let Some(names) = names
+            && files[0].is_file()
+            && !read.is_cut
+        {
             let words = if args.words { " --words" } else { "" };
             let trim = if args.trim { " --trim" } else { "" };
             let skip = if read.lines == 0 { String::new() } else { format!(" --skip-lines {}", read.lines) };
             let fields = field_options(&args.fields);
-            format!("dkc{} count{words}{fields}{trim}{skip} {}", namespace::options(), names.join(" "))
-        });
+            Some(format!("dkc{} count{words}{fields}{trim}{skip} {}", namespace::options(), names.join(" ")))
+        } else {
+            None
+        };
         Rest { read, file: name_of(&files[0]), command, unnamed_files: files.len() - named.len() }
     }
 
@@ -151,6 +157,7 @@ impl Report<'_> {
             // That was another input.
             Some(_) => 0,
         };
+
         let rate = tally.acknowledged as f64 / elapsed.as_secs_f64().max(1e-6);
         warn(&format!(
             "{} counted, {} of input read, {:.2} s, {}/s",
@@ -159,14 +166,19 @@ impl Report<'_> {
             elapsed.as_secs_f64(),
             self.with_unit(rate as u64),
         ));
+
         if before > 0 {
             warn(&format!("{} counted before, by an earlier run of the session", self.with_unit_and_verb(before)));
         }
-        if let Some(name) = self.session.filter(|_| outcome.was_counted_before()) {
-            let (forget, name) = (forget_command(name), escape(name.as_bytes()));
+        if let Some(name) = self.session
+            && outcome.was_counted_before()
+        {
+            let forget = forget_command(name);
+            let name = escape(name.as_bytes());
             warn(&match outcome.is_input_unknown {
                 false => format!(
-                    "nothing was counted: session {name} has counted all of this; to count it again, use another --session"
+                    "nothing was counted: session {name} has counted all of this; to count it again, use another \
+                     --session"
                 ),
                 true => format!(
                     "nothing was counted: session {name} has ended, and an older version of dkc did not note what it \
@@ -174,11 +186,13 @@ impl Report<'_> {
                 ),
             });
         }
+
         self.write_skipped(&stats.keys);
         let code = self.write_errors(outcome);
         if !stats.is_refused {
             self.write_rest(stats, outcome);
         }
+
         let skipped = stats.keys.too_long + stats.keys.without_field + stats.not_utf8 + stats.unreadable > 0;
         self.code(if skipped && code == 0 { EXIT_OTHER } else { code }, stats.is_cut_off || outcome.unsent > 0)
     }
@@ -225,6 +239,7 @@ impl Report<'_> {
                 code => code,
             };
         }
+
         if tally.refused > 0 {
             if matches!(error, Some(ClientError::Unreachable { .. } | ClientError::Tls { .. })) {
                 warn(&format!("{} not counted: no server was reached", self.with_unit_and_verb(tally.refused)));
@@ -233,6 +248,7 @@ impl Report<'_> {
                 code = code.max(EXIT_REFUSED);
             }
         }
+
         if tally.unknown > 0 {
             let unit = self.unit;
             warn(&format!(
@@ -253,6 +269,8 @@ impl Report<'_> {
     /// If not all input was read, explains how to continue.
     fn write_rest(&self, stats: &InputStats, outcome: &Outcome) {
         let by = self.by_signal();
+
+        // A named session resumes by itself, so it needs no position.
         if let Some(name) = self.session {
             let has_failed = outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error));
             let is_over = outcome.error.as_ref().is_some_and(|error| explain_session_error(name, error).is_some());
@@ -266,6 +284,7 @@ impl Report<'_> {
             }
             return;
         }
+
         let Some(rest) = &stats.rest else { return };
         let mut of_all = String::new();
         if self.unit == "line" {
@@ -280,6 +299,7 @@ impl Report<'_> {
                 of_all = format!(" (line {} of all files)", HumanCount(stats.keys.lines));
             }
         }
+
         let position = format!("{} of {}{of_all}", rest.position(), rest.file);
         warn(&format!("stopped{by} {position}; nothing after that was counted"));
         if let Some(command) = &rest.command {
@@ -295,18 +315,20 @@ impl Report<'_> {
 
     /// Explains a difference of the input, and what to do.
     fn explain_difference(&self, name: &str, difference: Difference) -> String {
-        let (forget, name) = (forget_command(name), escape(name.as_bytes()));
+        let forget = forget_command(name);
+        let name = escape(name.as_bytes());
         let position = |position: InputPosition| {
             let file = self.files.get(position.file).map_or_else(|| "the input".into(), |path| name_of(path));
             format!("line {} of {file}", HumanCount(position.line))
         };
+
         let what = match difference {
             Difference::Grown { from, is_cut } => {
                 let rest = if is_cut { "the rest of " } else { "" };
                 let from = position(from);
                 return format!(
-                    "the input has grown since session {name} counted it: {rest}{from} and what follows were not counted in this \
-                     session; another run may have counted some of that since"
+                    "the input has grown since session {name} counted it: {rest}{from} and what follows were not \
+                     counted in this session; another run may have counted some of that since"
                 );
             }
             Difference::Changed { up_to } => {
@@ -319,14 +341,14 @@ impl Report<'_> {
             Difference::Shorter => "that was longer".to_owned(),
             Difference::ReadOtherwise => {
                 return format!(
-                    "session {name} was begun by an earlier version of dkc, or with another input: this one has words or lines that such a \
-                     version reads differently; count it under another name"
+                    "session {name} was begun by an earlier version of dkc, or with another input: this one has words \
+                     or lines that such a version reads differently; count it under another name"
                 );
             }
         };
         format!(
-            "session {name} has counted another input than this one: {what}; count this one under another name, or free the name \
-             to count all of it: {forget}"
+            "session {name} has counted another input than this one: {what}; count this one under another name, or \
+             free the name to count all of it: {forget}"
         )
     }
 
@@ -347,7 +369,10 @@ impl Report<'_> {
     /// is unknown.
     fn code(&self, code: u8, is_incomplete: bool) -> u8 {
         let is_hidden = !is_incomplete || matches!(code, EXIT_REFUSED | EXIT_UNKNOWN);
-        self.interrupt.signal().filter(|_| !is_hidden).map_or(code, interrupt::exit_code)
+        match self.interrupt.signal() {
+            Some(signal) if !is_hidden => interrupt::exit_code(signal),
+            _ => code,
+        }
     }
 
     /// "1 line", "2 lines".
@@ -367,15 +392,17 @@ fn explain_session_error(name: &str, error: &ClientError) -> Option<String> {
     let name = escape(name.as_bytes());
     Some(match error.code()? {
         ErrorCode::OtherContent => format!(
-            "the input is not what it was when session {name} began; use the original input, or count the new input under another name"
+            "the input is not what it was when session {name} began; use the original input, or count the new input \
+             under another name"
         ),
         ErrorCode::SessionExpired => format!(
             "session {name} expired before it was complete: some of the input was counted under it, but it is unknown \
-             how much; look up keys near the end of the input with `dkc get`, and count what is missing under another name"
+             how much; look up keys near the end of the input with `dkc get`, and count what is missing under another \
+             name"
         ),
         ErrorCode::Fenced => format!(
-            "a request of session {name} was resolved as not applied, which is final: the session cannot continue after it; check the \
-             counts, and count what is missing under another name"
+            "a request of session {name} was resolved as not applied, which is final: the session cannot continue \
+             after it; check the counts, and count what is missing under another name"
         ),
         ErrorCode::SessionTaken => {
             format!("session {name} was opened again elsewhere; only one run at a time can count under it")

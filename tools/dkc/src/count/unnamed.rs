@@ -1,11 +1,11 @@
 //! Counts under the client's own session, which ends with the client.
 //!
 //! Keys are collected in one batch for each shard, so that each request goes directly to the store that owns its keys.
-//! When one batch is full, or all together are large, all are sent, and always between two lines. So every request belongs to a *group* of lines,
-//! and a later run can continue before any group: see [`groups`].
+//! When one batch is full, or all together are large, all are sent, and always between two lines. So every request
+//! belongs to a *group* of lines, and a later run can continue before any group: see [`groups`].
 //!
-//! Equal keys of a batch are sent as one sum ([`merging`]). If a sum is refused because of the key's count, a part of it
-//! may fit. So it is sent again as single increments.
+//! Equal keys of a batch are sent as one sum ([`merging`]). If a sum is refused because of the key's count, a part of
+//! it may fit. So it is sent again as single increments.
 //!
 //! Input that may pause, from a pipe or a terminal, is sent at most [`LINGER`] after it was read.
 
@@ -76,7 +76,8 @@ struct NextGroup {
 impl NextGroup {
     fn begin(&mut self, start: ReadState) {
         // A run can only continue before a line.
-        (self.begun, self.is_due) = (Some((start, Instant::now())), start.is_cut);
+        self.begun = Some((start, Instant::now()));
+        self.is_due = start.is_cut;
     }
 
     fn push(&mut self, shard: usize, key: &[u8], delta: i64) -> Result<(), BatchError> {
@@ -101,7 +102,8 @@ impl NextGroup {
 
     /// Takes all batches.
     fn take(&mut self) -> Vec<Sums> {
-        (self.begun, self.bytes) = (None, 0);
+        self.begun = None;
+        self.bytes = 0;
         let mut batches = std::mem::take(&mut self.full);
         batches.extend(self.batches.iter_mut().filter(|batch| batch.occurrences() > 0).map(std::mem::take));
         batches

@@ -21,7 +21,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Identifies all input up to a block: XXH3-64 of the block's keys, their end offsets and the deltas, all
 /// little-endian, with the digest of the previous block as the seed. The digest of an empty input is 0; no other input
-/// has 0. The position and the deadline of each row that has one follow the deltas. If options select columns, the seed of the first block is a hash of the selection.
+/// has 0. The position and the deadline of each row that has one follow the deltas. If options select columns, the seed
+/// of the first block is a hash of the selection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Digest(pub(crate) u64);
 
@@ -150,7 +151,9 @@ impl Blocks {
         if is_complete && self.taken == last {
             return BlockAction::Grown(Vec::new(), 0);
         }
-        let (number, columns) = (self.taken.next(), Columns::of(&batch));
+
+        let number = self.taken.next();
+        let columns = Columns::of(&batch);
         let before = if self.taken == Sequence(0) { self.seed } else { self.digest };
         let digest = columns.digest(before, batch.len());
         if number == last && digest != known {
@@ -158,7 +161,9 @@ impl Blocks {
             let fitting = (1..batch.len()).find(|&count| columns.digest(before, count) == known);
             return fitting.map_or(BlockAction::Changed, |count| self.cut(number, &batch, count));
         }
-        (self.taken, self.digest) = (number, digest);
+
+        self.taken = number;
+        self.digest = digest;
         if number <= settled {
             self.before += batch.len() as u64;
         } else {
@@ -169,7 +174,8 @@ impl Blocks {
 
     /// Processes only the first `count` increments of a block, after which the input of an earlier run ended.
     fn cut(&mut self, number: Sequence, batch: &Batch, count: usize) -> BlockAction {
-        let (mut first, deadlines) = (Batch::of(batch.update()), deadlines_of(batch));
+        let mut first = Batch::of(batch.update());
+        let deadlines = deadlines_of(batch);
         for (position, (key, delta)) in batch.keys().iter().zip(batch.deltas()).enumerate().take(count) {
             let deadline = deadlines.get(position).copied().flatten();
             push_row(&mut first, key, KeyState { count: *delta, deadline }).expect("it had room for more");

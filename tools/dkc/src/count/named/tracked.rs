@@ -29,8 +29,10 @@ pub(crate) struct Tracked<'a> {
     line: InputPosition,
     /// Whether an increment of the current line was already added.
     is_line_begun: bool,
-    /// The last request that this run has sent or that is known from earlier runs, and its digest.
-    last: (Sequence, Digest),
+    /// The last request that this run has sent or that is known from earlier runs.
+    last: Sequence,
+    /// The digest of the input up to that request.
+    last_digest: Digest,
     /// Every request up to this number was sent by this run, or answered in earlier ones.
     sent: Sequence,
     /// Earlier runs have counted everything, so no session was opened.
@@ -53,7 +55,8 @@ struct BatchLine {
 
 impl<'a> Tracked<'a> {
     pub(crate) fn new(client: &'a mut Client, name: &'a str, named: &Named, input: InputProgress) -> Tracked<'a> {
-        let (last, digest) = (named.reached, Digest(input.digest));
+        let last = named.reached;
+        let digest = Digest(input.digest);
         let known = EarlierRuns { settled: named.settled, last, digest, is_complete: input.is_complete };
         let mut run = Tracked {
             requests: Requests::new(client),
@@ -63,7 +66,8 @@ impl<'a> Tracked<'a> {
             lines: Vec::new(),
             line: InputPosition::default(),
             is_line_begun: false,
-            last: (last, digest),
+            last,
+            last_digest: digest,
             sent: named.settled,
             is_complete: input.is_complete,
             has_grown: false,
@@ -90,10 +94,12 @@ impl<'a> Tracked<'a> {
 
     /// Passes the collected increments on as the next block.
     fn take(&mut self) -> Result<(), Stopped> {
-        let (batch, lines) = (self.batch.take(), std::mem::take(&mut self.lines));
+        let batch = self.batch.take();
+        let lines = std::mem::take(&mut self.lines);
         if self.requests.has_failed() {
             return Err(Stopped);
         }
+
         let (blocks, counted) = match self.blocks.take(batch) {
             BlockAction::Wait => return Ok(()),
             BlockAction::Send(blocks) => (blocks, None),
@@ -103,19 +109,23 @@ impl<'a> Tracked<'a> {
                 return Err(self.requests.refuse_input());
             }
         };
+
+        // The report names the line at which the input of earlier runs ended.
         if let Some(counted) = counted {
             self.has_grown = true;
             let line = lines.into_iter().rfind(|line| line.first <= counted).unwrap_or_default();
             let is_cut = line.is_continued || line.first < counted;
             self.requests.outcome.difference = Some(Difference::Grown { from: line.position, is_cut });
         }
+
         for block in blocks {
             self.renew_if_due()?;
             let delivery = Delivery::Tracked { number: block.number, input_digest: block.digest.0 };
             self.requests.send(block.batch, delivery)?;
             self.sent = block.number;
-            if block.number > self.last.0 {
-                self.last = (block.number, block.digest);
+            if block.number > self.last {
+                self.last = block.number;
+                self.last_digest = block.digest;
             }
         }
         if self.has_grown { Err(Stopped) } else { Ok(()) }
@@ -127,8 +137,8 @@ impl<'a> Tracked<'a> {
             return Ok(());
         }
         self.requests.receive_all()?;
-        let (settled, digest) = self.last;
-        let input = InputProgress { digest: digest.0, is_complete: false };
+        let settled = self.last;
+        let input = InputProgress { digest: self.last_digest.0, is_complete: false };
         let closed = self.requests.client.call(Op::CloseTracked { input });
         let opened = closed.and_then(|_| self.requests.client.call(Op::OpenTracked { name: self.name.into() }));
         match opened {
@@ -150,7 +160,7 @@ impl<'a> Tracked<'a> {
     /// Whether everything that earlier runs sent was sent again. Closing the session earlier would forget those
     /// requests, and they would count twice.
     fn can_renew(&self) -> bool {
-        !self.is_complete && self.blocks.is_compared() && self.sent == self.last.0
+        !self.is_complete && self.blocks.is_compared() && self.sent == self.last
     }
 
     /// Sends the rest, waits for the answers, and closes the session.
@@ -207,7 +217,8 @@ impl Sink for Tracked<'_> {
             Err(error) => return Err(self.requests.stop(error.into())),
         }
         if self.lines.last().is_none_or(|line| line.position != self.line) {
-            let (first, is_continued) = (self.batch.len() - 1, self.is_line_begun);
+            let first = self.batch.len() - 1;
+            let is_continued = self.is_line_begun;
             self.lines.push(BatchLine { position: self.line, first, is_continued });
         }
         self.is_line_begun = true;
@@ -220,7 +231,8 @@ impl Sink for Tracked<'_> {
 
     fn begin_line(&mut self, line: InputPosition) {
         if line != self.line {
-            (self.line, self.is_line_begun) = (line, false);
+            self.line = line;
+            self.is_line_begun = false;
         }
     }
 }
@@ -232,7 +244,7 @@ impl ClusterSink for Tracked<'_> {
                 return Err(Stopped);
             }
             self.renew_if_due()?;
-            let until = Some(self.renew_at).filter(|_| self.can_renew());
+            let until = self.can_renew().then_some(self.renew_at);
             if self.requests.wait_readable(files, until)? {
                 return Ok(());
             }

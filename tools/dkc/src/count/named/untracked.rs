@@ -59,7 +59,9 @@ impl<'a> Untracked<'a> {
 
     /// Starts counting under a session that was just opened.
     fn begin(&mut self, named: &Named) {
-        (self.settled, self.reached, self.next) = (named.settled, named.reached, Sequence(1));
+        self.settled = named.settled;
+        self.reached = named.reached;
+        self.next = Sequence(1);
         self.was_closed = !named.resumed && named.settled > Sequence(0);
         self.requests.outcome.is_input_unknown = self.was_closed;
         // Close it at once, whatever the input is. If it stayed open, it would look as if the earlier run had not
@@ -89,7 +91,8 @@ impl<'a> Untracked<'a> {
 
     /// Sends the collected increments as the next request, unless an earlier run has counted it.
     fn send(&mut self) -> Result<(), Stopped> {
-        let (number, batch) = (self.next, std::mem::take(&mut self.batch));
+        let number = self.next;
+        let batch = std::mem::take(&mut self.batch);
         self.next = number.next();
         if number <= self.settled {
             self.requests.outcome.counted_before += batch.len() as u64;

@@ -1,7 +1,7 @@
 //! What became of the lines that were sent, without I/O.
 //!
-//! The keys of a group of lines are sent in several requests, and several groups are in flight. When a request fails, the
-//! run ends, and some groups behind it may have been counted already:
+//! The keys of a group of lines are sent in several requests, and several groups are in flight. When a request fails,
+//! the run ends, and some groups behind it may have been counted already:
 //!
 //! ```text
 //! groups  counted │ unknown │ refused │ counted │ refused │ not sent

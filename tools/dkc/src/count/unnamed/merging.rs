@@ -51,7 +51,10 @@ impl Sums {
         }
 
         // Only deltas of 1 are merged. Their sum cannot overflow, and their order does not matter.
-        let slot = cache.filter(|_| delta == 1).map(|cache| &mut cache.0[xxh3_64(key) as usize % CACHE_SLOTS]);
+        let slot = match cache {
+            Some(cache) if delta == 1 => Some(&mut cache.0[xxh3_64(key) as usize % CACHE_SLOTS]),
+            _ => None,
+        };
         let is_equal = |at: &usize| self.batch.deltas().get(*at) == Some(&1) && self.batch.keys().key(*at) == key;
         if let Some(position) = slot.as_deref().copied().map(usize::from).filter(is_equal) {
             self.repeats[position] += 1;
