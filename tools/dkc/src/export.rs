@@ -75,7 +75,8 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
     if written.deadlines_left_out > 0 {
         let keys = counted(written.deadlines_left_out, "key");
         warn(&format!(
-            "the deadlines of {keys} are left out, so they would not expire after an import; -o json, --all and `dkc backup` keep them"
+            "the deadlines of {keys} are left out, so they would not expire after an import; -o json, --all and \
+             `dkc backup` keep them"
         ));
     }
     if client.scope() == Scope::default() {
@@ -103,8 +104,10 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let started = Instant::now();
     let format = RowFormat::new(args.format(format)?, args.file.as_deref());
     let shards = Scan::begin(client)?;
-    let (mark, prefix) = (if args.bom { BYTE_ORDER_MARK } else { b"" }, Vec::new());
+    let mark = if args.bom { BYTE_ORDER_MARK } else { b"" };
+    let prefix = Vec::new();
     let mut export = Export { client, format, mark, prefix, is_sorted: args.sorted, shards, progress: progress() };
+
     let path = args.file.as_deref().filter(|path| !is_standard_output(path));
     let exported = match path {
         None => export.write_open(File::from(io::stdout().as_fd().try_clone_to_owned()?)),
@@ -112,6 +115,7 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     };
     export.progress.finish_and_clear();
     let exported = exported?;
+
     let time = HumanDuration(started.elapsed());
     let unit = if exported.keys == 1 { "key" } else { "keys" };
     warn(&format!("{} {unit} exported in {time}", HumanCount(exported.keys)));
@@ -124,7 +128,8 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
 /// # Errors
 /// As for [`run`].
 pub(crate) fn list(client: &mut Client, format: Format, prefix: Vec<u8>, is_sorted: bool) -> anyhow::Result<u8> {
-    let (shards, progress) = (Scan::begin(client)?, ProgressBar::hidden());
+    let shards = Scan::begin(client)?;
+    let progress = ProgressBar::hidden();
     let format = RowFormat::Standard(format);
     let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     in_one_period(client, |client| {

@@ -36,6 +36,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     if args.output.is_some() {
         warn("--all writes CSV, or JSON lines if keys expire; --output has no effect");
     }
+
     create_durably(folder).with_context(|| folder.display().to_string())?;
     let _lock = lock(folder)?;
     let list = folder.join(manifest::FILE);
@@ -43,6 +44,7 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
     if fs::metadata(&list).is_ok_and(|existing| existing.len() > 0) {
         bail!("{} has an export already; choose a new folder", folder.display());
     }
+
     let namespaces = client.namespaces()?;
     let mut all = FolderExport { folder, args, files: Vec::new() };
     in_scope(client, Scope::default(), |client| all.add(client, Table::default()))?;
@@ -59,6 +61,8 @@ pub(crate) fn export_all(client: &mut Client, args: &ExportArgs) -> anyhow::Resu
             result => result?,
         }
     }
+
+    // The manifest comes last, so a folder that has one is complete.
     let written = write_atomically(&list, &manifest::encode(&all.files));
     written.with_context(|| format!("the export is incomplete: {} was not written", list.display()))?;
     warn_of_event_ids(client, all.files.iter().map(|(table, _)| table));
@@ -122,7 +126,8 @@ impl FolderExport<'_> {
         loop {
             let name = table.file_name(self.files.len());
             warn(&format!("{name}: {}", table.description()));
-            let (path, format) = (self.folder.join(name), if table.is_json { Format::Json } else { Format::Csv });
+            let path = self.folder.join(name);
+            let format = if table.is_json { Format::Json } else { Format::Csv };
             let args = ExportArgs { file: Some(path.clone()), output: Some(format), ..self.args.clone() };
             let written = export::write(client, format, &args)?;
             if written.deadlines_left_out == 0 {

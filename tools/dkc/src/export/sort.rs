@@ -138,8 +138,8 @@ impl Sorter {
         self.entries = entries;
     }
 
-    /// Sorts the keys in memory, and appends them to the file: length, count, deadline and bytes of each key. Those from before the
-    /// mark are a run of their own; then the others stay in memory.
+    /// Sorts the keys in memory, and appends them to the file: length, count, deadline and bytes of each key. Those
+    /// from before the mark are a run of their own; then the others stay in memory.
     fn write_run(&mut self) -> io::Result<()> {
         let later = self.entries.split_off(if self.mark.entries > 0 { self.mark.entries } else { self.entries.len() });
         self.sort();
@@ -192,7 +192,9 @@ fn read_entry(run: &mut BufReader<Run<'_>>) -> io::Result<Option<(Vec<u8>, Store
     if run.fill_buf()?.is_empty() {
         return Ok(None);
     }
-    let (mut length, mut count, mut deadline) = ([0; 4], [0; 8], [0; 8]);
+    let mut length = [0; 4];
+    let mut count = [0; 8];
+    let mut deadline = [0; 8];
     run.read_exact(&mut length)?;
     run.read_exact(&mut count)?;
     run.read_exact(&mut deadline)?;

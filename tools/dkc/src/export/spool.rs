@@ -94,7 +94,11 @@ impl State {
             self.memory_bytes -= chunk.len();
             return Ok(Some(chunk));
         }
-        let Some(file) = self.file.as_ref().filter(|_| self.taken < self.written) else { return Ok(None) };
+        let Some(file) = &self.file else { return Ok(None) };
+        if self.taken >= self.written {
+            return Ok(None);
+        }
+
         let mut chunk = vec![0; CHUNK_BYTES.min(self.written - self.taken) as usize];
         file.read_exact_at(&mut chunk, self.taken)?;
         self.taken += chunk.len() as u64;

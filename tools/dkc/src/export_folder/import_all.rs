@@ -45,6 +45,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         warn("the export has passed all checks; nothing was counted");
         return Ok(0);
     }
+
     check_scope(client, &files)?;
     let namespaces = create_namespaces(client, &files).context("nothing was counted")?;
     if let Some(file) = files.iter().find(|file| file.table.is_json && file.summary.rows > 0) {
@@ -52,6 +53,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
         let scope = file.table.namespace.as_ref().map(|exported| namespaces[&exported.name].scope());
         in_scope(client, scope.unwrap_or_default(), check_level_of_deadlines).context("nothing was counted")?;
     }
+
     let mut code = 0;
     for (number, file) in files.iter().enumerate().filter(|(_, file)| file.summary.rows > 0) {
         let name = file.table.file_name(number);
@@ -64,6 +66,7 @@ pub(crate) fn import_all(client: &mut Client, format: Format, args: &ImportArgs)
                 continue;
             }
         }
+
         warn(&format!("{name}: {}", file.table.description()));
         let result = in_scope(client, scope, |client| import::restore(client, &file.args, file.summary.content))?;
         code = code.max(result);
@@ -205,7 +208,10 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
         let Some(exported) = &table.namespace else { continue };
         let retention = Retention::of(client, &created[&exported.name])?;
         let Some((kept, start)) = retention.zip(table.period) else { continue };
-        if let Some(calendar) = table.calendar.as_ref().filter(|_| summary.rows > 0 && kept.start_of(start) != start) {
+        if let Some(calendar) = &table.calendar
+            && summary.rows > 0
+            && kept.start_of(start) != start
+        {
             bail!(
                 "{}, begins at another time in the cluster, because the rules of the time zone differ; to keep all \
                  counts, import each file that --dry-run lists by its date, like `dkc -n={} --at {} import {}`",

@@ -6,7 +6,7 @@
 //! | `file` | the name of the file |
 //! | `name`, `every_seconds`, `keep`, `min`, `max` | its namespace; missing for the default one |
 //! | `at` | the start of its period, in seconds since 1970 |
-//! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so that older versions refuse it |
+//! | `every`, `zone` | its calendar, if it has one; then `every_seconds` is too large, so older versions refuse it |
 //! | `offsets` | in the first line of a calendar: each change of the UTC offset, as Unix time and quarter hours |
 //! | `rows`, `bytes`, `xxh128` | its content; `xxhsum -H2` prints the same hash |
 //! | `files` | the number of lines of the whole manifest, so that a truncated one is noticed |
@@ -82,8 +82,10 @@ pub(super) fn encode(files: &[(Table, Summary)]) -> String {
                 object["offsets"] = json!(calendar.offsets.changes());
             }
         }
-        (object["rows"], object["bytes"]) = (json!(rows), json!(content.bytes));
-        (object["xxh128"], object["files"]) = (json!(format!("{:032x}", content.hash)), json!(files.len()));
+        object["rows"] = json!(rows);
+        object["bytes"] = json!(content.bytes);
+        object["xxh128"] = json!(format!("{:032x}", content.hash));
+        object["files"] = json!(files.len());
         object[LINE_CHECKSUM] = json!(checksum(&object));
         format!("{object}\n")
     };
@@ -135,7 +137,8 @@ fn decode_calendar(object: &Value, offsets: &mut Option<UtcOffsets>) -> Option<C
     if let Some(changes) = object.get("offsets") {
         *offsets = UtcOffsets::new(serde_json::from_value::<Vec<_>>(changes.clone()).ok()?);
     }
-    let (unit, kept) = (CalendarUnit::named(object["every"].as_str()?)?, object["keep"].as_u64()?.try_into().ok()?);
+    let unit = CalendarUnit::named(object["every"].as_str()?)?;
+    let kept = object["keep"].as_u64()?.try_into().ok()?;
     let zone = object["zone"].as_str().filter(|zone| zone.bytes().all(|byte| byte.is_ascii_graphic()))?;
     Some(Calendar::new(unit, kept, zone, offsets.clone()?))
 }
