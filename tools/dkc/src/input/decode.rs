@@ -1,8 +1,8 @@
 //! Decodes input to plain text: decompresses gzip and zstd, and converts text with a byte order mark to UTF-8.
 //!
 //! The first bytes decide. Other compressors and archives are refused by their signatures. Input without a known
-//! signature is passed on unchanged, whatever bytes it has. Memory is bounded by a few buffers and, for zstd, by a window
-//! of limited size, even if a small file decompresses to a huge one.
+//! signature is passed on unchanged, whatever bytes it has. Memory is bounded by a few buffers and, for zstd, by a
+//! window of limited size, even if a small file decompresses to a huge one.
 
 mod gzip;
 mod signature;

@@ -1,7 +1,7 @@
 //! Splits a stream of text into keys, with memory for only one key, or for one row if a field is counted.
 //!
-//! The stream is decoded text ([`crate::input::decode`]) or lines of any bytes, in chunks that may end anywhere. The keys
-//! depend only on the bytes, because under a named session each run has to find the same keys.
+//! The stream is decoded text ([`crate::input::decode`]) or lines of any bytes, in chunks that may end anywhere. The
+//! keys depend only on the bytes, because under a named session each run has to find the same keys.
 
 mod access_log;
 pub(super) mod extended_log;

@@ -25,7 +25,10 @@ impl<R: BufRead> Read for Gzip<R> {
                 return Ok(count);
             }
             let has_more = has_next_member(member.get_mut())?;
-            self.member = self.member.take().filter(|_| has_more).map(|ended| GzDecoder::new(ended.into_inner()));
+            self.member = match self.member.take() {
+                Some(ended) if has_more => Some(GzDecoder::new(ended.into_inner())),
+                _ => None,
+            };
         }
         Ok(0)
     }

@@ -37,9 +37,11 @@ impl<R: Read> Utf16<R> {
         let read = self.source.read(&mut self.raw[held..]);
         self.raw.truncate(held + read.as_ref().unwrap_or(&0));
         self.has_ended = read? == 0;
+
         self.text.clear();
         self.taken = 0;
-        let (order, raw) = (self.order, &self.raw);
+        let order = self.order;
+        let raw = &self.raw;
         let units = raw.chunks_exact(2).map(|pair| match order {
             ByteOrder::Little => u16::from_le_bytes([pair[0], pair[1]]),
             ByteOrder::Big => u16::from_be_bytes([pair[0], pair[1]]),
@@ -52,6 +54,7 @@ impl<R: Read> Utf16<R> {
             }
             used += 2 * character.len_utf16();
         }
+
         self.raw.drain(..used);
         self.offset += used as u64;
         // Half of a surrogate pair may wait for the other half.

@@ -64,7 +64,8 @@ impl ExtendedLog {
             Err(reason) => Found::Bad(reason.clone()),
             Ok(_) if cells.is_broken() || cells.is_open() => Found::Bad(BROKEN_QUOTE.to_owned()),
             Ok(_) if cells.len() != header.width => {
-                let (Header { line, width, .. }, fields) = (header, list_cells(&cells.iter().collect::<Vec<_>>()));
+                let Header { line, width, .. } = header;
+                let fields = list_cells(&cells.iter().collect::<Vec<_>>());
                 Found::Bad(format!("line {line} names {width} fields, but this row has {}: {fields}", cells.len()))
             }
             Ok(index) => self.cells.insert(cells).get(*index).map_or(Found::Nothing, Found::Field),

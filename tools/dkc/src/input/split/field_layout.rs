@@ -60,23 +60,28 @@ impl FieldOptions {
     /// # Errors
     /// The input has several possible readings, or cannot have the field. The text says what to do.
     pub(super) fn detect(&self, line: &[u8]) -> Result<Option<Layout>, String> {
-        let json = parse_json(line).filter(|_| self.format.is_none() && self.separator.is_none());
+        let may_be_json = self.format.is_none() && self.separator.is_none();
+        let json = if may_be_json { parse_json(line) } else { None };
         match (&json, self.format) {
             _ if matches!(line.trim_ascii(), b"{" | b"[" | b"[{") => return Err(ONE_PER_LINE.to_owned()),
             (Some(Value::Array(_)), _) if self.is_named() => return Err(ONE_PER_LINE.to_owned()),
             (Some(_), _) | (_, Some(FieldFormat::Json)) => return Ok(Some(Layout::Json)),
             _ => {}
         }
+
         if !self.is_named() {
             return self.separator_of(line).map(|separator| Some(self.table(separator, line)));
         }
         if self.separator.is_none() && Entry::parse(line).is_some() {
-            let (field, parts) = (column_name(&self.field), Part::list());
+            let field = column_name(&self.field);
+            let parts = Part::list();
             let unknown = || format!("an access log has no field {field}; its fields are {parts}");
             return Part::named(&self.field.0).map(|part| Some(Layout::AccessLog(part))).ok_or_else(unknown);
         }
+
         let has_name = |(_, cells): &(Separator, Vec<Vec<u8>>)| !named(cells, &self.field.0).is_empty();
-        // Names may contain spaces, so spaces only separate them if nothing else does. A log may have the name as a word.
+        // Names may contain spaces, so spaces only separate them if nothing else does. A log may have the name as a
+        // word.
         let mut readings = self.readings(line);
         let has_other = readings.iter().any(|(separator, cells)| *separator != Separator::Spaces && cells.len() > 1);
         let has_only_names = |cells: &[Vec<u8>]| self.separator.is_some() || cells.iter().all(|cell| is_name(cell));
@@ -119,6 +124,7 @@ impl FieldOptions {
         if Entry::parse(line).is_some() {
             return Ok(Separator::Spaces);
         }
+
         let is_csv = self.format == Some(FieldFormat::Csv);
         let words = split_at_spaces(line).count();
         let mut readings = self.readings(line);
@@ -129,6 +135,8 @@ impl FieldOptions {
             // A sentence has more words than commas.
             Separator::Byte(_) => cells.len() > 1 && (is_csv || cells.len() >= words) && !line.contains(&b'\t'),
         });
+
+        // The line must show its separator beyond doubt, so several readings are an error.
         match readings.as_slice() {
             [(separator, _)] => Ok(*separator),
             [] if !is_csv => Ok(Separator::Spaces),

@@ -34,6 +34,14 @@ enum FirstData {
     Settled,
 }
 
+/// Why the first row of data may be a title or a header.
+struct Doubt {
+    line: u64,
+    reason: String,
+    /// The option that would skip the row.
+    option: &'static str,
+}
+
 struct FirstRow {
     line: u64,
     cells: Vec<Vec<u8>>,
@@ -60,6 +68,7 @@ impl Table {
             return (Found::Nothing, None);
         };
         self.total = (self.first.is_some() && is_total(label)).then_some(line);
+
         if self.first.is_none() {
             match FirstRow::new(&self.cells, line, self.has_header, options) {
                 Ok(first) => self.first = Some(first),
@@ -69,12 +78,16 @@ impl Table {
                 return (Found::Nothing, None);
             }
         }
+
         let doubt = self.first_data.check(line, &self.cells, self.has_header);
-        if let (Some((line, doubt, option)), false) = (&doubt, self.has_header) {
+        if let Some(Doubt { line, reason, option }) = &doubt
+            && !self.has_header
+        {
             let advice = format!("name a column with --field, or use {option}; if that line is data, use --no-header");
-            return (Found::Refused(format!("line {line} {doubt}; {advice}")), None);
+            return (Found::Refused(format!("line {line} {reason}; {advice}")), None);
         }
-        let note = doubt.map(|(line, doubt, _)| (line, format!("counted, but it {doubt}; see --skip-lines")));
+        let note =
+            doubt.map(|Doubt { line, reason, .. }| (line, format!("counted, but it {reason}; see --skip-lines")));
         (self.first.as_ref().map_or(Found::Nothing, |first| self.find_like(first, options)), note)
     }
 
@@ -91,7 +104,8 @@ impl Table {
         }
         let fields = || list_cells(&cells.iter().collect::<Vec<_>>());
         // In a row with other cells than the table, the field may be in another column. Lines of text differ anyway.
-        let (width, is_table) = (first.cells.len(), self.has_header || cells.is_csv());
+        let width = first.cells.len();
+        let is_table = self.has_header || cells.is_csv();
         let is_shifted = cells.iter().skip(width).any(|cell| !cell.trim_ascii().is_empty());
         let is_short = cells.len() < width && (cells.len() == 1 || cells.separator == Separator::Spaces);
         if is_table && (is_shifted || is_short) {
@@ -120,7 +134,8 @@ impl FirstRow {
             (Some(index), _) if index < cells.len() || !is_header => index,
             (_, [index]) => *index,
             (_, found) => {
-                let (name, columns) = (column_name(&options.field), list_cells(&cells));
+                let name = column_name(&options.field);
+                let columns = list_cells(&cells);
                 let amount = if found.is_empty() { "no column" } else { "several columns" };
                 return Err(format!(
                     "the header has {amount} {name}; its columns are {columns}; choose one with --field"
@@ -133,9 +148,8 @@ impl FirstRow {
 }
 
 impl FirstData {
-    /// Takes the next row of data. If the row before it may be no data, returns its line, the reason, and the option that
-    /// would skip it.
-    fn check(&mut self, line: u64, next: &Cells, has_header: bool) -> Option<(u64, String, &'static str)> {
+    /// Takes the next row of data. Returns a doubt if the row before it may not be data.
+    fn check(&mut self, line: u64, next: &Cells, has_header: bool) -> Option<Doubt> {
         match std::mem::replace(self, FirstData::Settled) {
             FirstData::Awaited => {
                 *self = FirstData::InDoubt { line, cells: next.iter().map(<[u8]>::to_vec).collect() };
@@ -147,7 +161,7 @@ impl FirstData {
                     (false, true) => ("a header", "--header"),
                     (false, false) => return None,
                 };
-                Some((line, format!("may be {what}: it has the fields {}", list_cells(&cells)), option))
+                Some(Doubt { line, reason: format!("may be {what}: it has the fields {}", list_cells(&cells)), option })
             }
             FirstData::Settled => None,
         }

@@ -130,13 +130,16 @@ struct Seen {
 
 impl Rows {
     fn new(options: FieldOptions, skip: u64) -> Rows {
-        let (awaits_header, state) = (options.has_header == Some(true), State::Undecided(Vec::new()));
+        let awaits_header = options.has_header == Some(true);
+        let state = State::Undecided(Vec::new());
         let seen = Seen { trim: options.trim, ..Seen::default() };
         Rows { options, skip, line: 0, open_since: None, state, awaits_header, seen }
     }
 
     fn take_line<E>(&mut self, text: &[u8], sink: Sink<'_, E>) -> Result<(), E> {
         self.line += 1;
+
+        // Within an open quote, even an empty line belongs to the row.
         if self.open_since.is_none() {
             if text.trim_ascii().is_empty() {
                 return Ok(());
@@ -151,7 +154,9 @@ impl Rows {
                 return Ok(());
             }
         }
-        let (line, field) = (self.open_since.unwrap_or(self.line), &self.options.field);
+
+        let line = self.open_since.unwrap_or(self.line);
+        let field = &self.options.field;
         let (value, key);
         let found = match &mut self.state {
             State::Undecided(_) => Found::Nothing,
@@ -192,16 +197,21 @@ impl Rows {
                 }
             }
         };
+
         self.seen.pass_on(found, line, self.skip, sink)
     }
 
     /// Detects the layout from a line, if it shows one. Returns whether it does.
     fn decide<E>(&mut self, text: &[u8], sink: Sink<'_, E>) -> Result<bool, E> {
-        let (line, is_named) = (self.line, self.options.is_named());
-        if let Some(hint) = separator_hint(text).filter(|_| line == 1) {
+        let line = self.line;
+        let is_named = self.options.is_named();
+        if line == 1
+            && let Some(hint) = separator_hint(text)
+        {
             self.options.separator.get_or_insert(hint);
             return Ok(false);
         }
+
         if self.options.has_header != Some(false) && self.options.format != Some(FieldFormat::Json) {
             if ExtendedLog::begins_with(text) {
                 return self.enter(State::ExtendedLog(Box::default()), sink).map(|()| true);
@@ -210,11 +220,13 @@ impl Rows {
                 return Ok(false);
             }
         }
+
         // The header is needed even if it is skipped, so that a count can continue with `--skip-lines`.
         let is_skipped = line <= self.skip;
         if is_skipped && !is_named && !self.awaits_header {
             return Ok(false);
         }
+
         let is_remark = is_comment(text.strip_prefix(b"\"").unwrap_or(text)) && self.options.has_header != Some(false);
         let layout = match if is_remark { Ok(None) } else { self.options.detect(text) } {
             Ok(Some(layout)) => layout,
@@ -226,6 +238,7 @@ impl Rows {
             Ok(None) => return self.hold_title(text, sink).map(|()| false),
             Err(reason) => return sink(SplitEvent::Refused { line, reason: &reason }).map(|()| false),
         };
+
         let state = match layout {
             Layout::Json => State::Json,
             Layout::AccessLog(part) => State::AccessLog(part),

@@ -96,7 +96,9 @@ impl Lines {
 
     fn hold_long<E>(&mut self, part: &[u8], sink: &mut impl FnMut(SplitEvent<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut rest = part;
-        while let Some(mut long) = self.long.filter(|_| !rest.is_empty()) {
+        while let Some(mut long) = self.long
+            && !rest.is_empty()
+        {
             let end = if long.is_text { memchr(b'\r', rest) } else { None };
             let run = &rest[..end.unwrap_or(rest.len())];
             if self.held.len() + run.len() > KEY_BYTES_MAX {
@@ -156,15 +158,17 @@ impl Lines {
             self.is_windows.get_or_insert(false);
             return self.key(line, false, sink);
         }
+
         let is_text = is_text(line, false);
         let without = line.strip_suffix(b"\r");
         // The first line may be text in a Windows code page.
         let ends_with_crlf = is_text || self.is_windows.unwrap_or_else(|| !has_controls(line));
-        let line = without.filter(|_| ends_with_crlf).unwrap_or(line);
+        let line = if ends_with_crlf { without.unwrap_or(line) } else { line };
         self.is_windows.get_or_insert(ends_with_crlf && without.is_some());
         if (ends_with_crlf && without.is_some()) || (is_text && memchr(b'\r', line).is_some()) {
             self.report_difference(sink)?;
         }
+
         if !is_text {
             return self.key(line, false, sink);
         }

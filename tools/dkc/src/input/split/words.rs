@@ -50,8 +50,12 @@ impl Words {
         mut sink: impl FnMut(SplitEvent<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.is_line_begun = chunk.last().map_or(self.is_line_begun, |last| *last != b'\n');
+
+        // The previous chunk may have ended within a character, which is completed first.
         let mut rest = chunk;
-        while let (false, Some((&next, after))) = (self.cut.is_empty(), rest.split_first()) {
+        while !self.cut.is_empty()
+            && let Some((&next, after)) = rest.split_first()
+        {
             self.cut.push(next);
             match str::from_utf8(&self.cut).map(|text| text.chars().next()) {
                 Ok(character) => {
@@ -68,6 +72,8 @@ impl Words {
             }
             rest = after;
         }
+
+        // An incomplete character at the end waits for the next chunk.
         for part in rest.utf8_chunks() {
             self.text(part.valid(), &mut sink)?;
             let invalid = part.invalid();
