@@ -60,8 +60,8 @@ impl StoreContext {
         StoreContext { data, referenced: store.map(|store| checkpoints_in_log(&store.join(LOG))) }
     }
 
-    /// The cluster map, from the node file. If that was not copied, from a checkpoint of the meta shard or from its log;
-    /// only some nodes of a cluster have that shard.
+    /// The cluster map, from the node file. If that was not copied, from a checkpoint of the meta shard or from its
+    /// log; only some nodes of a cluster have that shard.
     fn map(&self) -> Option<FoundingMap> {
         let data = self.data.as_ref()?;
         match dkc::node_file::read(data) {
@@ -177,6 +177,7 @@ fn print_folder(
         files.sort_unstable();
         files.dedup();
     }
+
     if format == Format::Text {
         writeln!(out, "{}", escape(path.as_os_str().as_encoded_bytes()))?;
     }
@@ -185,6 +186,7 @@ fn print_folder(
         whole = false;
         crate::warn(&format!("cannot tell which checkpoints are in use: {error}"));
     }
+
     for file in files {
         let found = inspect_file(&mut folder, file, Standing::of(file, context), args, map);
         // The rest of an unfinished checkpoint is not damage.
@@ -220,6 +222,7 @@ fn inspect_file(
             return found;
         }
     };
+
     // Without a log, the file itself says what to expect.
     let expected = match standing {
         Standing::Referenced(checkpoint) => checkpoint,
@@ -227,6 +230,7 @@ fn inspect_file(
             ReferencedCheckpoint { file, reference: manifest.reference, is_newest: false, log_begins_after: Index(0) }
         }
     };
+
     if expected.reference != manifest.reference {
         found.damage =
             Some(format!("checkpoint {}: it is complete, but not the checkpoint that the log refers to", file.name()));
@@ -272,7 +276,8 @@ fn write_text(out: &mut dyn Write, found: &InspectedCheckpoint) -> io::Result<()
         Some(damage) if found.standing == Standing::Unnamed => writeln!(out, "    incomplete: {damage}"),
         Some(damage) => writeln!(
             out,
-            "    DAMAGED: {damage}. A restart uses the other checkpoint, if the log refers to one and it is intact; do not edit the file"
+            "    DAMAGED: {damage}. A restart uses the other checkpoint, if the log refers to one and it is intact; do \
+             not edit the file"
         ),
         None => Ok(()),
     }
@@ -286,14 +291,19 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         "    format {CHECKPOINT_FORMAT}, cluster {:032x}, node {}, store {}",
         preamble.store.cluster.0, preamble.store.node, preamble.store.store
     )?;
-    let (a, b) = ((from.index, from.term), (to.index, to.term));
-    writeln!(out, "    begins at A, index {} in term {}, and ends at B, index {} in term {}", a.0, a.1, b.0, b.1)?;
+    writeln!(
+        out,
+        "    begins at A, index {} in term {}, and ends at B, index {} in term {}",
+        from.index, from.term, to.index, to.term
+    )?;
+
     if preamble.file.shard == ShardId::META {
-        let (registry, names) = (contents.registry, contents.names);
+        let (_, open_sessions) = contents.registry;
+        let names = contents.names;
         writeln!(
             out,
-            "    {} open sessions, the last is {}, expired up to {}; {names} names; a cluster map of {} bytes",
-            registry.1,
+            "    {open_sessions} open sessions, the last is {}, expired up to {}; {names} names; a cluster map of {} \
+             bytes",
             head.last_session,
             head.mark,
             head.map.len()
@@ -302,7 +312,8 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         writeln!(out, "    hashes {:016x} to {:016x}, epoch {}", head.range[0], head.range[1], head.epoch)?;
         let applied =
             contents.applied.map_or(String::new(), |(first, last)| format!(", as of entries {first} to {last}"));
-        writeln!(out, "    {} counters on {} pages{applied}", HumanCount(contents.pages.1), contents.pages.0)?;
+        let (pages, counters) = contents.pages;
+        writeln!(out, "    {} counters on {pages} pages{applied}", HumanCount(counters))?;
         if contents.event_ids > 0 {
             writeln!(out, "    {} event ids", HumanCount(contents.event_ids))?;
         }
@@ -315,7 +326,9 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
             contents.windows.1, contents.outcomes, contents.windows_at_end.1, head.mark
         )?;
     }
-    let (unpacked, digest) = (HumanBytes(contents.archive_bytes), format!("{digest:016x}"));
+
+    let unpacked = HumanBytes(contents.archive_bytes);
+    let digest = format!("{digest:016x}");
     writeln!(out, "    {bytes} bytes of a file of {file_bytes}, {unpacked} decompressed, digest {digest}")
 }
 
@@ -323,7 +336,8 @@ fn write_csv(out: &mut dyn Write, found: &InspectedCheckpoint) -> io::Result<()>
     let CheckpointFile { shard, number } = found.file;
     let name = found.file.name();
     let columns = found.manifest.as_ref().map_or(",,,,,,".to_owned(), |manifest| {
-        let (CheckpointRef { from, to, bytes, .. }, contents) = (manifest.reference, manifest.contents);
+        let CheckpointRef { from, to, bytes, .. } = manifest.reference;
+        let contents = manifest.contents;
         let (pages, counters) = contents.pages;
         format!("{},{},{},{},{pages},{counters},{bytes}", from.index, from.term, to.index, to.term)
     });
@@ -382,6 +396,7 @@ fn json_of(found: &InspectedCheckpoint) -> Value {
             "archive_bytes": contents.archive_bytes,
         })
     });
+
     json!({
         "file": found.file.name(),
         "shard": found.file.shard.0,

@@ -85,7 +85,9 @@ impl ReadOnlyDir {
         for entry in fs::read_dir(&self.path).map_err(|error| failed(&error))? {
             let entry = entry.map_err(|error| failed(&error))?;
             let metadata = entry.metadata().map_err(|error| failed(&error))?;
-            if let Some(name) = entry.file_name().to_str().filter(|_| metadata.is_file()) {
+            if let Some(name) = entry.file_name().to_str()
+                && metadata.is_file()
+            {
                 files.push(FileInfo { name: name.to_owned(), bytes: metadata.len() });
             }
         }

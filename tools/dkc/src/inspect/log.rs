@@ -55,6 +55,7 @@ fn print_log(printer: &mut Printer<'_>, path: &Path) -> anyhow::Result<bool> {
     for segment in &view.segments {
         printer.segment(segment)?;
     }
+
     let Some((identity, config)) = view.owner else {
         // No header is readable. The error of the newest segment with an unreadable one describes the damage.
         let broken = view.segments.iter().rev().find_map(|segment| segment.beginning.as_ref().err());
@@ -70,6 +71,7 @@ fn print_log(printer: &mut Printer<'_>, path: &Path) -> anyhow::Result<bool> {
             None => printer.empty_log(),
         };
     };
+
     let read = match LogSummary::read(&mut folder, identity, config, true) {
         Ok(survey) => survey.replay_read_only(&mut folder, &mut |position, record| printer.record(position, &record)),
         Err(error) => {
@@ -171,11 +173,13 @@ impl Printer<'_> {
         content: &RecordContent<'_>,
     ) -> io::Result<()> {
         let RecordColumns { kind, shard, term, index, commit, bytes } = RecordColumns::of(record);
-        let (segment, offset, lsn) = (position.epoch.0, position.offset, position.lsn);
+        let segment = position.epoch.0;
+        let offset = position.offset;
+        let lsn = position.lsn;
         writeln!(
             self.out,
-            "  record  lsn {lsn}, segment {segment:x} at {offset}: {kind}, shard {shard}, term {term}{}, commit {commit}, \
-             {bytes} bytes{}{}",
+            "  record  lsn {lsn}, segment {segment:x} at {offset}: {kind}, shard {shard}, term {term}{}, commit \
+             {commit}, {bytes} bytes{}{}",
             index.map_or(String::new(), |index| format!(", index {index}")),
             if content.what.is_empty() { "" } else { ": " },
             content.what
@@ -212,6 +216,7 @@ impl Printer<'_> {
             "what": content.what,
             "increments": content.count,
         });
+
         if let Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } = record {
             line["checkpoints"] = json_of_kept(kept);
         }
@@ -231,13 +236,17 @@ impl Printer<'_> {
                 line["operations"] = content.operations.iter().map(operation).collect();
             }
         }
+
         writeln!(self.out, "{line}")
     }
 
     fn record_csv(&mut self, position: RecordPosition, record: &Record, content: &RecordContent<'_>) -> io::Result<()> {
         let RecordColumns { kind, shard, term, index, commit, bytes } = RecordColumns::of(record);
-        let (segment, offset, lsn) = (segment_file_name(position.epoch), position.offset, position.lsn);
-        let (index, what) = (index.map(|index| index.to_string()).unwrap_or_default(), csv_field(&content.what));
+        let segment = segment_file_name(position.epoch);
+        let offset = position.offset;
+        let lsn = position.lsn;
+        let index = index.map(|index| index.to_string()).unwrap_or_default();
+        let what = csv_field(&content.what);
         let count = content.count;
         let line = format!("{lsn},{segment},{offset},{kind},{shard},{term},{index},{commit},{bytes},{what},{count}");
         if !self.keys {
@@ -286,7 +295,9 @@ impl Printer<'_> {
                 writeln!(self.out, "{line}")?;
             }
             (Format::Json, Err(error)) => {
-                let (segment, offset, case) = (&error.file, error.offset, name_of(error.case));
+                let segment = &error.file;
+                let offset = error.offset;
+                let case = name_of(error.case);
                 let damage = error.to_string();
                 let line = json!({"type": "end", "case": case, "segment": segment, "offset": offset, "damage": damage});
                 writeln!(self.out, "{line}")?;
@@ -358,7 +369,8 @@ fn write_header(out: &mut dyn Write, store: StoreId, header: &SegmentHeader) -> 
         0 => writeln!(out, "    begins at lsn {start}, the first of its log")?,
         _ => writeln!(
             out,
-            "    begins at lsn {start}, where segment {epoch:x} ends at byte {offset}; segments from {oldest:x} on are needed",
+            "    begins at lsn {start}, where segment {epoch:x} ends at byte {offset}; segments from {oldest:x} on are \
+             needed",
             oldest = oldest.0
         )?,
     }
@@ -377,7 +389,8 @@ fn write_group(out: &mut dyn Write, shard: ShardId, group: &GroupState) -> io::R
     }
     write!(
         out,
-        "    shard {shard}: term {term}, vote {vote}, commit {commit}, entries {first_index} to {last_index} (term {last_term})"
+        "    shard {shard}: term {term}, vote {vote}, commit {commit}, entries {first_index} to {last_index} (term \
+         {last_term})"
     )?;
     writeln!(out, "{}{}", if kept.newest.is_some() { ", " } else { "" }, text_of_kept(kept))
 }
@@ -391,8 +404,10 @@ fn text_of_kept(kept: &CheckpointPair) -> String {
 }
 
 fn write_end(out: &mut dyn Write, found: &Recovered) -> io::Result<()> {
-    let (lsn, records) = (found.lsn, found.records);
-    let (name, offset) = (segment_file_name(found.end.epoch), found.end.offset);
+    let lsn = found.lsn;
+    let records = found.records;
+    let name = segment_file_name(found.end.epoch);
+    let offset = found.end.offset;
     match found.case {
         RecoveryCase::Prepared => writeln!(out, "  end: prepared, never used")?,
         RecoveryCase::TornHeader => {
@@ -401,8 +416,8 @@ fn write_end(out: &mut dyn Write, found: &Recovered) -> io::Result<()> {
         }
         RecoveryCase::TornTail => writeln!(
             out,
-            "  end: torn: the write at byte {offset} of {name}, lsn {lsn}, did not reach the disk completely; it was never acknowledged, and the \
-             next start discards it. {records} records before it"
+            "  end: torn: the write at byte {offset} of {name}, lsn {lsn}, did not reach the disk completely; it was \
+             never acknowledged, and the next start discards it. {records} records before it"
         )?,
         _ => writeln!(out, "  end: clean, at byte {offset} of {name}, lsn {lsn}, after {records} records")?,
     }
@@ -548,8 +563,13 @@ impl<'a> RecordContent<'a> {
     }
 
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
-        let (mut parts, mut stamped_parts, mut is_update, mut lists) = (0, 0, false, "");
-        let (mut increments, mut operations, mut ids) = (Vec::new(), Vec::new(), 0);
+        let mut parts = 0;
+        let mut stamped_parts = 0;
+        let mut is_update = false;
+        let mut lists = "";
+        let mut increments = Vec::new();
+        let mut operations = Vec::new();
+        let mut ids = 0;
         while let Some(part) = batch.next_part()? {
             parts += 1;
             if let CommandPart::Increments { count, stamped, cases: Some(case_lists), .. } = part {
@@ -574,6 +594,7 @@ impl<'a> RecordContent<'a> {
                 stamped_parts += 1;
             }
         }
+
         let count = increments.len();
         let conditional = if operations.is_empty() {
             String::new()

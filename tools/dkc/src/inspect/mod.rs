@@ -21,8 +21,9 @@ use crate::output::terminal::JsonEscaper;
 use std::io::{self, Write};
 
 /// What to do about damaged files. They do not show reliably whether their node has peers.
-const ADVICE: &str = "if the server does not start because of this damage: `dkc-server rebuild` gets the data of a cluster's \
-    node back from its peers; `dkc-server salvage` saves what is left of a single server, or after a lost majority";
+const ADVICE: &str = "if the server does not start because of this damage: `dkc-server rebuild` gets the data of a \
+    cluster's node back from its peers; `dkc-server salvage` saves what is left of a single server, or after a lost \
+    majority";
 
 /// Runs the command. Returns the exit code.
 pub(crate) fn run(format: Format, what: &Inspect) -> anyhow::Result<u8> {
