@@ -130,6 +130,7 @@ pub(crate) fn write_resolved(
         Resolution::Fenced => "not applied",
         Resolution::Forgotten => "forgotten",
     };
+
     let of = id.increments;
     match format {
         Format::Text => match resolved.fate {
@@ -140,7 +141,8 @@ pub(crate) fn write_resolved(
             Fate::NotApplied => writeln!(out, "not applied, and never will be"),
             Fate::Partly { applied, overflowed } => writeln!(
                 out,
-                "{applied} of {of} increments were processed, and {overflowed} of these overflowed; the others never will be applied"
+                "{applied} of {of} increments were processed, and {overflowed} of these overflowed; the others never \
+                 will be applied"
             ),
             Fate::Forgotten => writeln!(out, "forgotten: the client already had the answer"),
         },
@@ -162,12 +164,9 @@ pub(crate) fn write_resolved(
                 })
             };
             let parts: Value = resolved.parts.iter().map(part).collect();
-            let (applied, of) = (json!(applied), json!(of));
-            writeln!(
-                out,
-                "{}",
-                json!({"fate": fate, "decided": applied, "increments": of, "overflowed": overflowed, "parts": parts})
-            )
+            let object =
+                json!({"fate": fate, "decided": applied, "increments": of, "overflowed": overflowed, "parts": parts});
+            writeln!(out, "{object}")
         }
         Format::Csv => resolved.parts.iter().try_for_each(|part| {
             let ResolvedPart { shard, applied_index, first_position, increments, overflowed, .. } = part;

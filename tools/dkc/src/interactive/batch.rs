@@ -14,8 +14,8 @@ use std::os::fd::AsFd;
 /// Maximum length of a line, in bytes: more than any command needs.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// Runs commands up to the first that fails or that a signal stops, so that it is known which ones ran. Returns the exit
-/// code of the last one.
+/// Runs commands up to the first that fails or that a signal stops, so that it is known which ones ran. Returns the
+/// exit code of the last one.
 ///
 /// # Errors
 /// A line is too long or not text.
@@ -59,7 +59,8 @@ pub(crate) fn no_command() -> ! {
 /// be buffered here.
 fn read_line(number: u64) -> anyhow::Result<Option<String>> {
     let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let (mut line, mut byte) = (Vec::new(), [0]);
+    let mut line = Vec::new();
+    let mut byte = [0];
     while line.last() != Some(&b'\n') && input.read(&mut byte)? > 0 {
         line.push(byte[0]);
         if line.len() == LINE_BYTES_MAX {

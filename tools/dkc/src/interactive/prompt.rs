@@ -28,6 +28,7 @@ pub(crate) fn run(interpreter: &mut Interpreter) -> anyhow::Result<u8> {
         // There is no file the first time.
         let _ = editor.load_history(path);
     }
+
     let version = env!("CARGO_PKG_VERSION");
     println!("dkc {version} at {}. `help` lists the commands, Ctrl-D ends.", interpreter.endpoints().join(","));
     loop {
@@ -45,6 +46,7 @@ pub(crate) fn run(interpreter: &mut Interpreter) -> anyhow::Result<u8> {
             Err(error) => return Err(error.into()),
         }
     }
+
     if let Some(path) = history
         && let Err(error) = path.parent().map_or(Ok(()), std::fs::create_dir_all).map(|()| editor.save_history(&path))
     {

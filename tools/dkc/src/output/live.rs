@@ -80,8 +80,8 @@ impl Reading {
         })
     }
 
-    /// The lines of a table with up to `rows_max` keys. `before` has the counts of some time ago, for the rates. Keys come
-    /// last, because their width on a terminal is not known.
+    /// The lines of a table with up to `rows_max` keys. `before` has the counts of some time ago, for the rates. Keys
+    /// come last, because their width on a terminal is not known.
     fn table(&self, before: Option<(&Reading, Duration)>, rows_max: usize) -> Vec<String> {
         let earlier: HashMap<_, _> =
             before.iter().flat_map(|(before, _)| before.rows()).map(|row| (row.key, row.count)).collect();
@@ -138,7 +138,9 @@ impl CountsScreen {
     pub(crate) fn draw(&mut self, out: &mut impl Write, reading: Reading) -> io::Result<()> {
         let (width, height) = terminal::size().unwrap_or(SIZE_DEFAULT);
         let rows_max = height.saturating_sub(OTHER_LINES);
-        let (time, interval) = (Zoned::now().strftime("%H:%M:%S"), show_micros(self.interval.as_micros() as u64));
+
+        let time = Zoned::now().strftime("%H:%M:%S");
+        let interval = show_micros(self.interval.as_micros() as u64);
         let mut lines = vec![format!("{time}, every {interval}; Ctrl-C ends")];
         lines.extend(reading.table(self.shown.as_ref().map(|(before, at)| (before, at.elapsed())), rows_max));
         let hidden = reading.counts.len().saturating_sub(rows_max);
@@ -148,6 +150,7 @@ impl CountsScreen {
             reading.age_micros.map(describe_age),
         ];
         lines.push(notes.into_iter().flatten().collect::<Vec<_>>().join("; "));
+
         let text: String = lines.iter().map(|line| [CLEAR_LINE, &cut(line, width), "\n"].concat()).collect();
         let clear = if self.shown.is_none() { CLEAR } else { "" };
         self.shown = Some((reading, Instant::now()));

@@ -32,7 +32,8 @@ fn quote(field: Cow<'_, str>) -> Cow<'_, str> {
 
 /// A CSV field with any text, in any column.
 pub(crate) fn csv_field(text: &str) -> Cow<'_, str> {
-    let (mut field, mut formulas) = (String::with_capacity(text.len()), formula_starts(text).peekable());
+    let mut field = String::with_capacity(text.len());
+    let mut formulas = formula_starts(text).peekable();
     for (position, character) in text.char_indices() {
         if formulas.next_if_eq(&position).is_some() || is_unsafe_in_csv(character) {
             push_hex(&mut field, character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -43,8 +44,8 @@ pub(crate) fn csv_field(text: &str) -> Cow<'_, str> {
     quote(Cow::Owned(field))
 }
 
-/// A key as the first field of a CSV row. It is escaped only if it is not plain text, or would be read as another key or
-/// run as a formula.
+/// A key as the first field of a CSV row. It is escaped only if it is not plain text, or would be read as another key
+/// or run as a formula.
 pub(crate) fn csv_key(key: &[u8]) -> Cow<'_, str> {
     let is_plain_start = key.first().is_none_or(|start| !FORMULA_STARTS.contains(start) && !start.is_ascii_control());
     quote(match str::from_utf8(key) {

@@ -1,5 +1,5 @@
-//! Standard output, and what its failure means. A command that changes something prints only after the change, so a full
-//! disk must not look like a change that has failed.
+//! Standard output, and what its failure means. A command that changes something prints only after the change, so a
+//! full disk must not look like a change that has failed.
 
 use crate::args::{Cluster, Command, NamespaceCommand, NodeCommand};
 use std::fmt;
@@ -40,14 +40,14 @@ fn mark(error: io::Error) -> io::Error {
 /// Adds to an error of standard output what the command has changed before.
 pub(crate) fn explain(error: anyhow::Error, command: &Command) -> anyhow::Error {
     let is_of_output = error.downcast_ref().and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<WriteError>());
-    match change_of(command).filter(|_| is_of_output) {
-        Some(change) => error.context(format!("{change}; only the output is lost")),
-        None => error,
+    match change_of(command) {
+        Some(change) if is_of_output => error.context(format!("{change}; only the output is lost")),
+        _ => error,
     }
 }
 
-/// What a command has done when it prints. `user create` explains its lost token itself, and the other commands that change
-/// something print only to standard error.
+/// What a command has done when it prints. `user create` explains its lost token itself, and the other commands that
+/// change something print only to standard error.
 fn change_of(command: &Command) -> Option<&'static str> {
     Some(match command {
         Command::Incr { .. } => "the increment was counted, so do not repeat it",

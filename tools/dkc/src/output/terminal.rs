@@ -1,7 +1,7 @@
 //! Keeps a user's text from controlling the terminal that shows it.
 //!
-//! Keys and names in text and CSV output have an escaped form ([`crate::output::keys`]). Messages and JSON pass through the
-//! filters here as a whole, so that no command can forget a field.
+//! Keys and names in text and CSV output have an escaped form ([`crate::output::keys`]). Messages and JSON pass through
+//! the filters here as a whole, so that no command can forget a field.
 
 use crate::args::Format;
 use dkc::types::escape::{is_control, push_hex};

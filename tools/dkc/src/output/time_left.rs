@@ -53,7 +53,8 @@ impl TimeLeft {
 
     /// The time left at the last look. `None` until enough has moved.
     pub(crate) fn micros(&self) -> Option<u64> {
-        let (total, Look { at, left }) = (self.first.left, self.last);
+        let total = self.first.left;
+        let Look { at, left } = self.last;
         if left.max(self.best.left) >= total - total / PROGRESS_DIVISOR {
             return None;
         }
