@@ -70,15 +70,14 @@ impl BufferedSocket {
     /// If the user's limit of watched descriptors is reached.
     pub(in crate::runtime) fn new(stream: TcpStream, inbox: &Inbox, source: Source) -> io::Result<BufferedSocket> {
         let registration = inbox.epoll().add_socket(stream.as_fd(), source)?;
-        let (ahead, ahead_bytes) = (None, [0; AHEAD_BYTES]);
         Ok(BufferedSocket {
             registration,
             stream,
             queue: Vec::new(),
             sent: 0,
             recent_bytes: None,
-            ahead,
-            ahead_bytes,
+            ahead: None,
+            ahead_bytes: [0; AHEAD_BYTES],
             gets_little: false,
             has_timed_out: false,
             tls: None,
@@ -100,8 +99,8 @@ impl BufferedSocket {
         self.queue.shrink_to(SEND_QUEUE_BYTES_KEPT);
     }
 
-    /// From now on, the empty queue keeps the memory that recent sends have needed. That suits a link: it would need the
-    /// memory again at once, and when it is idle its heartbeats let the memory shrink.
+    /// From now on, the empty queue keeps the memory that recent sends have needed. That suits a link: it would need
+    /// the memory again at once, and when it is idle its heartbeats let the memory shrink.
     pub(in crate::runtime) fn keep_queue_memory(&mut self) {
         self.recent_bytes = Some(0);
     }

@@ -29,6 +29,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX};
 use intake::{Intake, take_requests};
+use refusal::FoundPlace;
 
 pub use intake::Visit;
 
@@ -159,8 +160,8 @@ impl Clients {
         self.redis.refused()
     }
 
-    /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard its
-    /// leader.
+    /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard
+    /// its leader.
     pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
         if self.receiving && self.redis.is_enabled {
             self.redis.cut_off.check(now, last_contact, gateway);
@@ -202,8 +203,8 @@ impl Clients {
         Some((MovedSocket { place: Some(place), ..connection.into_socket().release().ok()? }, received))
     }
 
-    /// Closes connections that have long been silent, while the node is nearly full. Younger ones may be real clients that
-    /// connect at the same time.
+    /// Closes connections that have long been silent, while the node is nearly full. Younger ones may be real clients
+    /// that connect at the same time.
     fn evict_stale(&mut self, now: Micros, gateway: &mut Gateway) {
         for _ in 0..STALE_EVICTIONS_MAX {
             let is_stale = self.evictable.first().is_some_and(|(since, _)| since.plus(SILENT_MICROS_MIN) <= now);
@@ -230,7 +231,7 @@ impl Clients {
         {
             self.end(now, oldest, gateway);
         }
-        let (place, is_refused) = self.find_place(now, socket.place.take(), gateway)?;
+        let FoundPlace { place, is_refused } = self.find_place(now, socket.place.take(), gateway)?;
 
         // The slot comes first, because the events of the socket carry its id.
         let index = self.free.pop().unwrap_or_else(|| {
@@ -300,7 +301,11 @@ impl Clients {
                 Ok(()) => drop(decoder),
                 // A decoder that has failed cannot be used for other connections.
                 Err(error) => {
-                    tracing::debug!(address = %connection.address, %error, "protocol error from a client; closing its connection");
+                    tracing::debug!(
+                        address = %connection.address,
+                        %error,
+                        "protocol error from a client; closing its connection"
+                    );
                     connection.state = ConnectionPhase::Closing;
                     gateway.frame_error(id, error.request_id(), error.code(), &error.to_string());
                 }
@@ -339,7 +344,8 @@ impl Clients {
         // After `RESET`, the limits before a login hold again.
         if !connection.awaits_login && matches!(&connection.protocol, Protocol::Redis(session) if session.lacks_login())
         {
-            (connection.awaits_login, connection.accepted_at) = (true, now);
+            connection.awaits_login = true;
+            connection.accepted_at = now;
             self.evictable.insert((now, id));
         }
 
@@ -378,11 +384,12 @@ impl Clients {
         });
     }
 
-    /// Defers a connection that is ready, if it is deferred already or sent heavy requests a moment ago. Returns whether it did.
+    /// Defers a connection that is ready, if it is deferred already or sent heavy requests a moment ago. Returns
+    /// whether it did.
     pub fn defer_if_heavy(&mut self, now: Micros, id: ConnectionId) -> bool {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return false };
-        // A connection with unread requests becomes ready again and again. If each time earned a visit, the queue of ready
-        // connections would grow without a limit, and light clients would wait in it.
+        // A connection with unread requests becomes ready again and again. If each time earned a visit, the queue of
+        // ready connections would grow without a limit, and light clients would wait in it.
         let is_heavy = connection.is_deferred || now < connection.heavy_until;
         if is_heavy {
             wake_deferred(&self.inbox, id, connection);
@@ -409,12 +416,15 @@ impl Clients {
         while self.lingering.first_key_value().is_some_and(|(_, (until, ..))| *until <= now) {
             self.lingering.pop_first();
         }
+
         for _ in 0..TURN_TIMEOUT_CHECKS_MAX {
             let Some((check_at, id)) = self.timeout_checks.pop_first() else { return };
             if check_at > now {
                 self.timeout_checks.insert((check_at, id));
                 return;
             }
+
+            // The connection may have been active since this check was scheduled.
             let connection = connection_mut(&mut self.slots, id).expect("only connections that exist are looked at");
             connection.check_at = None;
             let Some((_, what)) = connection.next_timeout(&self.limits).filter(|(due, _)| *due <= now) else {
@@ -422,12 +432,15 @@ impl Clients {
                 schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
                 continue;
             };
+
+            // The first check that finds a timeout only schedules the second.
             if !mem::replace(&mut connection.was_late, true) {
                 let again = now.plus(TIMEOUT_GRACE_MICROS);
                 connection.check_at = Some(again);
                 self.timeout_checks.insert((again, id));
                 continue;
             }
+
             tracing::debug!(address = %connection.address, ?what, "client timed out");
             match what {
                 Timeout::Hello => self.close(id, ErrorCode::Malformed, "timed out waiting for Hello", gateway),
@@ -451,6 +464,7 @@ impl Clients {
                     self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
                 }
             }
+
             if let Some(connection) = connection_mut(&mut self.slots, id) {
                 mark_dirty(&mut self.dirty, id, connection, true);
             }
@@ -531,8 +545,8 @@ impl Clients {
         }
     }
 
-    /// Disconnects the clients with the most unread replies, while the node has too many. If another store has to do that,
-    /// returns it. It may be asleep.
+    /// Disconnects the clients with the most unread replies, while the node has too many. If another store has to do
+    /// that, returns it. It may be asleep.
     pub fn close_largest_readers(&mut self) -> Option<StoreId> {
         loop {
             let id = match self.unread.largest_over_limit()? {
@@ -575,7 +589,8 @@ impl Clients {
             }
             schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
 
-            // A light Redis client is throttled too, if it sends a command before the last reply. It keeps its priority.
+            // A light Redis client is throttled too, if it sends a command before the last reply. It keeps its
+            // priority.
             if connection.throttled && connection.may_resume() {
                 connection.throttled = false;
                 if !self.defer_if_heavy(now, id) {
@@ -589,7 +604,8 @@ impl Clients {
     /// Ends a closed connection.
     fn end(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) {
         let Some((connection, place)) = self.free_slot(id, gateway) else { return };
-        let (state, mut socket) = (connection.state, connection.into_socket());
+        let state = connection.state;
+        let mut socket = connection.into_socket();
         if matches!(state, ConnectionPhase::Closing | ConnectionPhase::Finishing) {
             socket.close_tls();
         }
@@ -675,8 +691,8 @@ fn wake_deferred(inbox: &Inbox, id: ConnectionId, connection: &mut Connection) {
     }
 }
 
-/// Queues a connection for [`Clients::flush`] if it has something to do there. With `was_answered`, that may be to read on:
-/// some answers write no reply.
+/// Queues a connection for [`Clients::flush`] if it has something to do there. With `was_answered`, a throttled
+/// connection is queued too, so that it is read again: some answers write no reply.
 fn mark_dirty(dirty: &mut Vec<ConnectionId>, id: ConnectionId, connection: &mut Connection, was_answered: bool) {
     let worth = connection.reply_bytes() > 0 || connection.is_over() || (was_answered && connection.throttled);
     if worth && !mem::replace(&mut connection.dirty, true) {

@@ -199,27 +199,32 @@ impl Connection {
             };
             return (self.waiting == 0).then_some((due, Timeout::Idle));
         }
+
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
-        let frame = self.frame_since.filter(|_| is_open);
-        let owes_nothing = self.waiting == 0 && frame.is_none() && self.reply_since.is_none();
+        let frame_since = if is_open { self.frame_since } else { None };
+        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.reply_since.is_none();
         let silence = match (is_open, self.has_spoken) {
             (true, _) if self.awaits_login => Some((self.accepted_at.plus(limits.hello_micros), Timeout::Login)),
             // Pools of connections are silent at first. When places run short, the oldest silent connection goes.
-            (true, false) => frame.map(|since| (since.plus(limits.hello_micros), Timeout::Hello)),
+            (true, false) => frame_since.map(|since| (since.plus(limits.hello_micros), Timeout::Hello)),
             // Pools of Redis clients are silent for hours.
             (true, true) if owes_nothing && redis.is_none() => {
                 limits.idle_micros.map(|idle| (self.active_at.plus(idle), Timeout::Idle))
             }
             _ => None,
         };
-        let frame = frame.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
+
+        let frame = frame_since.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
         let reply = self.reply_since.map(|since| (since.plus(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
+
+        // A dismissed Redis client is closed only when nothing is left to read or to send.
         let has_more =
             || self.throttled || self.is_deferred || self.reply_bytes() > 0 || !self.unfinished.bytes().is_empty();
         let is_dismissed = is_open && redis.is_some_and(|session| session.is_dismissed()) && !has_more();
         let dismissal = is_dismissed.then(|| (self.active_at.plus(DISMISSAL_PAUSE_MICROS), Timeout::Dismissal));
+
         [silence, frame, reply, answer, dismissal].into_iter().flatten().min_by_key(|(due, _)| *due)
     }
 
@@ -284,8 +289,8 @@ impl Connection {
         ClientOrigin { address: self.address.to_string(), is_encrypted: self.is_encrypted() }
     }
 
-    /// One step of the TLS handshake. The first one takes the bytes in `decoder`; the last one may leave plaintext there.
-    /// False if nothing has arrived.
+    /// One step of the TLS handshake. The first one takes the bytes in `decoder`; the last one may leave plaintext
+    /// there. False if nothing has arrived.
     pub(super) fn shake_hands(&mut self, acceptor: &Acceptor, decoder: &mut Decoder) -> bool {
         let received =
             if self.is_encrypted() { self.socket.receive(decoder) } else { self.socket.accept_tls(acceptor, decoder) };
@@ -312,8 +317,8 @@ impl Connection {
         if let Protocol::Redis(session) = &mut self.protocol { Some((session, self.socket.queue())) } else { None }
     }
 
-    /// Tells the session of a Redis client something, and has the connection queued if the session can then go on. False
-    /// for other clients.
+    /// Tells the session of a Redis client something, and has the connection queued if the session can then go on.
+    /// False for other clients.
     pub(super) fn tell_session(&mut self, tell: impl FnOnce(&mut redis::Session, &mut Vec<u8>)) -> bool {
         let Some((session, out)) = self.redis() else { return false };
         tell(session, out);
@@ -364,7 +369,8 @@ impl Connection {
             Received::Nothing => return false,
             Received::Some => {}
             Received::End | Received::Broken if self.redis().is_some_and(|(session, _)| session.is_waiting()) => {
-                (self.has_input_ended, self.throttled) = (true, true);
+                self.has_input_ended = true;
+                self.throttled = true;
                 return false;
             }
             Received::End => self.state = ConnectionPhase::Finishing,
@@ -387,7 +393,8 @@ impl Connection {
             (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
 
-        // The budget counts the queue's length. A client that stalls near the end must not keep the memory of all of it.
+        // The budget counts the queue's length. A client that stalls near the end must not keep the memory of all of
+        // it.
         if (1..queued).contains(&self.queue_bytes()) {
             self.socket.shrink_queue();
         }

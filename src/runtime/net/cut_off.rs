@@ -1,8 +1,8 @@
 //! Detects that a store reaches no leader at all, so that its Redis clients can be sent to other nodes.
 //!
-//! Contact of any replica with its leader is enough. A store may have no replica, or only some whose shards are down. So
-//! after a while without contact it reads a key through its gateway, each time from a random shard. Checks are counted
-//! instead of time, so a pause of the process does not look like a partition.
+//! Contact of any replica with its leader is enough. A store may have no replica, or only some whose shards are down.
+//! So after a while without contact it reads a key through its gateway, each time from a random shard. Checks are
+//! counted instead of time, so a pause of the process does not look like a partition.
 
 use crate::gateway::{ConnectionId, Gateway, ReplyFrame};
 use crate::types::consistency::ReadConsistency;
@@ -69,7 +69,9 @@ impl CutOffDetector {
     }
 
     fn probe(&mut self, now: Micros, gateway: &mut Gateway) {
-        let (mut encoder, mut bytes, mut keys) = (Encoder::new(), Vec::new(), PackedKeys::default());
+        let mut encoder = Encoder::new();
+        let mut bytes = Vec::new();
+        let mut keys = PackedKeys::default();
         if self.probes == 0 {
             let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
             encoder.hello(&mut bytes, 0, &Hello { protocol_min, protocol_max, cluster_id: None, client_name: "probe" });

@@ -83,7 +83,11 @@ fn bind_one(
         match listening_socket(address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && waiting() => {
                 if !std::mem::replace(&mut is_told, true) {
-                    tracing::warn!(%address, setting, "the port is in use; waiting a few seconds for it to become free");
+                    tracing::warn!(
+                        %address,
+                        setting,
+                        "the port is in use; waiting a few seconds for it to become free"
+                    );
                 }
                 std::thread::sleep(LISTEN_RETRY);
             }

@@ -15,20 +15,22 @@
 //! - **Backpressure.** A connection with too many unanswered requests or too many bytes of replies is not read until
 //!   there are fewer; TCP's flow control then slows the client down. A client whose replies (`unread_replies`) or
 //!   partial frames take too much memory is disconnected.
-//! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors (`reactor/places.rs`).
-//!   Beyond them, only the status is served (`clients/refusal.rs`).
-//! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being idle
-//!   ([`ClientLimits`](crate::runtime::config::ClientLimits)). Each connection computes its next timeout from its
+//! - **Limits.** Each store has a limit of connections, and all stores share the node's file descriptors
+//!   (`reactor/places.rs`). Beyond them, only the status is served (`clients/refusal.rs`).
+//! - **Timeouts.** There are four: until the hello or the login, for a whole frame, for reading replies, and for being
+//!   idle ([`ClientLimits`](crate::runtime::config::ClientLimits)). Each connection computes its next timeout from its
 //!   state. The store keeps one ordered entry per connection, with the time at which to check it. The entry moves only
 //!   when it would be too late or its time has come, so a busy connection costs nothing, and no turn checks all
 //!   connections.
 //! - **Closing.** A connection ends when the client closes its side, when the gateway asks for it, or when a frame is
 //!   damaged. Requests accepted before are still answered. Then the server closes its side, and waits a moment for the
 //!   client to read the last reply: if it closed the socket with unread bytes, the kernel would discard that reply.
-//! - **TLS.** The first bytes show whether a client speaks TLS (`buffered_socket/tls.rs`). A turn has at most one step of a
-//!   handshake. A secure port refuses plain text, and limits a client until it has logged in (`clients/before_login.rs`).
-//! - **Redis clients** may write commands and close without reading. All commands that have arrived are still applied. A
-//!   store that reaches no leader (`cut_off`) refuses commands at once, and closes once the client has stopped sending.
+//! - **TLS.** The first bytes show whether a client speaks TLS (`buffered_socket/tls.rs`). A turn has at most one step
+//!   of a handshake. A secure port refuses plain text, and limits a client until it has logged in
+//!   (`clients/before_login.rs`).
+//! - **Redis clients** may write commands and close without reading. All commands that have arrived are still applied.
+//!   A store that reaches no leader (`cut_off`) refuses commands at once, and closes once the client has stopped
+//!   sending.
 
 mod buffered_socket;
 mod clients;

@@ -118,8 +118,10 @@ impl PartialFrames {
 
     /// The connection to close, if the partial frames take too much memory.
     pub(super) fn oldest_over_limit(&self) -> Option<ConnectionId> {
-        let is_too_much = self.memory_bytes > STORE_PARTIAL_FRAME_BYTES_MAX;
-        self.oldest_first.first().filter(|_| is_too_much).map(|&(_, id)| id)
+        if self.memory_bytes <= STORE_PARTIAL_FRAME_BYTES_MAX {
+            return None;
+        }
+        self.oldest_first.first().map(|&(_, id)| id)
     }
 }
 

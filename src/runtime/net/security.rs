@@ -111,7 +111,8 @@ fn seconds_until(time: UnixSeconds) -> i64 {
     time.0.cast_signed().saturating_sub_unsigned(unix_seconds().0)
 }
 
-/// The names for a node's certificate: the hosts of its `HOST:PORT` addresses, `more`, and the machine's name and addresses.
+/// The names for a node's certificate: the hosts of its `HOST:PORT` addresses, `more`, and the machine's name and
+/// addresses.
 #[must_use]
 pub fn certificate_names<'a>(addresses: impl IntoIterator<Item = &'a str>, more: &[String]) -> Vec<String> {
     let hosts = addresses.into_iter().filter_map(|address| address.rsplit_once(':'));

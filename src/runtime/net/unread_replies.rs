@@ -3,7 +3,8 @@
 //! Beyond it, the clients with the most unread replies are disconnected. A store can close only its own connections. So
 //! each one publishes the size of its largest queue, and a store with only small ones wakes the store with the largest.
 //!
-//! Requests in flight are replies soon. So a store also reads fewer requests of each connection once they reach its share.
+//! Requests in flight soon become replies. So once those of a store reach its share of the memory, it also reads fewer
+//! requests of each connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

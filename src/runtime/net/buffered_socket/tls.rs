@@ -92,7 +92,8 @@ impl BufferedSocket {
     /// Decrypts into the decoder, and queues what TLS itself has to send.
     fn open(&mut self, wire: &[u8], decoder: &mut Decoder) -> Received {
         let Some(tls) = &mut self.tls else { return Received::Broken };
-        let (mut answer, mut expected) = (Vec::new(), wire.len());
+        let mut answer = Vec::new();
+        let mut expected = wire.len();
         let take = |chunk: &[u8]| {
             decoder.space(expected.max(chunk.len()))[..chunk.len()].copy_from_slice(chunk);
             decoder.filled(chunk.len());

@@ -1,4 +1,5 @@
-//! What happens before a client is served: the TLS handshake, the limits until its login, and the refusal of plain text.
+//! What happens before a client is served: the TLS handshake, the limits until its login, and the refusal of plain
+//! text.
 
 use std::mem;
 
@@ -14,8 +15,8 @@ use crate::wire::frame::Decoder;
 use crate::wire::plain_text::{self, Refused};
 
 impl Clients {
-    /// Lets one TLS handshake take one step. A step costs as much as a hundred increments, so a turn has only one, after
-    /// all other inputs. Returns whether there was one.
+    /// Lets one TLS handshake take one step. A step costs as much as a hundred increments, so a turn has only one,
+    /// after all other inputs. Returns whether there was one.
     pub fn advance_handshake(&mut self, now: Micros, gateway: &mut Gateway) -> bool {
         let mut has_worked = false;
         while !has_worked && let Some(id) = self.handshakes.pop_front() {

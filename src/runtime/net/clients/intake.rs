@@ -12,8 +12,8 @@ use crate::tls::is_tls;
 use crate::types::ids::Micros;
 use crate::wire::frame::{Decoder, FrameError};
 
-/// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so the
-/// size of requests does not limit this.
+/// Fairness: how often one connection is read before the others get their turn. TLS records may be mostly padding, so
+/// the size of requests does not limit this.
 const VISIT_RECEIVES_MAX: usize = 64;
 
 /// What a connection has asked for while it was handled.
@@ -25,8 +25,8 @@ pub struct Visit {
     pub has_write: bool,
     /// Whether a request was bulk.
     pub has_bulk_request: bool,
-    /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next visit
-    /// nothing is taken from it.
+    /// Whether it has just turned out to speak the Redis protocol, so that any store could serve it. Until the next
+    /// visit nothing is taken from it.
     pub may_move: bool,
 }
 
@@ -102,8 +102,8 @@ pub(super) fn take_requests(
     Ok(())
 }
 
-/// Looks at the first bytes, on the socket or inside TLS. Breaks if the connection has to wait for its turn or may move;
-/// otherwise says whether it lacks bytes.
+/// Looks at the first bytes, on the socket or inside TLS. Breaks if the connection has to wait for its turn or may
+/// move; otherwise says whether it lacks bytes.
 #[cold]
 fn detect_protocol(
     now: Micros,
@@ -130,7 +130,8 @@ fn detect_protocol(
     if intake.visit.may_move { ControlFlow::Break(()) } else { ControlFlow::Continue(false) }
 }
 
-/// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks bytes.
+/// Lets the session of a Redis client take one step. Breaks if it waits for answers; otherwise says whether it lacks
+/// bytes.
 fn take_commands(
     now: Micros,
     id: ConnectionId,

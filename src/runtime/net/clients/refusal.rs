@@ -1,7 +1,7 @@
 //! Connections for which there is no room: how they are refused, and how the operator learns of it.
 //!
-//! A refused connection gets a place from a small reserve, until it has been told why. A client that only reads the status
-//! is answered from that place. So `dkc status` works on a full node, and names the limit.
+//! A refused connection gets a place from a small reserve, until it has been told why. A client that only reads the
+//! status is answered from that place. So `dkc status` works on a full node, and names the limit.
 
 use super::Clients;
 use crate::gateway::Gateway;
@@ -17,25 +17,27 @@ use crate::wire::frame::Frame;
 
 /// How many connections beyond the limit a store holds for a moment, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
-/// How many requests a status client without a place may send: its hello, the status of the node and of the cluster, and the
-/// use of the quotas.
+/// How many requests a status client without a place may send: its hello, the status of the node and of the cluster,
+/// and the use of the quotas.
 const STATUS_REQUESTS_MAX: u8 = 4;
 /// How long the warning lasts after a refusal. Otherwise the log could miss a short burst.
 const WARNING_MICROS: u64 = 10_000_000;
 
+/// The place of a new connection.
+pub(super) struct FoundPlace {
+    pub(super) place: Place,
+    /// Whether the connection is beyond a limit, and is kept only to be told so.
+    pub(super) is_refused: bool,
+}
+
 impl Clients {
     /// Finds a place for a new connection, and says whether it is refused. `own` is the place that it has brought from
     /// another store. With `None` the socket is closed at once, and the client gets no reason.
-    pub(super) fn find_place(
-        &mut self,
-        now: Micros,
-        own: Option<Place>,
-        gateway: &mut Gateway,
-    ) -> Option<(Place, bool)> {
+    pub(super) fn find_place(&mut self, now: Micros, own: Option<Place>, gateway: &mut Gateway) -> Option<FoundPlace> {
         let has_slot = self.count() < self.limits.connections;
         let place = own.or_else(|| has_slot.then(|| self.places.take_served()).flatten());
         if has_slot && place.as_ref().is_some_and(Place::is_served) {
-            return place.map(|place| (place, false));
+            return place.map(|place| FoundPlace { place, is_refused: false });
         }
         self.refusals.last = Some((now, if has_slot { Limit::OpenFiles } else { Limit::Store }));
 
@@ -48,9 +50,9 @@ impl Clients {
             has_freed.then(|| self.places.take_refused()).flatten()
         });
 
-        let place = place.filter(|_| has_room);
+        let place = if has_room { place } else { None };
         self.refusals.count += u64::from(place.is_none());
-        place.map(|place| (place, true))
+        place.map(|place| FoundPlace { place, is_refused: true })
     }
 
     /// Evicts the oldest refused connection that is still open. Returns whether a connection was evicted.
@@ -58,7 +60,8 @@ impl Clients {
         self.refusals.open.pop_first().is_some_and(|(_, oldest)| self.free_slot(oldest, gateway).is_some())
     }
 
-    /// Evicts the oldest refused connection that lingers after its error reply. Returns whether a connection was evicted.
+    /// Evicts the oldest refused connection that lingers after its error reply. Returns whether a connection was
+    /// evicted.
     fn drop_lingering_refused(&mut self) -> bool {
         self.lingering.extract_if(.., |_, (.., place)| !place.is_served()).next().is_some()
     }
@@ -115,8 +118,8 @@ impl Connection {
         is_answered
     }
 
-    /// Answers a request of a refused connection, and closes it. Released clients would take an error without the request's
-    /// id for a violation of the protocol.
+    /// Answers a request of a refused connection, and closes it. Released clients would take an error without the
+    /// request's id for a violation of the protocol.
     #[cold]
     pub(super) fn refuse(&mut self, request_id: u64) {
         let text = "too many connections; connect to another node, or try again later; `dkc status` names the limit";
