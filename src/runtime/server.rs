@@ -10,8 +10,8 @@
 //! code 0, because nothing was accepted yet. The stores run on threads of their own. They send the main thread
 //! [`ServerEvent`]s, and it tells them the [`Phase`].
 //!
-//! A new node asks the cluster to admit it when its ports are bound (`join.rs`). A node that was removed from the cluster
-//! writes that down, ends with code 0, and never serves again.
+//! A new node asks the cluster to admit it when its ports are bound (`join.rs`). A node that was removed from the
+//! cluster writes that down, ends with code 0, and never serves again.
 
 pub mod checks;
 pub(crate) mod descriptors;
@@ -82,8 +82,8 @@ use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
 const STOP_MICROS_MAX: u64 = 1_000_000;
-/// How long a node that has never connected to a peer waits for the first connection before it reports that it is ready. The
-/// first node of a new cluster always waits this long.
+/// How long a node that has never connected to a peer waits for the first connection before it reports that it is
+/// ready. The first node of a new cluster always waits this long.
 const FIRST_PEER_MICROS_MAX: u64 = 250_000;
 /// How long it waits if another node has answered, but not accepted it yet.
 const MET_MICROS_MAX: u64 = 5_000_000;
@@ -120,6 +120,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     handle_signals(move |signal| drop(signals.send(ServerEvent::Signal(signal))))
         .map_err(|error| ServeError::Process("listen for signals", error))?;
     let manager = ServiceManager::from_process();
+
     refuse_foreign_directory(&config.data_dir)?;
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
@@ -127,6 +128,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, &manager, time))? {
         return Ok(());
     }
+
     let (node, is_new) = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         print_to_stdout(&format!(
@@ -136,9 +138,11 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         ));
         return Ok(());
     }
+
     let Some(prepared) = Prepared::new(config, node, &event_receiver, &manager)? else { return Ok(()) };
     let Prepared { node, nodes, back_ends, client_share, ports, admin_listener, bound, told, description, security } =
         prepared;
+
     let admin = admin_listener.as_ref().and_then(|listener| listener.local_addr().ok());
     let has_peer_port = ports.peers.iter().any(Option::is_some);
     let (peer_identities, peers_file) = peer_identities(config, &node, &nodes, has_peer_port)?;
@@ -174,6 +178,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         identity_saves: SaveAttempts::default(),
         level_saves: SaveAttempts::default(),
     };
+
     server.start_background(config, admin_listener, bound[0], &events)?;
     server.start_stores(config, ports, &told, &description, &events)?;
     if !server.wait_until_ready()? {
@@ -184,13 +189,19 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     if !server.await_first_peer()? {
         return server.drain();
     }
+
     if is_new && config.join.is_none() && !bound[0].ip().is_loopback() {
         let data = config.data_dir.display();
-        tracing::warn!(%data, "formatted a new, empty data directory; if this node had data before, stop it and check that its disk is mounted");
+        tracing::warn!(
+            %data,
+            "formatted a new, empty data directory; if this node had data before, stop it and check that its disk is \
+             mounted"
+        );
     }
     let addresses = ListenAddresses { clients: &bound, admin };
     print_startup_message(config, &server.node, &server.nodes, is_new, server.back_ends.disk_io, &addresses);
     server.manager.notify_ready();
+
     server.serve()?;
     server.drain()
 }
@@ -251,7 +262,7 @@ impl Prepared {
         if own != node.own {
             node.own = own;
             if let Err(error) = node.save(data_dir) {
-                // They are the same again at the next start.
+                // The same settings give the same addresses at the next start.
                 tracing::warn!(%error, "cannot save the addresses of this node to node.toml");
             }
         }
@@ -272,7 +283,7 @@ impl Prepared {
         rebuild::delete_old_files_if_unneeded(data_dir, &nodes);
         let Some(admin_listener) = network.retry(|| bind_admin(config, bound[0]))? else { return Ok(None) };
         let advertised = told.iter().find(|store| store.node == node.node).map_or("", |store| &store.address);
-        let security = security::set_up(config, &node, &ports, (advertised, bound[0]))?;
+        let security = security::set_up(config, &node, &ports, advertised, bound[0])?;
         Ok(Some(Prepared {
             node,
             nodes: Arc::new(nodes),
@@ -406,11 +417,13 @@ impl Server {
             logins: self.logins.clone(),
             security: self.security.clone(),
         };
+
         // On isolated CPUs, this thread would stay on the CPU where it starts, which may be that of a store.
         let placements = Cores::allowed().of_stores(self.mailboxes.len());
         let mut cpus: Vec<usize> = placements.into_iter().flat_map(|placement| placement.helper_cpus).collect();
         cpus.sort_unstable();
         cpus.dedup();
+
         let start = move |replies: tasks::Replies| {
             helper_thread::move_to(&cpus);
             admin.spawn(admin_listener, own, &replies);
@@ -443,6 +456,7 @@ impl Server {
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
         let reply_memory =
             ReplyMemory::new(memory::process_limit(), config.memory_bytes_for(shape.stores), shape.stores);
+
         let back_ends = std::mem::take(&mut self.back_ends.of_stores);
         let listeners = ports.clients.into_iter().zip(ports.peers);
         for (number, ((listener, peer_listener), back_end)) in listeners.zip(back_ends).enumerate() {
@@ -483,6 +497,7 @@ impl Server {
                 peer_identities: self.peer_identities.clone(),
                 adopted: self.adopted.clone(),
             };
+
             let failed = events.clone();
             let thread = executors::spawn(
                 id,
@@ -501,7 +516,8 @@ impl Server {
 
     /// Waits until every store is ready. Returns false if a signal came first.
     fn wait_until_ready(&mut self) -> Result<bool, ServeError> {
-        let (mut without_log, mut missing) = (self.threads.len(), self.threads.len());
+        let mut without_log = self.threads.len();
+        let mut missing = self.threads.len();
         while missing > 0 {
             match self.next_event(Some(self.clock.now().plus(SERVICE_START_MICROS_MAX / 3)))? {
                 None => self.manager.extend_timeout(),
@@ -531,8 +547,8 @@ impl Server {
     }
 
     /// If this node has met no other node of its cluster before, waits a moment until one of them accepts it. So a node
-    /// that was formatted again, which the others refuse, ends before it says that it is ready. Returns false if a signal
-    /// came first.
+    /// that was formatted again, which the others refuse, ends before it says that it is ready. Returns false if a
+    /// signal came first.
     fn await_first_peer(&mut self) -> Result<bool, ServeError> {
         let mut others = self.node.nodes.iter().filter(|member| member.node != self.node.node).peekable();
         if others.peek().is_none() || others.any(|member| member.met.is_some()) {
@@ -674,7 +690,11 @@ impl Server {
             tracing::error!(%error, "cannot write down that this node was removed; do not start it again");
         }
         let data = self.data_dir.display();
-        tracing::warn!(why, %data, "this node was removed from the cluster for ever, and stops; its data directory can be deleted");
+        tracing::warn!(
+            why,
+            %data,
+            "this node was removed from the cluster for ever, and stops; its data directory can be deleted"
+        );
     }
 
     /// Raises the format level in the node file.

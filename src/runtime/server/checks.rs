@@ -19,7 +19,8 @@ use crate::types::limits::{EXECUTOR_IO_BYTES, EXECUTOR_MEMLOCK_BYTES_MIN, STORE_
 const RING_LOCKED_BYTES: u64 = 16 << 10;
 /// Locked memory of a glommio executor: three rings, and the buffers that each of them registers.
 const EXECUTOR_LOCKED_BYTES: u64 = 3 * (RING_LOCKED_BYTES + EXECUTOR_IO_BYTES as u64);
-/// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and never starts if that fails.
+/// Locked memory that the disks' rings must leave. glommio probes io_uring with a further ring, and never starts if
+/// that fails.
 const SPARE_LOCKED_BYTES: u64 = 256 << 10;
 /// Memory that a server needs under moderate load, besides its counters and the caches of its stores.
 const BASE_MEMORY_BYTES: u64 = 80 << 20;
@@ -36,8 +37,9 @@ pub enum CheckError {
     #[error("the kernel has no io_uring; use Linux 5.11 or later")]
     UringAbsent,
     #[error(
-        "the kernel ({0}) has io_uring, but a seccomp profile hides it from this process, as the default ones of Podman and CRI-O do; use one that \
-         permits io_uring_setup, io_uring_enter and io_uring_register (--security-opt seccomp=PROFILE, or `unconfined` to try it)"
+        "the kernel ({0}) has io_uring, but a seccomp profile hides it from this process, as the default ones of \
+         Podman and CRI-O do; use one that permits io_uring_setup, io_uring_enter and io_uring_register \
+         (--security-opt seccomp=PROFILE, or `unconfined` to try it)"
     )]
     UringHidden(String),
     #[error("io_uring cannot be set up: {0}")]
@@ -48,7 +50,8 @@ pub enum CheckError {
     Threads(io::Error),
     #[error(
         "this process may lock {allowed} bytes of memory and needs {needed}; raise the limit with `ulimit -l {kib}`, \
-         LimitMEMLOCK={needed} in a systemd unit, or --ulimit memlock={needed} of a container; all processes of a user share this limit",
+         LimitMEMLOCK={needed} in a systemd unit, or --ulimit memlock={needed} of a container; all processes of a user \
+         share this limit",
         kib = needed / 1_024
     )]
     LockedMemory { allowed: u64, needed: u64 },
@@ -111,8 +114,8 @@ pub fn uring_back_ends(stores: u16) -> Result<Vec<BackEnd>, CheckError> {
     }
 }
 
-/// Checks the locked memory that io_uring needs: for the rings of the disks, and for the background executor. Raises the
-/// limit as far as allowed, so that the stores may have executors, too.
+/// Checks the locked memory that io_uring needs: for the rings of the disks, and for the background executor. Raises
+/// the limit as far as allowed, so that the stores may have executors, too.
 pub(crate) fn locked_memory(stores: u64) -> Result<(), CheckError> {
     let needed = (stores * RING_LOCKED_BYTES + SPARE_LOCKED_BYTES).max(EXECUTOR_MEMLOCK_BYTES_MIN);
     let allowed = raise(Resource::Memlock, locked_bytes_with_executors(stores));
@@ -123,8 +126,9 @@ fn locked_bytes_with_executors(stores: u64) -> u64 {
     (stores * (RING_LOCKED_BYTES + EXECUTOR_LOCKED_BYTES) + SPARE_LOCKED_BYTES).max(EXECUTOR_MEMLOCK_BYTES_MIN)
 }
 
-/// Whether the threads of the stores run on glommio, if the node's other threads use `mode`. A store does no I/O through its
-/// executor. So if the limit is too low for all, none takes the locked memory that other processes of the user may need.
+/// Whether the threads of the stores run on glommio, if the node's other threads use `mode`. A store does no I/O
+/// through its executor. So if the limit is too low for all, none takes the locked memory that other processes of the
+/// user may need.
 pub(crate) fn executors_of_stores(mode: IoMode, stores: u16) -> IoMode {
     let allowed = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
     if allowed < locked_bytes_with_executors(stores.into()) { IoMode::Threads } else { mode }

@@ -4,8 +4,8 @@
 //! limit of open files = the node's own │ its stores │ its links │ clients: served, refused
 //! ```
 //!
-//! The first three get the most that they can need in the present cluster, and clients get the rest. So clients never take
-//! the descriptors of logs, checkpoints and links. When nodes join, the share of clients shrinks.
+//! The first three get the most that they can need in the present cluster, and clients get the rest. So clients never
+//! take the descriptors of logs, checkpoints and links. When nodes join, the share of clients shrinks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ impl ClusterShape {
     pub(crate) fn of(node: &Node, state: &ClusterState) -> ClusterShape {
         let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
         let listed = present.map(|(_, record)| &record.description).map(|one| (one.node, one.stores, &one.zone[..]));
-        let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|member| (member.node, member.stores, ""));
+        let founders = if state.is_empty() { node.nodes.as_slice() } else { &[] };
+        let founders = founders.iter().map(|member| (member.node, member.stores, ""));
         let nodes: Vec<(NodeId, u16, &str)> = listed.chain(founders).collect();
 
         let own_zone = nodes.iter().find(|(id, ..)| *id == node.node).map_or("", |(.., zone)| zone);
@@ -139,8 +140,8 @@ impl DescriptorBudget {
     pub(crate) fn warning(self) -> Option<String> {
         (self.served < self.wanted.min(AMPLE_CONNECTIONS)).then(|| {
             format!(
-                "the limit of {} open files allows {} client connections for this node, not {}; raise it with `ulimit -n {}` \
-                 or LimitNOFILE, or lower --connections-max",
+                "the limit of {} open files allows {} client connections for this node, not {}; raise it with \
+                 `ulimit -n {}` or LimitNOFILE, or lower --connections-max",
                 self.allowed,
                 self.served,
                 self.wanted,
@@ -168,15 +169,18 @@ impl ClientShare {
         Ok(share)
     }
 
-    /// Divides the descriptors again if nodes have joined or left. The node goes on even if they no longer suffice: links
-    /// seldom need their whole share.
+    /// Divides the descriptors again if nodes have joined or left. The node goes on even if they no longer suffice:
+    /// links seldom need their whole share.
     pub(super) fn follow(&mut self, cluster: ClusterShape) {
         if cluster == self.cluster {
             return;
         }
         let budget = DescriptorBudget::claim(&cluster, self.connections);
         if let Err(error) = budget.check() {
-            tracing::error!(%error, "the cluster has outgrown the limit of open files; this node will not start again with it");
+            tracing::error!(
+                %error,
+                "the cluster has outgrown the limit of open files; this node will not start again with it"
+            );
         }
         self.cluster = cluster;
         self.apply(budget);

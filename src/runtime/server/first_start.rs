@@ -1,7 +1,7 @@
 //! The first start of a single server, which formats its own data directory.
 //!
-//! The shape is fixed once the server has opened, which is when all stores have a log. A start that has failed before that
-//! must not block a start with fewer stores. So its files are removed, and the shape is chosen again.
+//! The shape is fixed once the server has opened, which is when all stores have a log. A start that has failed before
+//! that must not block a start with fewer stores. So its files are removed, and the shape is chosen again.
 
 use std::path::Path;
 use std::{fs, io};

@@ -32,7 +32,8 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node,
     let peers = peers.ok_or_else(|| {
         let at = &wanted.at;
         NodeError::Impossible(format!(
-            "--at {at} must be a HOST:PORT, such as db4:7400. If there is no port {PEER_PORTS_ABOVE} above it, set --peers, too"
+            "--at {at} must be a HOST:PORT, such as db4:7400. If there is no port {PEER_PORTS_ABOVE} above it, set \
+             --peers, too"
         ))
     })?;
     match Node::open(&config.data_dir, config.shape) {
@@ -107,25 +108,30 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
     };
     let own = ClusterMember { clients: wanted.at.clone(), peers, ..own.clone() };
     own.check().map_err(NodeError::Impossible)?;
+
     let file = node.awaits_admission().then(|| InvitationFile::read(&wanted.file).ok()).flatten();
     let Some(file) = file.filter(|file| file.number() != record.invitation) else {
         let updated = Node { own: Some(own), ..node.clone() };
         if updated != *node
             && let Err(error) = updated.save(data_dir)
         {
-            // It is the same again at the next start.
+            // The same command line gives the same address at the next start.
             tracing::warn!(%error, "cannot save the node's new address to node.toml");
         }
         return Ok(updated);
     };
+
     if file.cluster() != node.cluster {
-        let (path, directory) = (wanted.file.display(), data_dir.display());
+        let path = wanted.file.display();
+        let directory = data_dir.display();
         let what = format!(
-            "{path} invites to another cluster than the one that {directory} was formatted for; choose another --data-dir"
+            "{path} invites to another cluster than the one that {directory} was formatted for; choose another \
+             --data-dir"
         );
         return Err(NodeError::Impossible(what));
     }
     check_expiry(&file, &wanted.file)?;
+
     // The first request may have been applied, so the node keeps its identity if it can prove it.
     let proof = record.pending.as_ref().map_or_else(random_proof, |pending| Ok(JoinProof(pending.proof)))?;
     let new = wanted.secret.as_deref().map(secret_file::read).transpose()?;
@@ -134,6 +140,7 @@ fn update(node: &Node, data_dir: &Path, wanted: &JoinSettings, peers: String) ->
     if invited.join.as_ref().is_some_and(|join| join.pending.is_none()) {
         invited = Node { node: node.node, incarnation: node.incarnation, own: Some(own), ..invited };
     }
+
     invited.save(data_dir)?;
     Ok(invited)
 }
@@ -153,6 +160,7 @@ pub(super) fn await_admission(
     if let Some(warning) = loopback_warning(description, &record.contacts) {
         tracing::warn!("{warning}");
     }
+
     let invitation = record.invitation();
     let (ca, requests) = match (&record.pending, &node.secrets) {
         // It was invited during a rotation. As in a rebuild, it proves that it has a secret, and gets none.
@@ -168,9 +176,11 @@ pub(super) fn await_admission(
         }
         (None, _) => (node.ca_pem()?, Request::legacy(invitation)),
     };
+
     let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
     let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
     let Some(JoinReply { number, state, secrets }) = admission else { return Ok(None) };
+
     let secrets = secrets.or_else(|| node.secrets.clone());
     node.secrets = Some(secrets.ok_or_else(|| ServeError::NotAdmitted("its reply has no secret".into()))?);
     node.join = Some(JoinRecord { number: number.0, pending: None, ..record });
@@ -189,8 +199,8 @@ fn loopback_warning(own: &NodeDescription, contacts: &[String]) -> Option<&'stat
     let is_cluster_local = contacts.iter().all(|contact| is_loopback(contact));
     if is_cluster_local && !is_loopback(&own.clients) {
         return Some(
-            "the invitation has only loopback addresses, which do not lead to another machine; restart the inviting server with \
-             --listen HOST:PORT and --peer-listen HOST:PORT, and invite again",
+            "the invitation has only loopback addresses, which do not lead to another machine; restart the inviting \
+             server with --listen HOST:PORT and --peer-listen HOST:PORT, and invite again",
         );
     }
     (!is_cluster_local && (is_loopback(&own.clients) || is_loopback(&own.peers)))

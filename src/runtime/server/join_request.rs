@@ -94,12 +94,15 @@ impl Applicant<'_> {
         timeout_micros: Option<u64>,
         pause: Pause<'_>,
     ) -> Result<Option<JoinReply>, Failure> {
-        let (clock, deadline) = (Clock::start(), Micros(timeout_micros.unwrap_or(u64::MAX)));
-        let (mut pause_micros, mut logged) = (RETRY_MICROS_MIN, String::new());
+        let clock = Clock::start();
+        let deadline = Micros(timeout_micros.unwrap_or(u64::MAX));
+        let mut pause_micros = RETRY_MICROS_MIN;
+        let mut logged = String::new();
         let send = |contact: &str, request| {
             let left = deadline.0.saturating_sub(clock.now().0);
             self.send(contact, request, left.clamp(RETRY_MICROS_MIN, CLIENT_SILENCE_MICROS_MAX))
         };
+
         loop {
             let failure = match self.request_from_all(send) {
                 Ok(admission) => return Ok(Some(admission)),
@@ -107,6 +110,7 @@ impl Applicant<'_> {
                 Err(failure) if deadline <= clock.now().plus(pause_micros) => return Err(failure),
                 Err(failure) => failure.to_string(),
             };
+
             if logged != failure {
                 tracing::warn!(why = failure, "the cluster has not admitted this node yet; will retry");
                 logged = failure;
@@ -118,14 +122,16 @@ impl Applicant<'_> {
         }
     }
 
-    /// Sends the request to one contact after another, until one admits the node. During a rotation, only some nodes accept
-    /// an invitation. So only a refusal of the first contact, usually the inviting node, counts at once. Any other counts
-    /// if no contact admits the node or is undecided.
+    /// Sends the request to one contact after another, until one admits the node. During a rotation, only some nodes
+    /// accept an invitation. So only a refusal of the first contact, usually the inviting node, counts at once. Any
+    /// other counts if no contact admits the node or is undecided.
     fn request_from_all(
         &self,
         send: impl Fn(&str, Request) -> Result<JoinReply, Failure>,
     ) -> Result<JoinReply, Failure> {
-        let (mut problems, mut is_undecided, mut is_refused) = (Vec::new(), false, false);
+        let mut problems = Vec::new();
+        let mut is_undecided = false;
+        let mut is_refused = false;
         // The node may have the address of the one that it replaces. Nobody replies there yet.
         let contacts = self.contacts.iter().filter(|contact| !is_same_address(contact, &self.description.clients));
         for (position, contact) in contacts.enumerate() {
@@ -143,6 +149,7 @@ impl Applicant<'_> {
                     }
                 }
             }
+
             let Some(why) = refusal else { continue };
             if position == 0 && !is_undecided {
                 return Err(Failure::Refused(why));
@@ -150,6 +157,7 @@ impl Applicant<'_> {
             problems.push(format!("{contact}: {why}"));
             is_refused = true;
         }
+
         let problems = problems.join("; ");
         Err(if is_refused && !is_undecided { Failure::Refused(problems) } else { Failure::NoReply(problems) })
     }
@@ -165,6 +173,7 @@ impl Applicant<'_> {
         }
         // A refusal of the connection is not final: the address may belong to another cluster by now.
         let mut connection = Connection::open(&options).map_err(|error| Failure::NoReply(error.to_string()))?;
+
         let reply = match request {
             Request::Legacy { invitation, .. } => connection
                 .join_cluster(&invitation, self.description)
@@ -184,6 +193,7 @@ impl Applicant<'_> {
             ClientError::InDoubt { reason, .. } => Failure::Undecided(reason),
             error => no_reply(&error),
         })?;
+
         let state = ClusterState::decode(&state).ok().filter(|state| state.find(self.description.node).is_some());
         let state = state.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
         let secrets =

@@ -30,7 +30,8 @@ impl NetworkWait<'_> {
     /// # Errors
     /// Any other error of `bind`, or its last one when the time is over.
     pub(crate) fn retry<T>(&self, mut bind: impl FnMut() -> Result<T, ServeError>) -> Result<Option<T>, ServeError> {
-        let (clock, mut log_at) = (Clock::start(), Micros(0));
+        let clock = Clock::start();
+        let mut log_at = Micros(0);
         loop {
             let error = match bind() {
                 Err(error) if may_be_late(&error) && clock.now().0 < self.micros_max => error,

@@ -1,7 +1,8 @@
 //! The address at which other nodes are told to reach this one.
 //!
-//! `--peer-listen` together with a new `--advertise` moves any node: a founder, one that has joined, or a single server.
-//! The node saves the address, and tells each node to which it connects. The controller then writes it into the log.
+//! `--peer-listen` together with a new `--advertise` moves any node: a founder, one that has joined, or a single
+//! server. The node saves the address, and tells each node to which it connects. The controller then writes it into the
+//! log.
 //!
 //! But a node of a cluster may have `--advertise` only for its clients, and other nodes may reach it through a private
 //! network or a proxy. Such a node must keep its address.
@@ -28,14 +29,15 @@ pub(super) fn own_addresses(
     let bound = ports.peers.iter().flatten().map(TcpListener::local_addr).collect::<io::Result<Vec<SocketAddr>>>();
     let bound = bound.map_err(|error| ServeError::Process("read the address of a listening socket", error))?;
     let Some(&first) = bound.first() else { return Ok(node.own.clone()) };
-    let advertise = config.advertise.as_ref().filter(|_| config.peer_listen.is_some());
+    let advertise = if config.peer_listen.is_some() { config.advertise.as_ref() } else { None };
     let port = PeerPort {
         bound: first,
         listened: as_configured(config.peer_listen.as_ref(), first),
         advertised: advertise.map(|advertise| format!("{}:{}", advertise.host, first.port())),
     };
 
-    let (clients, peers) = match node.member().filter(|_| !node.nodes.is_empty()) {
+    let in_cluster = if node.nodes.is_empty() { None } else { node.member() };
+    let (clients, peers) = match in_cluster {
         None => (clients, port.of_single_server(config, node)?),
         // `join` has flags of its own for the addresses, and format level 0 cannot record new ones.
         Some(_) if config.join.is_some() || node.level < FormatLevel::CLUSTERS => return Ok(node.own.clone()),

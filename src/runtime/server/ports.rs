@@ -32,7 +32,8 @@ impl Ports {
     pub(crate) fn bind(config: &Config, node: &Node) -> Result<Ports, ServeError> {
         let stores = node.shape.stores;
         let own = node.member();
-        let listen = match (&config.listen, own.filter(|_| !node.nodes.is_empty())) {
+        let in_cluster = if node.nodes.is_empty() { None } else { own };
+        let listen = match (&config.listen, in_cluster) {
             (Some(listen), _) => resolve_setting(listen)?,
             (None, Some(member)) => named_address(&member.clients, node)?,
             (None, None) => SocketAddr::from(([127, 0, 0, 1], CLIENT_PORT_DEFAULT)),
@@ -101,7 +102,11 @@ fn named_address(named: &str, node: &Node) -> Result<SocketAddr, ServeError> {
     if address.ip().is_loopback() && is_name_among_others(named, &node.nodes) {
         // Debian maps the host name to loopback in /etc/hosts. Other nodes resolve it to an address that this machine
         // does not know.
-        tracing::info!(named, here = %address.ip(), "this machine's host name resolves to loopback here; listening on all addresses");
+        tracing::info!(
+            named,
+            here = %address.ip(),
+            "this machine's host name resolves to loopback here; listening on all addresses"
+        );
         address.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
     Ok(address)
@@ -133,7 +138,13 @@ pub(crate) fn bind_admin(config: &Config, first: SocketAddr) -> Result<Option<Tc
             Ok(mut bound) => {
                 let listener = bound.pop();
                 let address = listener.as_ref().and_then(|listener| listener.local_addr().ok()).map(|a| a.to_string());
-                tracing::warn!(port, %error, address, "the default admin port is taken, so /metrics and /status use another one; set it with --admin-listen");
+                tracing::warn!(
+                    port,
+                    %error,
+                    address,
+                    "the default admin port is taken, so /metrics and /status use another one; set it with \
+                     --admin-listen"
+                );
                 Ok(listener)
             }
             Err(_) => {
@@ -172,9 +183,15 @@ pub(crate) fn advertised_addresses(
         Ok(StoreAddress { node: node.node, store: StoreId(store), address: address(store, bound)? })
     });
     let mut own: Vec<StoreAddress> = own.collect::<Result<_, ListenError>>()?;
-    if let Some(member) = node.member().filter(|_| advertise.is_none() && !node.nodes.is_empty()) {
+
+    // Without --advertise, a node of a cluster has the addresses in its node file.
+    if let Some(member) = node.member()
+        && advertise.is_none()
+        && !node.nodes.is_empty()
+    {
         own = member.client_addresses().collect();
     }
+
     // In the order of `cluster.toml`, which also numbers the nodes.
     let mut addresses = Vec::new();
     for member in &node.nodes {

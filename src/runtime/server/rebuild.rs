@@ -1,8 +1,8 @@
 //! Carries out a rebuild ([`crate::cluster::rebuild`]): for `dkc-server rebuild`, for `--auto-rebuild`, and for a start
 //! that finds one unfinished. The caller holds the lock of the data directory.
 //!
-//! The node invites its own successor, with the secret that it has. So a rebuild needs no login and no file from another
-//! node.
+//! The node invites its own successor, with the secret that it has. So a rebuild needs no login and no file from
+//! another node.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -63,7 +63,8 @@ pub(super) fn resume(data_dir: &Path, pause: Pause<'_>) -> Result<bool, ServeErr
     }
 }
 
-/// Begins a rebuild because of damaged files, for the next start to carry out. Returns false, and logs why, if it may not.
+/// Begins a rebuild because of damaged files, for the next start to carry out. Returns false, and logs why, if it may
+/// not.
 pub(super) fn begin_automatically(data_dir: &Path) -> bool {
     let begun = match RebuildFile::read(data_dir).and_then(|last| automatic_blocker(&last, unix_seconds())) {
         Some(why) => Err(why.to_owned()),
@@ -72,8 +73,8 @@ pub(super) fn begin_automatically(data_dir: &Path) -> bool {
     begun.inspect_err(|why| tracing::error!(why, "--auto-rebuild does not rebuild this node")).is_ok()
 }
 
-/// Replaces this process by a new one with the same command line. Returns only if that fails. To its data directory this
-/// is a crash, so no thread of a store needs to be stopped.
+/// Replaces this process by a new one with the same command line. Returns only if that fails. To its data directory
+/// this is a crash, so no thread of a store needs to be stopped.
 pub(super) fn restart_process() -> ServeError {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
@@ -155,7 +156,8 @@ fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterState) -> Resu
     } else if node.level == FormatLevel::FIRST {
         impossible(
             "the cluster still uses the formats of an older version, in which its nodes cannot change. Run \
-             `dkc cluster finalize --without NODE` with this node's number, and replace it: `dkc-server invite --replaces NODE`",
+             `dkc cluster finalize --without NODE` with this node's number, and replace it: \
+             `dkc-server invite --replaces NODE`",
         )
     } else {
         Ok(())
@@ -176,7 +178,8 @@ fn run_steps(
                 Ok(Some(number)) => file.number = number,
                 Ok(None) => return Ok(false),
                 Err(error @ ServeError::NotRebuilt(_)) => {
-                    (file.rebuild.is_given_up, file.changed) = (true, unix_seconds());
+                    file.rebuild.is_given_up = true;
+                    file.changed = unix_seconds();
                     file.save(data_dir)?;
                     return Err(error);
                 }
@@ -203,7 +206,10 @@ fn request_admission(
     pause: Pause<'_>,
 ) -> Result<Option<NodeNumber>, ServeError> {
     let state = nodes_file::read(data_dir).unwrap_or_default();
-    let (secret, number, replaces) = (old.secrets()?.signing(), file.invitation, Some(number_of(old)));
+    let secret = old.secrets()?.signing();
+    let number = file.invitation;
+    let replaces = Some(number_of(old));
+
     let mut requests = Vec::new();
     // The upgrade may have been finalized without this node, so the newer form is always tried.
     if old.level < FormatLevel::CALLS {
@@ -212,6 +218,7 @@ fn request_admission(
     let purpose = InvitationPurpose::Rebuild;
     let invitation = Invitation { number, replaces, mac: secret.admission_code(number, replaces, purpose) };
     requests.push(Request::Admit { invitation, purpose, proof: file.proof });
+
     let applicant = Applicant {
         cluster: old.cluster,
         contacts: &nodes_file::contacts(old, &state),
@@ -223,6 +230,8 @@ fn request_admission(
     let Some(admission) = admission.map_err(|failure| ServeError::NotRebuilt(failure.to_string()))? else {
         return Ok(None);
     };
+
+    // The upgrade may have been finalized while this node was away.
     if old.level < admission.state.level() {
         Node { level: admission.state.level(), ..old.clone() }.save(data_dir)?;
     }

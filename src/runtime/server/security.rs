@@ -15,9 +15,11 @@ pub(super) fn set_up(
     config: &Config,
     node: &Node,
     ports: &Ports,
-    (advertised, bound): (&str, SocketAddr),
+    advertised: &str,
+    bound: SocketAddr,
 ) -> Result<Arc<Security>, ServeError> {
-    let (settings, secrets) = (&config.security, node.secrets()?);
+    let settings = &config.security;
+    let secrets = node.secrets()?;
     let listened = [&config.listen, &config.admin_listen].into_iter().flatten().map(|listen| match listen {
         Listen::Address(address) => address.to_string(),
         Listen::Name(name) => name.clone(),

@@ -32,17 +32,24 @@ pub enum ServeError {
     #[error("{0}")]
     Salvage(String),
     #[error(
-        "{0} {1} means all addresses of this machine, so clients and other nodes cannot be told which one to use; add --advertise HOST"
+        "{0} {1} means all addresses of this machine, so clients and other nodes cannot be told which one to use; add \
+         --advertise HOST"
     )]
     UnknownAddress(&'static str, SocketAddr),
-    #[error("{directory} has no node.toml; is its disk mounted? If this node has lost its data, do not format it again: run \
-        `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here. A further node joins without \
-        --replaces. `dkc-server format` is only for the nodes of a new cluster. \
-        To start a single server instead, leave out --member and --peer-listen, and use --insecure only \
-        together with --listen; it can get other nodes later", directory = .0.display())]
+    #[error(
+        "{directory} has no node.toml; is its disk mounted? If this node has lost its data, do not format it again: \
+         run `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here. A further node joins \
+         without --replaces. `dkc-server format` is only for the nodes of a new cluster. To start a single server \
+         instead, leave out --member and --peer-listen, and use --insecure only together with --listen; it can get \
+         other nodes later",
+        directory = .0.display()
+    )]
     NoMember(PathBuf),
-    #[error("{directory} has no node.toml; is its disk mounted? To join as a new node, an invitation is needed: {1}; make one \
-        with `dkc-server invite` on another node, with --replaces NODE if this node has lost its data", directory = .0.display())]
+    #[error(
+        "{directory} has no node.toml; is its disk mounted? To join as a new node, an invitation is needed: {1}; make \
+         one with `dkc-server invite` on another node, with --replaces NODE if this node has lost its data",
+        directory = .0.display()
+    )]
     NoInvitation(PathBuf, NodeError),
     #[error("the cluster does not admit this node: {0}")]
     NotAdmitted(String),
@@ -72,8 +79,8 @@ fn advice(error: &io::Error) -> String {
     if error.kind() == io::ErrorKind::WouldBlock { format!("; {RAISE_THREAD_LIMIT}") } else { String::new() }
 }
 
-/// Ends the process after a panic on any thread. Otherwise the other stores would go on. A restart recovers everything from
-/// the log.
+/// Ends the process after a panic on any thread. Otherwise the other stores would go on. A restart recovers everything
+/// from the log.
 pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
     // glommio, tokio and the writer of the log panic if they cannot start a thread. That is no bug.
     let text = panic.payload_as_str().unwrap_or_default();

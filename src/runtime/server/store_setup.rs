@@ -1,4 +1,5 @@
-//! What the thread of a store does first: it recovers the store, and connects it to its disk, its links and its clients.
+//! What the thread of a store does first: it recovers the store, and connects it to its disk, its links and its
+//! clients.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -72,8 +73,9 @@ impl StoreSetup {
         let id = self.store.store;
         let mut directory = StoreDirectory::open(&self.data_dir, id).map_err(|error| error.to_string())?;
         recovery_progress::warn_about_file_system(id, &directory.log);
+
         let here = StoreLocation { node: self.store.node, store: id };
-        let gateway = GatewayConfig {
+        let gateway_config = GatewayConfig {
             cluster: self.store.cluster,
             node: self.store.node,
             store: id,
@@ -88,6 +90,7 @@ impl StoreSetup {
             level: self.store.level,
             first_generation: self.first_generation,
         };
+
         let started = self.clock.now();
         let mut progress = RecoveryProgress::new(id, self.clock);
         let opened = Store::open(
@@ -107,18 +110,22 @@ impl StoreSetup {
             text
         })?;
         progress.log_result(&found);
+
+        // Other nodes use the history of starts to detect an old copy of this data directory.
         let mut hello = self.hello;
         let mut starts = StartHistory::default();
         if self.peer_listener.is_some() {
             // Must be durable before other nodes learn of this start.
             (starts, hello.start) = starts_file::begin(&self.data_dir, id, self.start_id, found.log.lsn)?;
         }
+
         let disk_io = self.back_end.disk_io();
         let no_handle = |error| format!("cannot duplicate the descriptor of a directory: {error}");
         let mut disk = Disk::open(&directory.log, self.back_end).map_err(no_handle)?;
         disk.attach(&directory.checkpoints).map_err(no_handle)?;
         // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
         drop(directory);
+
         let no_epoll = |error| format!("cannot set up epoll: {error}");
         let inbox = Rc::new(Inbox::new().map_err(no_epoll)?);
         let greeter = Greeter {
@@ -128,10 +135,12 @@ impl StoreSetup {
             events: self.events.clone(),
         };
         let links = Links::new(greeter, self.store.description.clone(), self.peer_addresses, inbox.clone());
-        let mut gateway = Gateway::new(gateway, self.clock.now());
+
+        let mut gateway = Gateway::new(gateway_config, self.clock.now());
         gateway.disk_io = Some(disk_io);
         gateway.cluster_changed(&self.store.cluster_state);
         let mut core = Core::new(store, gateway, self.clock.now());
+
         let driver = Driver {
             id,
             here,
