@@ -34,8 +34,15 @@ pub(super) struct Age {
     fallback_at: Micros,
 }
 
-/// A leader's running check that it still leads: the round, when that began, and the commit index at that time.
-pub(super) type LeadershipCheck = (Round, Micros, Index);
+/// A leader's running check that it still leads.
+#[derive(Debug)]
+pub(super) struct LeadershipCheck {
+    /// The heartbeat round that a quorum has to answer.
+    round: Round,
+    began_at: Micros,
+    /// The commit index when the round began.
+    commit: Index,
+}
 
 /// The questions of a follower, as its leader knows them.
 #[derive(Debug, Default)]
@@ -64,7 +71,8 @@ impl Age {
         }
     }
 
-    /// For a child shard: it begins as fresh as its parent's state. Until a majority has left the parent, no child commits.
+    /// For a child shard: it begins as fresh as its parent's state. Until a majority has left the parent, no child
+    /// commits.
     pub(super) fn inherited(at: Option<Micros>) -> Age {
         Age { at, ..Age::default() }
     }
@@ -83,7 +91,7 @@ impl Group {
         if self.sole_voter_read_index().is_some() {
             return Some(now);
         }
-        self.age.at(self.applied).filter(|_| self.applied >= self.consistent_from)
+        if self.applied >= self.consistent_from { self.age.at(self.applied) } else { None }
     }
 
     /// A sole voter asks nobody what is committed. It notes that before each commit, so its state has an age also while
@@ -127,7 +135,8 @@ impl Group {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.reads.next_round();
         if leader.reads.leadership_check.is_none() && leader.has_committed(self.commit) {
-            leader.reads.leadership_check = Some((leader.reads.round(), now, self.commit));
+            let check = LeadershipCheck { round: leader.reads.round(), began_at: now, commit: self.commit };
+            leader.reads.leadership_check = Some(check);
             leader.peers.iter_mut().for_each(|peer| peer.questions.before_round = peer.questions.last);
         }
     }
@@ -136,11 +145,11 @@ impl Group {
     /// when followers sent the questions that had arrived by then.
     pub(super) fn on_round_confirmed(&mut self, now: Micros, confirmed: Round) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some((_, at, index)) = leader.reads.leadership_check.take_if(|(round, ..)| *round <= confirmed) else {
+        let Some(check) = leader.reads.leadership_check.take_if(|check| check.round <= confirmed) else {
             return;
         };
         leader.peers.iter_mut().for_each(|peer| peer.questions.answered = peer.questions.before_round);
-        self.learn_age(now, index, at);
+        self.learn_age(now, check.commit, check.began_at);
     }
 }
 

@@ -142,8 +142,8 @@ impl Group {
         }
     }
 
-    /// Another voter campaigns with a shorter log. If such voters and this replica are a quorum, it may be the only one that
-    /// can win. Then it campaigns when any other would. A leader that has stepped down keeps its pause.
+    /// Another voter campaigns with a shorter log. If such voters and this replica are a quorum, it may be the only one
+    /// that can win. Then it campaigns when any other would. A leader that has stepped down keeps its pause.
     fn note_lagging_candidate(&mut self, now: Micros, from: ReplicaId) {
         let configuration = self.history.current();
         self.lagging_candidates.retain(|other| *other != from && configuration.votes(*other));

@@ -36,11 +36,12 @@ impl CommitCoalescer {
             Message::Append { .. } => true,
             _ => false,
         };
+
         let waited = self.waiting.remove(&receiver);
         if self.waiting.is_empty() {
             self.due = None;
         }
-        [waited.filter(|_| !carries_entries), Some(envelope)]
+        if carries_entries { [None, Some(envelope)] } else { [waited, Some(envelope)] }
     }
 
     /// The updates that wait are due now.

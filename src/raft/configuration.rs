@@ -22,8 +22,8 @@
 //! committed: if the entry is lost, its id may be assigned again, and no replica may have it by then.
 //!
 //! A configuration also names the *placement* that the group follows, by its revision: the cluster's controller decides
-//! where the replicas should be, and numbers its decisions. The leader writes that down before it changes any member, so
-//! every later leader refuses a late copy of an older placement.
+//! where the replicas should be, and numbers its decisions. The leader writes that down before it changes any member,
+//! so every later leader refuses a late copy of an older placement.
 //!
 //! ```text
 //! u8 2 │ u8 5 │                              u64 next id │ u8 members │ members     the group follows no placement
@@ -221,11 +221,11 @@ impl Configuration {
         match change {
             Change::Add(location) => {
                 let free = (1..).map(ReplicaId).find(|id| self.member(*id).is_none());
-                let minted = free.filter(|_| mutant!("replica-ids-reused")).unwrap_or(to.next);
-                let member = Member { replica: minted, location: *location, incoming: false, outgoing: false };
+                let id = if mutant!("replica-ids-reused") { free.unwrap_or(to.next) } else { to.next };
+                let member = Member { replica: id, location: *location, incoming: false, outgoing: false };
                 to.members.push(member);
                 to.members.sort_unstable_by_key(|member| member.replica);
-                to.next = to.next.max(minted.next());
+                to.next = to.next.max(id.next());
             }
             Change::Voters(voters) => {
                 if voters.iter().any(|voter| self.member(*voter).is_none()) {
@@ -312,6 +312,7 @@ impl Configuration {
         if usize::from(*count) > GROUP_MEMBERS_MAX || rest.len() != usize::from(*count) * MEMBER_BYTES {
             return Err(unreadable);
         }
+
         let member = |bytes: &[u8]| {
             let (replica, rest) = bytes.split_first_chunk::<8>()?;
             let (node, rest) = rest.split_first_chunk::<8>()?;

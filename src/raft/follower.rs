@@ -6,6 +6,14 @@ use crate::raft::configuration::{Configuration, NO_OP};
 use crate::types::ids::{AppendNumber, EntryId, Index, Micros, ReadNumber, ReplicaId, Round, Term};
 use crate::wal::Record;
 
+/// The fields of [`Message::Heartbeat`] that [`Group::on_heartbeat`] needs.
+#[derive(Clone, Copy)]
+pub(super) struct Heartbeat {
+    pub(super) round: Round,
+    pub(super) commit: Index,
+    pub(super) answered: ReadNumber,
+}
+
 impl Group {
     /// Notes that the leader of this term has sent something. Returns false if the sender cannot be the leader.
     pub(super) fn accept_leader(&mut self, now: Micros, from: ReplicaId, effects: &mut Effects) -> bool {
@@ -134,7 +142,7 @@ impl Group {
         &mut self,
         now: Micros,
         from: ReplicaId,
-        (round, commit, answered): (Round, Index, ReadNumber),
+        Heartbeat { round, commit, answered }: Heartbeat,
         effects: &mut Effects,
     ) {
         // A heartbeat names no previous entry, so it commits only entries that are known to match the leader's log.

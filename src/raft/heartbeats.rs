@@ -86,7 +86,8 @@ impl HeartbeatFrame {
     pub fn envelopes(&self) -> impl Iterator<Item = Envelope> {
         // With one term for the whole frame, the terms of the other groups would be lost.
         let first = self.beats.first().map(|beat| beat.term);
-        let term = move |beat: &Beat| first.filter(|_| mutant!("frames-carry-one-term")).unwrap_or(beat.term);
+        let term =
+            move |beat: &Beat| if mutant!("frames-carry-one-term") { first.unwrap_or(beat.term) } else { beat.term };
         self.beats.iter().map(move |beat| Beat { term: term(beat), ..*beat }.envelope())
     }
 }

@@ -7,10 +7,11 @@
 //!     └─────────────────────────────┴──────────── work ─────────────────────────────────┘
 //! ```
 //!
-//! Work is an entry, a linearizable read, a leadership transfer, or a member that replies and lags. An unreachable member
-//! does not count as work. Otherwise one dead node would keep all its groups active until it is replaced.
+//! Work is an entry, a linearizable read, a leadership transfer, or a member that replies and lags. An unreachable
+//! member does not count as work. Otherwise one dead node would keep all its groups active until it is replaced.
 //!
-//! - **Heartbeats never stop.** So a leader that is cut off is always replaced, only later, and no wake-up can be missed.
+//! - **Heartbeats never stop.** So a leader that is cut off is always replaced, only later, and no wake-up can be
+//!   missed.
 //! - **A follower uses the long timeout that the last heartbeat has announced**: for its own campaign, and to refuse
 //!   those of others. A restarted follower knows only the short one, and must not depose the leader.
 //! - **The first idle heartbeats come at the normal rate**, so that the loss of one starts no election.
@@ -25,8 +26,8 @@ use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReplicaId, Term};
 use crate::types::limits::RAFT_IDLE_AFTER_MICROS;
 
-/// For how many heartbeat intervals an idle one counts at a member that does not reply. So a new replica that has missed
-/// its first append gets another one within seconds.
+/// For a member that does not reply, an idle heartbeat interval counts as this many. So a new replica that has
+/// missed its first append gets another one within seconds.
 const IDLE_SILENT_INTERVALS: u32 = 4;
 
 /// Whether the group of a leader is idle.

@@ -48,6 +48,14 @@ pub(super) struct Leader {
     pub(super) offer_wanted: bool,
 }
 
+/// The fields of [`Message::HeartbeatReply`].
+#[derive(Clone, Copy)]
+pub(super) struct HeartbeatReply {
+    pub(super) round: Round,
+    pub(super) verified: Index,
+    pub(super) question: ReadNumber,
+}
+
 /// A leadership transfer in progress.
 #[derive(Debug)]
 struct Transfer {
@@ -166,7 +174,7 @@ impl Leader {
         if self.peers.is_empty() {
             return None;
         }
-        let round_at = self.reads.deadline().filter(|_| !self.is_transferring());
+        let round_at = if self.is_transferring() { None } else { self.reads.deadline() };
         Some(round_at.map_or(self.heartbeat_at, |at| at.min(self.heartbeat_at)))
     }
 
@@ -382,7 +390,9 @@ impl Group {
         // All groups of a store send heartbeats at the same moments, so that the heartbeats can share frames.
         leader.heartbeat_at = now.next_tick(leader.activity.interval_micros(now, self.timing));
         leader.offer_wanted = false;
-        leader.stall_probe = leader.stall_probe.filter(|_| conditions.log_stalled);
+        if !conditions.log_stalled {
+            leader.stall_probe = None;
+        }
 
         if leader.needs_leadership_check(self.commit) {
             self.next_round(now);
@@ -671,7 +681,7 @@ impl Group {
         &mut self,
         now: Micros,
         from: ReplicaId,
-        (round, verified, question): (Round, Index, ReadNumber),
+        HeartbeatReply { round, verified, question }: HeartbeatReply,
     ) {
         let last = self.log.last().index;
         let Role::Leader(leader) = &mut self.role else { return };

@@ -90,8 +90,11 @@ impl Log {
 
     /// Does the same in steps: removes some entries at a time, or more if that is needed to free `bytes`.
     pub(super) fn trim_step(&mut self, up_to: Index, bytes_max: usize, bytes: usize) {
-        let (before, mut forgotten) = (self.bytes, 0);
-        while (forgotten < RAFT_TRIM_ENTRIES_MAX || before - self.bytes < bytes) && self.forget_one(up_to, bytes_max) {
+        let bytes_before = self.bytes;
+        let mut forgotten = 0;
+        while (forgotten < RAFT_TRIM_ENTRIES_MAX || bytes_before - self.bytes < bytes)
+            && self.forget_one(up_to, bytes_max)
+        {
             forgotten += 1;
         }
     }

@@ -118,7 +118,8 @@ use age::Age;
 pub use cache::{CacheBudget, CacheLimits};
 use candidate::Votes;
 use configuration::{Configuration, ConfigurationError, ConfigurationHistory};
-use leader::Leader;
+use follower::Heartbeat;
+use leader::{HeartbeatReply, Leader};
 use log::Log;
 pub use message::{Chunk, Effects, Entry, Envelope, Message, Notice};
 use reads::OwnerReads;
@@ -127,8 +128,8 @@ pub use timing::Timing;
 pub use view::PeerView;
 pub use window::LinkWindows;
 
-/// A replica that should lead last waits this number of election timeouts longer than others before it campaigns. By then the
-/// timeouts of all other replicas have ended.
+/// A replica that should lead last waits this many election timeouts longer than others before it campaigns. By then
+/// the timeouts of all other replicas have ended.
 const ELECTIONS_DEFERRED: u64 = 2;
 /// The longest delay of a campaign after the leader's process has ended.
 const FAILOVER_JITTER_MICROS_MAX: u64 = 18_750;
@@ -287,7 +288,8 @@ pub struct Group {
     /// The size of the entries that are committed and not applied.
     unapplied_bytes: usize,
     consistent_from: Index,
-    incoming: Option<CheckpointReceiver>,
+    /// The snapshot transfer from the leader, if one is under way.
+    receiving: Option<CheckpointReceiver>,
     /// Reads that this replica's owner has asked for.
     pending: OwnerReads,
     cache: CacheLimits,
@@ -301,15 +303,22 @@ impl Group {
         let RecoveredReplica { term, vote, commit, applied, consistent_from, before, configuration, entries } =
             restored;
         let mut prng = Prng::new(setup.seed);
-        let mut history = ConfigurationHistory::new(configuration.0, configuration.1);
+
+        // A configuration is in effect as soon as its entry is in the log, committed or not.
+        let (configured_at, configuration) = configuration;
+        let mut history = ConfigurationHistory::new(configured_at, configuration);
         for entry in &entries {
             note_configuration(&mut history, entry);
         }
+
+        // Read numbers begin at random, so that a reply to a request from before a restart matches no new request.
         let pending = OwnerReads::new(if mutant!("read-numbers-begin-at-one") { 1 } else { prng.bits() });
+
         let log = Log::new(before, entries);
         // The replica that made a checkpoint had applied all entries up to its end, so they are committed.
         let commit = commit.max(applied).max(consistent_from.min(log.last().index));
         let unapplied_bytes = log.bytes_between(applied, commit);
+
         let mut group = Group {
             shard: setup.shard,
             me: setup.replica,
@@ -337,7 +346,7 @@ impl Group {
             applied,
             unapplied_bytes,
             consistent_from,
-            incoming: None,
+            receiving: None,
             pending,
             cache: CacheLimits::default(),
             faulty: None,
@@ -347,7 +356,8 @@ impl Group {
         group
     }
 
-    /// Lets the group share the flow control of each link with the other groups of its store. Call it before the replica leads.
+    /// Lets the group share the flow control of each link with the other groups of its store. Call it before the
+    /// replica leads.
     pub fn share_links(&mut self, links: &LinkWindows) {
         self.links = links.clone();
     }
@@ -455,7 +465,7 @@ impl Group {
             Message::Heartbeat { round, commit, answered, is_idle } => {
                 if self.accept_leader(now, from, effects) {
                     self.set_leader_idle(now, is_idle);
-                    self.on_heartbeat(now, from, (round, commit, answered), effects);
+                    self.on_heartbeat(now, from, Heartbeat { round, commit, answered }, effects);
                 }
             }
             Message::Chunk(chunk) => {
@@ -469,7 +479,7 @@ impl Group {
                 self.on_rejected(now, from, number, previous, hint, last, effects);
             }
             Message::HeartbeatReply { round, verified, question } => {
-                self.on_heartbeat_reply(now, from, (round, verified, question));
+                self.on_heartbeat_reply(now, from, HeartbeatReply { round, verified, question });
             }
             Message::ChunkReply { checkpoint, wanted, is_bad, window_bytes } => {
                 self.on_chunk_reply(now, from, ChunkAck { checkpoint, wanted, is_bad, window_bytes }, effects);
@@ -507,8 +517,8 @@ impl Group {
         own.into_iter().chain(self.pending.deadline()).min()
     }
 
-    /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave entries for
-    /// later: nothing here expects that all committed entries are applied.
+    /// Returns the next committed entry that has not been applied, and counts it as applied. The owner may leave
+    /// entries for later: nothing here expects that all committed entries are applied.
     pub fn next_committed(&mut self) -> Option<Entry> {
         if self.applied == self.commit && !(mutant!("applied-before-committed") && self.applied < self.log.last().index)
         {
@@ -547,7 +557,8 @@ impl Group {
             effects.notices.push(Notice::SteppedDown);
         }
         if self.leader != leader {
-            (self.verified, self.round) = (Index(0), Round(0));
+            self.verified = Index(0);
+            self.round = Round(0);
             self.age.reset_question();
             if leader.is_some() {
                 self.pending.ask_again();
@@ -578,7 +589,8 @@ impl Group {
         self.election_at = now.plus(self.idle_extension_micros() + fixed + self.prng.below(election));
     }
 
-    /// A leader that is being removed falls silent when it names its successor, whose vote requests then wait for a slow disk.
+    /// A leader that is being removed falls silent when it names its successor, whose vote requests then wait for a
+    /// slow disk.
     fn hands_over_slowly(&self, leader: ReplicaId) -> bool {
         self.timing.has_slow_rounds() && !self.history.current().votes(leader)
     }
@@ -642,7 +654,7 @@ impl Group {
     /// Records term and vote if they have changed.
     fn save(&mut self, effects: &mut Effects) {
         if std::mem::take(&mut self.unsaved) && !(mutant!("terms-not-saved") && self.vote == ReplicaId::NONE) {
-            let (shard, term, vote, commit) = (self.shard, self.term, self.vote, self.commit);
+            let Group { shard, term, vote, commit, .. } = *self;
             effects.records.push(Record::HardState { shard, term, vote, commit });
         }
     }

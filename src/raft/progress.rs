@@ -9,14 +9,14 @@
 //!   any state ──► lost: it has lost entries that it had acknowledged
 //! ```
 //!
-//! Entries are sent again only after a known loss. Without a reply the leader sends empty appends. They never overtake the
-//! entries, so the follower's reply shows whether the entries have arrived.
+//! Entries are sent again only after a known loss. Without a reply the leader sends empty appends. They never overtake
+//! the entries, so the follower's reply shows whether the entries have arrived.
 //!
 //! A follower that has been away for long is only probed: a checkpoint would be out of date when it returns.
 //!
 //! A learner catches up at a limited pace. Nothing waits for it, but the clients of its store wait while it applies
-//! entries. It gets one small append at a time, or a few if the round trip is long. Besides that it gets twice the bytes
-//! that the log gains. So it catches up under any load.
+//! entries. It gets one small append at a time, or a few if the round trip is long. Besides that it gets twice the
+//! bytes that the log gains. So it catches up under any load.
 //!
 //! `matched` never goes down, and `next` is always above it. Appends are numbered. An answer to one that was sent
 //! before the present state began changes nothing.
@@ -193,6 +193,7 @@ impl Progress {
             self.stalled_intervals = 0;
         }
         self.window.acknowledge(now, timing, self.matched);
+
         match self.flow {
             // Acknowledgements may arrive in any order. Only the highest counts.
             Flow::Probe { .. } => self.set_flow(Flow::Replicate, self.matched.next()),

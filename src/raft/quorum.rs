@@ -67,7 +67,9 @@ pub fn tally(configuration: &Configuration, of: impl Fn(ReplicaId) -> Option<boo
 }
 
 fn half_tally(half: impl Iterator<Item = ReplicaId>, of: impl Fn(ReplicaId) -> Option<bool>) -> VoteCount {
-    let (mut voters, mut granted, mut refused) = (0, 0, 0);
+    let mut voters = 0;
+    let mut granted = 0;
+    let mut refused = 0;
     for voter in half {
         voters += 1;
         match of(voter) {
@@ -76,6 +78,7 @@ fn half_tally(half: impl Iterator<Item = ReplicaId>, of: impl Fn(ReplicaId) -> O
             None => {}
         }
     }
+
     if voters == 0 || voters - refused < majority(voters) {
         VoteCount::Lost
     } else if granted >= majority(voters) {

@@ -12,8 +12,8 @@
 //!  follower's read ──► ReadRequest ──► the same ──► ReadReply ──► confirmed at the follower ──applied──► answer
 //! ```
 //!
-//! A follower's request needs no round if leader and follower are a quorum, as with three voters. The request shows that the
-//! follower was in the leader's term after the read began. So no later leader had been elected by then.
+//! A follower's request needs no round if leader and follower are a quorum, as with three voters. The request shows
+//! that the follower was in the leader's term after the read began. So no later leader had been elected by then.
 //!
 //! A follower numbers its requests from a random number on. So after a restart it cannot take the answer to an earlier
 //! request for one of its own.
@@ -97,14 +97,38 @@ struct IndexRequest {
     expires_at: Micros,
 }
 
+/// The heartbeat round that confirms a batch of reads at a leader.
+#[derive(Debug)]
+struct ConfirmingRound {
+    round: Round,
+    /// The read index: the commit index that was noted before the round.
+    index: Index,
+}
+
+/// The read index for a request of a follower.
+#[derive(Debug)]
+struct IndexReply {
+    to: ReplicaId,
+    number: ReadNumber,
+    index: Index,
+}
+
+/// A read of the owner whose index is known.
+#[derive(Debug)]
+struct ConfirmedRead {
+    token: ReadToken,
+    index: Index,
+    /// The read is refused if its index is not applied by then.
+    expires_at: Micros,
+}
+
 /// The reads that a leader has to confirm.
 #[derive(Debug, Default)]
 pub(super) struct ReadRounds {
     round: Round,
-    /// Each batch has its round, and the commit index that was noted before the round.
-    batches: Batches<(Round, Index), ReadRequester>,
+    batches: Batches<ConfirmingRound, ReadRequester>,
     /// Confirmed reads of followers, which are answered with the next flush.
-    answered: Vec<(ReplicaId, ReadNumber, Index)>,
+    answered: Vec<IndexReply>,
     pub(super) leadership_check: Option<LeadershipCheck>,
 }
 
@@ -134,8 +158,8 @@ impl ReadRounds {
 /// The reads that this replica's owner has asked for.
 #[derive(Debug)]
 pub(super) struct OwnerReads {
-    /// Reads whose index is known but not applied yet, and until when they may wait for that.
-    confirmed: VecDeque<(ReadToken, Index, Micros)>,
+    /// Reads whose index is known but not applied yet.
+    confirmed: VecDeque<ConfirmedRead>,
     /// Reads that need a read index from the leader.
     batches: Batches<IndexRequest, ReadToken>,
     number: ReadNumber,
@@ -167,7 +191,7 @@ impl OwnerReads {
     }
 
     pub(super) fn deadline(&self) -> Option<Micros> {
-        let confirmed = self.confirmed.front().map(|(_, _, until)| *until).filter(|until| *until < NEVER);
+        let confirmed = self.confirmed.front().map(|read| read.expires_at).filter(|at| *at < NEVER);
         let Some((request, _)) = self.batches.in_flight.front() else { return confirmed };
         [Some(request.expires_at), self.batches.deadline(), confirmed].into_iter().flatten().min()
     }
@@ -177,8 +201,8 @@ impl OwnerReads {
         while let Some((_, tokens)) = self.batches.in_flight.pop_front_if(|(request, _)| request.expires_at <= now) {
             refuse(tokens, Refusal::NotLeader { leader: None }, effects);
         }
-        while let Some((token, ..)) = self.confirmed.pop_front_if(|(_, _, until)| *until <= now) {
-            refuse(vec![token], Refusal::NotLeader { leader }, effects);
+        while let Some(read) = self.confirmed.pop_front_if(|read| read.expires_at <= now) {
+            refuse(vec![read.token], Refusal::NotLeader { leader }, effects);
         }
     }
 }
@@ -222,12 +246,12 @@ impl Group {
             Role::Leader(leader) if leader.is_transferring() => return Err(Refusal::Transferring),
             Role::Leader(leader) if leader.reads.batches.len() >= GROUP_READS_MAX => return Err(Refusal::Overloaded),
             Role::Leader(_) if mutant!("reads-not-confirmed") => {
-                self.pending.confirmed.push_back((token, self.commit, NEVER));
+                self.pending.confirmed.push_back(ConfirmedRead { token, index: self.commit, expires_at: NEVER });
             }
             Role::Leader(leader) => leader.reads.batches.gathered.push(ReadRequester::Owner(token)),
             _ if self.leader.is_none() => return Err(Refusal::NotLeader { leader: None }),
             _ if mutant!("followers-read-by-themselves") => {
-                self.pending.confirmed.push_back((token, self.commit, NEVER));
+                self.pending.confirmed.push_back(ConfirmedRead { token, index: self.commit, expires_at: NEVER });
             }
             // The transfer of a checkpoint may take minutes.
             _ if awaits_checkpoint => return Err(Refusal::NotLeader { leader: self.leader }),
@@ -260,7 +284,7 @@ impl Group {
         let is_known = leader.has_committed(self.commit) && !leader.is_transferring();
         let batches = &mut leader.reads.batches;
         if mutant!("reads-join-the-round-under-way")
-            && let Some(((_, index), askers)) = batches.in_flight.back_mut()
+            && let Some((ConfirmingRound { index, .. }, askers)) = batches.in_flight.back_mut()
         {
             *index = (*index).max(self.commit);
             askers.append(&mut batches.gathered);
@@ -273,7 +297,7 @@ impl Group {
         leader.note_work(now, self.timing);
         self.next_round(now);
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.reads.batches.send(now, self.timing, (leader.reads.round, self.commit));
+        leader.reads.batches.send(now, self.timing, ConfirmingRound { round: leader.reads.round, index: self.commit });
         self.send_heartbeats(effects);
 
         // A sole voter is its own quorum, and gets no reply.
@@ -298,11 +322,14 @@ impl Group {
         // The owner's reads now wait until their index is applied. Followers get the index, and wait themselves.
         let Role::Leader(leader) = &mut self.role else { return };
         let in_flight = &mut leader.reads.batches.in_flight;
-        while let Some(((_, index), askers)) = in_flight.pop_front_if(|((round, _), _)| *round <= confirmed) {
+        while let Some((tag, askers)) = in_flight.pop_front_if(|(tag, _)| tag.round <= confirmed) {
+            let index = tag.index;
             for asker in askers {
                 match asker {
-                    ReadRequester::Owner(token) => self.pending.confirmed.push_back((token, index, NEVER)),
-                    ReadRequester::Follower(replica, number) => leader.reads.answered.push((replica, number, index)),
+                    ReadRequester::Owner(token) => {
+                        self.pending.confirmed.push_back(ConfirmedRead { token, index, expires_at: NEVER });
+                    }
+                    ReadRequester::Follower(to, number) => leader.reads.answered.push(IndexReply { to, number, index }),
                 }
             }
         }
@@ -350,7 +377,7 @@ impl Group {
         let is_current = leader.has_committed(self.commit) || mutant!("requests-answered-before-the-own-term-commits");
         if is_confirmed && is_current {
             leader.note_work(now, self.timing);
-            leader.reads.answered.push((from, number, self.commit));
+            leader.reads.answered.push(IndexReply { to: from, number, index: self.commit });
         } else {
             leader.reads.batches.gathered.push(ReadRequester::Follower(from, number));
         }
@@ -387,8 +414,9 @@ impl Group {
                 // The index is committed, and the update that says so may wait behind entries.
                 self.commit_to(index.min(self.verified));
                 self.learn_age(now, index, request.sent_at);
-                let until = now.plus(self.timing.election_micros);
-                self.pending.confirmed.extend(tokens.into_iter().map(|token| (token, index, until)));
+                let expires_at = now.plus(self.timing.election_micros);
+                let reads = tokens.into_iter().map(|token| ConfirmedRead { token, index, expires_at });
+                self.pending.confirmed.extend(reads);
             }
             None => refuse(tokens, Refusal::NotLeader { leader: None }, effects),
         }
@@ -398,8 +426,8 @@ impl Group {
     pub(super) fn answer_reads(&mut self, effects: &mut Effects) {
         // A follower needs only the index, so it does not wait for what the leader has applied.
         if let Role::Leader(leader) = &mut self.role {
-            for (replica, number, index) in std::mem::take(&mut leader.reads.answered) {
-                self.send_now(replica, Message::ReadReply { number, index: Some(index) }, effects);
+            for IndexReply { to, number, index } in std::mem::take(&mut leader.reads.answered) {
+                self.send_now(to, Message::ReadReply { number, index: Some(index) }, effects);
             }
         }
 
@@ -411,7 +439,7 @@ impl Group {
         }
 
         // Replies to a follower's requests may arrive out of order, so the queue is not sorted by index.
-        self.pending.confirmed.retain(|&(token, index, _)| {
+        self.pending.confirmed.retain(|&ConfirmedRead { token, index, .. }| {
             effects.reads.extend((index <= applied).then_some(ReadAnswer { token, result: Ok(index) }));
             index > applied
         });

@@ -15,11 +15,12 @@
 //!  ◄──────────────────────────── Appended ────────────────── once that record is durable
 //! ```
 //!
-//! This module does not look into the content. The owner decides when chunks are read and stored, and so limits the rate.
+//! This module does not look into the content. The owner decides when chunks are read and stored, and so limits the
+//! rate.
 //!
-//! The first chunk travels alone. After it, as many are in flight as the follower can buffer and the link delivers in time.
-//! Chunks are sent again only after a known loss. Without progress the leader sends a *probe*: an empty chunk, which
-//! queues behind the real ones. If the reply to the probe shows no progress either, the chunks are lost.
+//! The first chunk travels alone. After it, as many are in flight as the follower can buffer and the link delivers in
+//! time. Chunks are sent again only after a known loss. Without progress the leader sends a *probe*: an empty chunk,
+//! which queues behind the real ones. If the reply to the probe shows no progress either, the chunks are lost.
 //!
 //! If the follower's log holds the entry after which the checkpoint's log continues, the checkpoint is not needed: the
 //! log is as good. Otherwise it replaces the whole log. The record that does so also names the checkpoint: before that
@@ -38,7 +39,7 @@ use crate::types::ids::{CheckpointNumber, EntryId, Index, Micros, ReplicaId};
 use crate::types::limits::CHECKPOINT_CHUNK_BYTES_MAX;
 use crate::wal::{CheckpointPair, CheckpointRef, Record};
 
-/// After so many transfers to a follower that arrived damaged, the leader makes a new checkpoint.
+/// After this many transfers to a follower have arrived damaged, the leader makes a new checkpoint.
 const CHECKPOINT_REFUSALS_MAX: u32 = 2;
 /// How many chunks a follower buffers behind the chunk that is being stored.
 const BUFFERED_CHUNKS_MAX: usize = 32;
@@ -182,7 +183,8 @@ impl CheckpointSender {
         if mutant!("slow-chunks-sent-again") && self.waited_intervals >= PROBE_INTERVALS_MIN {
             self.restart_at(self.acknowledged);
         } else if self.waited_intervals >= PROBE_INTERVALS_MIN + timing.intervals(2 * timing.round_trip_micros) {
-            (self.waited_intervals, self.probe) = (0, Probe::Due);
+            self.waited_intervals = 0;
+            self.probe = Probe::Due;
         }
     }
 
@@ -194,8 +196,12 @@ impl CheckpointSender {
 
     /// Forgets the chunks in flight, and continues with a single one.
     fn restart_at(&mut self, offset: u64) {
-        (self.acknowledged, self.next, self.window_bytes) = (offset, offset, 0);
-        (self.is_reading, self.waited_intervals, self.probe) = (false, 0, Probe::None);
+        self.acknowledged = offset;
+        self.next = offset;
+        self.window_bytes = 0;
+        self.is_reading = false;
+        self.waited_intervals = 0;
+        self.probe = Probe::None;
     }
 
     fn on_ack(&mut self, now: Micros, timing: Timing, ack: ChunkAck) {
@@ -205,8 +211,10 @@ impl CheckpointSender {
         self.refusals += u32::from(ack.is_bad);
         if (self.acknowledged + 1..=self.next).contains(&ack.wanted) {
             self.rate.note(now, timing, (ack.wanted - self.acknowledged) as usize);
-            (self.acknowledged, self.window_bytes) = (ack.wanted, ack.window_bytes);
-            (self.waited_intervals, self.probe) = (0, Probe::None);
+            self.acknowledged = ack.wanted;
+            self.window_bytes = ack.window_bytes;
+            self.waited_intervals = 0;
+            self.probe = Probe::None;
         } else if ack.wanted != self.acknowledged || ack.is_bad || self.probe == Probe::Sent {
             // A repeated reply proves a loss only after a probe. Otherwise one duplicate would double all later chunks.
             self.restart_at(ack.wanted);
@@ -234,10 +242,14 @@ impl CheckpointReceiver {
 
     /// Gives the owner the next chunk, unless it is storing one.
     fn store_next(&mut self, effects: &mut Effects) {
-        let Some(bytes) = self.buffered.pop_front_if(|_| self.storing == 0) else { return };
+        if self.storing != 0 {
+            return;
+        }
+        let Some(bytes) = self.buffered.pop_front() else { return };
         self.storing = bytes.len() as u64;
         let Chunk { checkpoint, from, to, total, .. } = self.chunk;
-        let (offset, last) = (self.stored, self.stored + self.storing >= total);
+        let offset = self.stored;
+        let last = self.stored + self.storing >= total;
         effects.checkpoints.push(CheckpointWork::Store { checkpoint, span: (from, to), offset, bytes, last });
     }
 
@@ -258,6 +270,7 @@ impl Group {
         if !self.log.holds(from) {
             return self.fault("a checkpoint and its log entry have different terms", effects);
         }
+
         let checkpoint = CheckpointId { maker: self.me, number };
         let (at, configuration) = if mutant!("checkpoints-carry-the-latest-configuration") {
             self.history.latest()
@@ -281,6 +294,9 @@ impl Group {
         if sending.is_reading || !(sending.has_room() || sending.probe == Probe::Due) {
             return;
         }
+
+        // The follower needs the entries after the checkpoint, too. If they have left memory, the transfer starts again
+        // with a newer checkpoint.
         let outdated = |offer: &Rc<Offer>| offer.from.index < before;
         if sending.offer.as_ref().is_none_or(outdated) {
             sending.offer = leader.offer.clone().filter(|offer| !outdated(offer));
@@ -292,6 +308,7 @@ impl Group {
             }
             return;
         };
+
         if sending.has_room() && sending.next < offer.bytes {
             sending.is_reading = true;
             effects.checkpoints.push(CheckpointWork::Read { to, checkpoint: offer.checkpoint, offset: sending.next });
@@ -317,6 +334,7 @@ impl Group {
         let Some(offer) = sending.offer.clone().filter(|offer| awaited && offer.checkpoint == checkpoint) else {
             return;
         };
+
         let Some(bytes) = bytes.filter(|bytes| (1..=CHECKPOINT_CHUNK_BYTES_MAX).contains(&bytes.len())) else {
             *sending = CheckpointSender::default();
             if let Role::Leader(leader) = &mut self.role {
@@ -324,7 +342,9 @@ impl Group {
             }
             return;
         };
-        (sending.is_reading, sending.next) = (false, offset + bytes.len() as u64);
+
+        sending.is_reading = false;
+        sending.next = offset + bytes.len() as u64;
         self.send_now(to, offer.message(offset, bytes), effects);
     }
 
@@ -333,12 +353,15 @@ impl Group {
         let Some(peer) = leader.peer(from) else { return };
         peer.last_contact = now;
         let Flow::Checkpoint(sending) = &mut peer.flow else { return };
+
         // The last chunk is acknowledged like an append.
         let checkpoint = ack.checkpoint;
         if sending.offer.as_ref().is_none_or(|offer| offer.checkpoint != checkpoint || ack.wanted >= offer.bytes) {
             return;
         }
         sending.on_ack(now, self.timing, ack);
+
+        // The first damaged checkpoint is blamed on the file, and later ones on the follower.
         if sending.refusals >= CHECKPOINT_REFUSALS_MAX {
             *sending = CheckpointSender::default();
             peer.damaged_checkpoints = peer.damaged_checkpoints.saturating_add(1);
@@ -354,7 +377,8 @@ impl Group {
     }
 
     /// Handles a chunk from the leader.
-    pub(super) fn on_chunk(&mut self, from: ReplicaId, chunk: Chunk, effects: &mut Effects) {
+    pub(super) fn on_chunk(&mut self, leader: ReplicaId, chunk: Chunk, effects: &mut Effects) {
+        // The chunk comes from another node, so its fields are checked before they are used.
         let end = chunk.offset.checked_add(chunk.bytes.len() as u64);
         let fits = end.is_some_and(|end| end <= chunk.total) && chunk.bytes.len() <= CHECKPOINT_CHUNK_BYTES_MAX;
         if !fits
@@ -364,34 +388,40 @@ impl Group {
         {
             return;
         }
+
+        // A log that has the checkpoint's entry is as good as the checkpoint. The acknowledgement ends the transfer.
         if self.has_reached(chunk.from, effects) {
             if self.faulty.is_some() {
                 return;
             }
-            self.incoming = None;
+            self.receiving = None;
             // Committed entries are in the log of every later leader.
             self.verified = self.verified.max(self.commit);
-            return self.send_after(from, Message::Appended { matched: self.commit }, effects);
+            return self.send_after(leader, Message::Appended { matched: self.commit }, effects);
         }
+
         self.age = Age::default();
-        if self.incoming.as_ref().is_none_or(|incoming| incoming.chunk.checkpoint != chunk.checkpoint) {
+        if self.receiving.as_ref().is_none_or(|receiving| receiving.chunk.checkpoint != chunk.checkpoint) {
             let head = Chunk { bytes: Bytes::default(), ..chunk.clone() };
-            self.incoming = Some(CheckpointReceiver { chunk: head, stored: 0, storing: 0, buffered: VecDeque::new() });
+            self.receiving = Some(CheckpointReceiver { chunk: head, stored: 0, storing: 0, buffered: VecDeque::new() });
         }
-        let Some(incoming) = &mut self.incoming else { return };
-        let follows = chunk.offset == incoming.received() || mutant!("chunks-stored-at-any-offset");
-        if follows && !chunk.bytes.is_empty() && incoming.buffered.len() < BUFFERED_CHUNKS_MAX {
-            incoming.buffered.push_back(chunk.bytes);
-            incoming.store_next(effects);
-        } else if incoming.storing == 0 {
-            let reply = incoming.reply(false);
-            self.send_now(from, reply, effects);
+
+        // Only the next chunk in order is kept. A probe, or any other chunk, is answered with the wanted offset. While
+        // the owner stores a chunk, `chunk_stored` sends that reply.
+        let Some(receiving) = &mut self.receiving else { return };
+        let follows = chunk.offset == receiving.received() || mutant!("chunks-stored-at-any-offset");
+        if follows && !chunk.bytes.is_empty() && receiving.buffered.len() < BUFFERED_CHUNKS_MAX {
+            receiving.buffered.push_back(chunk.bytes);
+            receiving.store_next(effects);
+        } else if receiving.storing == 0 {
+            let reply = receiving.reply(false);
+            self.send_now(leader, reply, effects);
         }
     }
 
     /// Whether a checkpoint is being received that begins after this replica's commit index.
     pub(super) fn awaits_checkpoint(&self) -> bool {
-        self.incoming.as_ref().is_some_and(|incoming| incoming.chunk.from.index > self.commit)
+        self.receiving.as_ref().is_some_and(|receiving| receiving.chunk.from.index > self.commit)
     }
 
     /// Whether this replica has everything up to `from`, after which the checkpoint's log continues. If `from` is in
@@ -409,22 +439,28 @@ impl Group {
 
     /// The owner has stored a chunk, or could not.
     pub fn chunk_stored(&mut self, checkpoint: CheckpointId, offset: u64, stored: Stored, effects: &mut Effects) {
-        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.chunk.checkpoint == checkpoint) else {
+        let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.chunk.checkpoint == checkpoint)
+        else {
             return;
         };
-        if incoming.storing == 0 || incoming.stored != offset || self.faulty.is_some() {
+        if receiving.storing == 0 || receiving.stored != offset || self.faulty.is_some() {
             return;
         }
+
         match stored {
-            Stored::Chunk | Stored::Whole(_) => incoming.stored += incoming.storing,
-            Stored::Failed | Stored::Bad => (incoming.stored, incoming.buffered) = (0, VecDeque::new()),
+            Stored::Chunk | Stored::Whole(_) => receiving.stored += receiving.storing,
+            Stored::Failed | Stored::Bad => {
+                receiving.stored = 0;
+                receiving.buffered = VecDeque::new();
+            }
         }
-        incoming.storing = 0;
+        receiving.storing = 0;
+
         match stored {
             Stored::Whole(reference) => self.install(reference, effects),
             Stored::Chunk | Stored::Failed | Stored::Bad => {
-                incoming.store_next(effects);
-                let reply = incoming.reply(stored == Stored::Bad);
+                receiving.store_next(effects);
+                let reply = receiving.reply(stored == Stored::Bad);
                 if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
                     self.send_now(leader, reply, effects);
                 }
@@ -435,15 +471,18 @@ impl Group {
 
     /// Replaces state and log by a checkpoint that is stored completely.
     fn install(&mut self, reference: CheckpointRef, effects: &mut Effects) {
-        let Some(CheckpointReceiver { chunk, .. }) = self.incoming.take() else { return };
+        let Some(CheckpointReceiver { chunk, .. }) = self.receiving.take() else { return };
         if matches!(self.role, Role::Leader(_)) || self.has_reached(chunk.from, effects) {
             return;
         }
+
+        // A single record replaces the log. So after a crash either the old log counts, or the new state.
         self.save(effects);
         if !mutant!("installation-not-logged") {
             let kept = CheckpointPair { newest: Some(reference), older: None };
             effects.records.push(Record::ReceivedCheckpoint { shard: self.shard, kept });
         }
+
         if mutant!("checkpoints-keep-a-conflicting-log") && self.log.last().index > chunk.from.index {
             self.log.trim_to(chunk.from);
         } else {
@@ -452,14 +491,19 @@ impl Group {
         if !mutant!("checkpoints-forget-the-configuration") {
             self.history = ConfigurationHistory::new(chunk.configuration.0, (*chunk.configuration.1).clone());
         }
-        (self.commit, self.applied, self.consistent_from) = (chunk.from.index, chunk.from.index, chunk.to.index);
+        self.commit = chunk.from.index;
+        self.applied = chunk.from.index;
+        self.consistent_from = chunk.to.index;
         self.unapplied_bytes = 0;
         if !self.is_promotable() {
             // It may have been campaigning. Without a vote it has no deadline any more, so nothing would end the
             // campaign.
             self.role = Role::Follower;
         }
+
         effects.checkpoints.push(CheckpointWork::Adopt { checkpoint: chunk.checkpoint, from: chunk.from });
+
+        // The leader counts the acknowledgement as a durable copy, so it waits for the fsync of the record.
         self.verified = self.verified.max(self.commit);
         if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
             self.send_after(leader, Message::Appended { matched: self.commit }, effects);

@@ -75,6 +75,7 @@ impl Group {
         let silence_micros_max = self.timing.election_micros + self.idle_slack_micros(now);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(Split::Waiting { until }) = leader.split else { return };
+
         let all_have_it = leader.durable == last && leader.peers.iter().all(|peer| peer.matched() == last);
         if all_have_it || mutant!("split-does-not-wait-for-members") {
             leader.split = Some(Split::Proposed);
@@ -85,7 +86,8 @@ impl Group {
     }
 
     /// The owner has learned that this split entry is committed. If this replica was a member then, commits all entries
-    /// before it and returns true. The owner has to apply them before it divides. Otherwise the replica is out of date, and its state must not be divided.
+    /// before it and returns true. The owner has to apply them before it divides. Otherwise the replica is out of date,
+    /// and its state must not be divided.
     pub fn commit_before_split(&mut self, split: EntryId) -> bool {
         // The leader that proposed the split had appended an entry of its own term before.
         let previous = EntryId { index: Index(split.index.0.saturating_sub(1)), term: split.term };
@@ -98,8 +100,8 @@ impl Group {
         may_split
     }
 
-    /// This replica's part in a child group. It has the same members, and its log continues after the split entry. So the
-    /// indexes in pages and sessions stay valid, and a new replica cannot be filled from the child's log alone.
+    /// This replica's part in a child group. It has the same members, and its log continues after the split entry. So
+    /// the indexes in pages and sessions stay valid, and a new replica cannot be filled from the child's log alone.
     #[must_use]
     pub fn child(&self, setup: &GroupSetup, split: EntryId, now: Micros) -> Group {
         let (at, configuration) = self.history.at(self.applied);
@@ -117,7 +119,8 @@ impl Group {
         Group { last_contact: self.last_contact(now), age, links: self.links.clone(), ..child }
     }
 
-    /// Starts an election without a pre-vote. For the children of a parent that this replica led: they have no leader yet.
+    /// Starts an election without a pre-vote. For the children of a parent that this replica led: they have no leader
+    /// yet.
     pub fn campaign_after_split(&mut self, now: Micros, effects: &mut Effects) {
         if self.is_promotable() {
             self.campaign(now, false, effects);

@@ -84,8 +84,8 @@ impl Timing {
         self.round_trip_micros + self.sync_micros >= SLOW_ROUND_MICROS_MIN
     }
 
-    /// How much longer the election of a leadership transfer may take. It has no rival, so a late vote waits for a disk. Where
-    /// rounds are fast, a second election costs less than this wait does after a crash.
+    /// How much longer the election of a leadership transfer may take. It has no rival, so a late vote waits for a
+    /// disk. Where rounds are fast, a second election costs less than this wait does after a crash.
     pub(super) fn transfer_extension_micros(self) -> u64 {
         if self.has_slow_rounds() { DISK_STALL_MICROS_MAX } else { 0 }
     }

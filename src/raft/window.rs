@@ -1,8 +1,8 @@
 //! Flow control: how many bytes may be in flight to a follower, and on the link to its store.
 //!
-//! A link's limit follows its delivery rate, so its queue is bounded in time. All groups of a store share that limit. But
-//! a group with nothing in flight may always send one small append. So no group starves, and each is woken by its own
-//! acknowledgements.
+//! A link's limit follows its delivery rate, so its queue is bounded in time. All groups of a store share that limit.
+//! But a group with nothing in flight may always send one small append. So no group starves, and each is woken by its
+//! own acknowledgements.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
