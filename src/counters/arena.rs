@@ -22,24 +22,24 @@
 //!   deadline  milliseconds since 1970, little-endian
 //! ```
 //!
-//! A 16-byte key with a count below 128 takes 18 bytes. A block holds 56 of them and a gap of 16 bytes. With a deadline it
-//! takes 25 bytes.
+//! A 16-byte key with a count below 128 takes 18 bytes. A block holds 56 of them and a gap of 16 bytes. With a deadline
+//! it takes 25 bytes.
 //!
 //! **This is also a file format**, because checkpoints store blocks ([`image`]). A change needs a new format level.
 //!
 //! **Growing.** Table entries are only appended. When a count outgrows its width, its table entry is appended again
 //! with a wider count, and the old one becomes a gap. The same happens when a key gains or loses a deadline, and a
-//! deleted entry becomes a gap too. When gaps make up an eighth of the arena, the page is repacked, and counts become as
-//! narrow as possible again. Table entries move only then and when the page splits.
+//! deleted entry becomes a gap too. When gaps make up an eighth of the arena, the page is repacked, and counts become
+//! as narrow as possible again. Table entries move only then and when the page splits.
 //!
 //! **Order.** Table entries are returned in the order in which they are stored. It depends only on the history of the
 //! page.
 //!
-//! **Compression.** In an arena with a symbol table, the key bytes of an entry are codes ([`super::compression`]), and the
-//! length is theirs. A key that is stored out of line is plain if its number has the bit [`PLAIN_KEY`]. Whether the arena is full
-//! or fragmented goes by the layout that it would have with plain keys ([`PlainLayout`]). So its counters always fit into an
-//! arena without compression, and pages split at the same moments with and without it. The exception is a page whose codes need
-//! more blocks than a page may have: it is full earlier.
+//! **Compression.** In an arena with a symbol table, the key bytes of an entry are codes ([`super::compression`]), and
+//! the length is theirs. A key that is stored out of line is plain if its number has the bit [`PLAIN_KEY`]. Whether the
+//! arena is full or fragmented goes by the layout that it would have with plain keys ([`PlainLayout`]). So its counters
+//! always fit into an arena without compression, and pages split at the same moments with and without it. The exception
+//! is a page whose codes need more blocks than a page may have: it is full earlier.
 
 pub(super) mod image;
 #[cfg(test)]
@@ -70,7 +70,8 @@ const DEADLINE_BYTES: usize = 6;
 const COPY_BYTES: usize = 32;
 /// Size of the index of a key that is stored out of line.
 const NUMBER_BYTES: usize = 2;
-/// Bit of that index if the key is not encoded. Codes can be a byte longer than the longest key, and would fit into no slab.
+/// Bit of that index if the key is not encoded. Codes can be a byte longer than the longest key, and would fit into no
+/// slab.
 const PLAIN_KEY: u16 = 1 << 15;
 /// Until an arena has this number of blocks, compressed long keys may be stored inline even without saved space.
 const INLINE_CREDIT_BLOCKS: usize = 4;
@@ -149,10 +150,12 @@ impl EntryLayout {
         let width = width(header);
         let length = header & LENGTH_MASK;
         if length != LENGTH_FOLLOWS {
-            let (count, key) = (position + 1, position + 1 + width);
+            let count = position + 1;
+            let key = position + 1 + width;
             return EntryLayout { count, deadline: key, key, key_bytes: usize::from(length), out_of_line: false };
         }
-        let (count, length) = (position + 2, second_byte());
+        let count = position + 2;
+        let length = second_byte();
         let out_of_line = matches!(length, OUT_OF_LINE | HAS_DEADLINE);
         let key_bytes = if out_of_line { NUMBER_BYTES } else { usize::from(length & !HAS_DEADLINE) };
         let deadline = count + width;
@@ -302,8 +305,8 @@ impl PlainLayout {
     }
 }
 
-/// The packed counters of one page. Call [`Arena::release`] before dropping it, to return its blocks to the pool. Lookups use
-/// the first fields.
+/// The packed counters of one page. Call [`Arena::release`] before dropping it, to return its blocks to the pool.
+/// Lookups use the first fields.
 #[derive(Default)]
 #[repr(C)]
 pub(super) struct Arena {
@@ -405,7 +408,8 @@ impl Arena {
     /// The key that is stored out of line under a number.
     fn long_key(&self, number: u16) -> KeyRef<'_> {
         let stored = self.long_keys.as_ref().expect("an entry names a long key").key(number & !PLAIN_KEY);
-        KeyRef::new(stored, self.symbols.as_deref().filter(|_| number & PLAIN_KEY == 0))
+        let symbols = if number & PLAIN_KEY == 0 { self.symbols.as_deref() } else { None };
+        KeyRef::new(stored, symbols)
     }
 
     /// The table entry at an offset that [`Arena::push`], [`Arena::rewrite`] or [`Arena::offsets`] returned.
@@ -495,15 +499,20 @@ impl Arena {
         let header = block[position];
         let member = header & MEMBER != 0;
         let from = position + 1 + usize::from(header & LENGTH_MASK == LENGTH_FOLLOWS);
-        // Without a branch for each width, which could not be predicted: the count is the low end of a word.
+
+        // The count is read as the low end of a word. That avoids a branch for each width, which could not be
+        // predicted.
         if let Some(bytes) = block[from..].first_chunk_mut::<8>() {
-            let (word, unused) = (i64::from_le_bytes(*bytes), 64 - 8 * width(header));
+            let word = i64::from_le_bytes(*bytes);
+            let unused = 64 - 8 * width(header);
             let old = word << unused >> unused;
             if let Some(new) = old.checked_add(delta).filter(|new| new << unused >> unused == *new) {
                 *bytes = (word ^ (old ^ new) & (u64::MAX >> unused) as i64).to_le_bytes();
                 return AddResult::Done { old, new, member };
             }
         }
+
+        // The slow path: the count is near the end of the block, or the sum does not fit into its width.
         let to = from + width(header);
         let count = &mut block[from..to];
         let old = read_count(count);
@@ -555,6 +564,8 @@ impl Arena {
                 }
             },
         };
+
+        // A key out of line is encoded only if that makes it shorter.
         let offset = if fits_inline(stored.len()) && (fits_inline(key.len()) || self.has_room_for_long_keys()) {
             self.append(pool, &StoredKey::Inline(stored), head)?
         } else if stored.len() < key.len() {
@@ -566,8 +577,8 @@ impl Arena {
         Some(offset)
     }
 
-    /// Whether the codes of a key that is too long to be inline may be. They use only what compression has saved, or the blocks
-    /// would run out before the page is full.
+    /// Whether the codes of a long key may be stored inline, although the plain key would be out of line. Such codes
+    /// may use only the space that compression has saved. Otherwise the blocks would run out before the page is full.
     fn has_room_for_long_keys(&self) -> bool {
         self.blocks.len() < usize::from(self.plain.blocks).max(INLINE_CREDIT_BLOCKS)
     }
@@ -579,12 +590,14 @@ impl Arena {
         Some(offset)
     }
 
-    /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if the arena is
-    /// full; then nothing has changed.
+    /// Appends the table entry at an offset again, with another state, and leaves a gap where it was. `None` if the
+    /// arena is full; then nothing has changed.
     pub(super) fn rewrite(&mut self, pool: &Pool, offset: u16, state: KeyState) -> Option<u16> {
-        let (old, key_bytes) = (self.head(offset), self.key(offset).plain_len());
+        let old = self.head(offset);
+        let key_bytes = self.key(offset).plain_len();
         let head = Head::new(state, old.flags & MEMBER != 0);
         let plain = self.plain.with_entry(head.plain_bytes(key_bytes))?;
+
         let (block, position) = self.at(offset);
         let layout = EntryLayout::at(block, position);
         let mut copy = [0; KEY_INLINE_BYTES_MAX];
@@ -597,6 +610,7 @@ impl Arena {
         } else {
             self.append_out_of_line(pool, head, copy, 0)?
         };
+
         self.plain = PlainLayout { gaps: plain.gaps + old.plain_bytes(key_bytes) as u32, ..plain };
         self.leave_gap(offset);
         Some(new)
@@ -621,32 +635,37 @@ impl Arena {
     #[inline(always)]
     fn append(&mut self, pool: &Pool, key: &StoredKey<'_>, Head { flags, state }: Head) -> Option<u16> {
         let KeyState { count, deadline } = state;
-        let mut head = [flags, 0];
+
+        // Only a short key without a deadline has its length in the header. Every other entry has a length byte.
+        let mut header = [flags, 0];
         let number;
-        let (head_bytes, key) = match *key {
+        let (header_bytes, key) = match *key {
             StoredKey::Inline(key) if key.len() < usize::from(LENGTH_FOLLOWS) && deadline.is_none() => {
-                head[0] |= key.len() as u8;
+                header[0] |= key.len() as u8;
                 (1, key)
             }
             StoredKey::Inline(key) => {
-                head = [head[0] | LENGTH_FOLLOWS, key.len() as u8 | deadline.map_or(0, |_| HAS_DEADLINE)];
+                header = [header[0] | LENGTH_FOLLOWS, key.len() as u8 | deadline.map_or(0, |_| HAS_DEADLINE)];
                 (2, key)
             }
             StoredKey::OutOfLine(value) => {
-                head = [head[0] | LENGTH_FOLLOWS, deadline.map_or(OUT_OF_LINE, |_| HAS_DEADLINE)];
+                header = [header[0] | LENGTH_FOLLOWS, deadline.map_or(OUT_OF_LINE, |_| HAS_DEADLINE)];
                 number = value.to_le_bytes();
                 (2, number.as_slice())
             }
         };
-        let count_bytes = width(head[0]);
-        let bytes = head_bytes + count_bytes + deadline.map_or(0, |_| DEADLINE_BYTES) + key.len();
+
+        // No table entry crosses the end of a block.
+        let count_bytes = width(header[0]);
+        let bytes = header_bytes + count_bytes + deadline.map_or(0, |_| DEADLINE_BYTES) + key.len();
         if self.blocks.is_empty() || usize::from(self.fill) + bytes > BLOCK_BYTES {
             self.begin_block(pool)?;
         }
+
         let position = usize::from(self.fill);
-        let number = self.blocks.len() - 1;
-        let (start, rest) = self.blocks[number][position..position + bytes].split_at_mut(head_bytes);
-        copy_short(start, head);
+        let block = self.blocks.len() - 1;
+        let (start, rest) = self.blocks[block][position..position + bytes].split_at_mut(header_bytes);
+        copy_short(start, header);
         let (start, mut rest) = rest.split_at_mut(count_bytes);
         copy_short(start, count.to_le_bytes());
         if let Some(deadline) = deadline {
@@ -655,7 +674,7 @@ impl Arena {
         }
         rest.copy_from_slice(key);
         self.fill += bytes as u16;
-        Some((number << POSITION_BITS | position) as u16)
+        Some((block << POSITION_BITS | position) as u16)
     }
 
     /// Copies a table entry from another arena, with the width of its count. `key` is its plain key. Returns its offset
@@ -663,7 +682,8 @@ impl Arena {
     #[inline(always)]
     pub(super) fn copy(&mut self, pool: &Pool, from: &Arena, offset: u16, key: &[u8]) -> Option<(u16, KeyState)> {
         let (source, start) = from.at(offset);
-        let (layout, head) = (EntryLayout::at(source, start), from.head(offset));
+        let layout = EntryLayout::at(source, start);
+        let head = from.head(offset);
         let has_same_symbols = self.symbols().map(Rc::as_ptr) == from.symbols().map(Rc::as_ptr);
         if layout.out_of_line
             || !fits_inline(key.len())
@@ -792,7 +812,8 @@ impl Iterator for Offsets<'_> {
             let is_last = self.block + 1 == self.arena.blocks.len();
             let end = if is_last { usize::from(self.arena.fill) } else { BLOCK_BYTES };
             if self.position >= end {
-                (self.block, self.position) = (self.block + 1, 0);
+                self.block += 1;
+                self.position = 0;
                 continue;
             }
             if block[self.position] & LENGTH_MASK == 0 {

@@ -1,8 +1,8 @@
 //! Saves pages to a checkpoint, and restores counters from one. A checkpoint is what Raft calls a snapshot.
 //!
 //! A saved page consists of its position in the page order, the index a of the last log entry that had been applied to
-//! it, and its counters in storage order. The flags of the candidate set are not restored. The highest keys are selected
-//! again while the pages are restored, because a fuzzy checkpoint saves its pages at different log indexes
+//! it, and its counters in storage order. The flags of the candidate set are not restored. The highest keys are
+//! selected again while the pages are restored, because a fuzzy checkpoint saves its pages at different log indexes
 //! (rule C2).
 //!
 //! The pages are saved one by one while increments go on, so each has its own a. When the rest of the log is replayed,
@@ -52,13 +52,17 @@ impl PageView<'_> {
         self.page.save_image(image)
     }
 
-    /// Copies the page into `piece`, whose buffers are used again. The column of deadlines stays empty if no key has one.
+    /// Copies the page into `piece`, whose buffers are used again. The column of deadlines stays empty if no key has
+    /// one.
     pub fn save(self, applied: Index, piece: &mut DeadlinePagePiece) {
         let DeadlinePagePiece { page, deadlines } = piece;
         let extent = self.extent();
-        (page.position, page.depth, page.applied) = (extent.position, extent.depth, applied.0);
+        page.position = extent.position;
+        page.depth = extent.depth;
+        page.applied = applied.0;
         page.crowded = u8::from(extent.second.is_some());
         (page.second, page.second_depth) = extent.second.unwrap_or_default();
+
         page.key_lengths.clear();
         page.keys.clear();
         page.counts.clear();
@@ -120,8 +124,8 @@ impl AppliedUpTo {
 }
 
 impl Counters {
-    /// Whether the saved pages of these keys already include this log entry. `includes` has room for all answers. Replay
-    /// asks for all entries in order.
+    /// Whether the saved pages of these keys already include this log entry. `includes` has room for all answers.
+    /// Replay asks for all entries in order.
     pub fn already_include(
         &self,
         applied: &AppliedUpTo,
@@ -173,7 +177,9 @@ impl Counters {
     /// All entries that a checkpoint spans have been replayed.
     pub fn end_replay(&mut self) {
         let lowest = self.trending.lowest();
-        if let Some(trending) = self.trending_at_end.take().filter(|_| !mutant!("slices-at-the-end-ignored")) {
+        if let Some(trending) = self.trending_at_end.take()
+            && !mutant!("slices-at-the-end-ignored")
+        {
             self.trending = trending;
         }
         self.trending.resume(lowest);
@@ -255,8 +261,8 @@ impl CountersRestore {
         Ok(())
     }
 
-    /// Completes the table with its last page. A checkpoint may have thousands of tables: their selections must not pile up
-    /// in memory, nor be admitted in one step.
+    /// Completes the table with its last page. A checkpoint may have thousands of tables: their selections must not
+    /// pile up in memory, nor be admitted in one step.
     fn end_page(&mut self, start: Cursor, applied: Index) {
         self.applied.parts.push((start, applied));
         if let Some((pages, best)) = self.loading.take_if(|(pages, _)| pages.missing_before(None).is_none()) {
@@ -273,8 +279,8 @@ impl CountersRestore {
         self.loading.is_none()
     }
 
-    /// Adds empty pages in the place of lost ones: up to the page `until`, or to the end of the table. Returns the parts of
-    /// the shard's `range` that they cover.
+    /// Adds empty pages in the place of lost ones: up to the page `until`, or to the end of the table. Returns the
+    /// parts of the shard's `range` that they cover.
     ///
     /// # Errors
     /// No such page can exist.
@@ -307,8 +313,8 @@ impl CountersRestore {
         Ok(())
     }
 
-    /// Builds the sketch now, so that the end of a checkpoint need not build those of all tables. [`CountersRestore::finish`]
-    /// reports invalid slices.
+    /// Builds the sketch now, so that the end of a checkpoint need not build those of all tables.
+    /// [`CountersRestore::finish`] reports invalid slices.
     pub fn end_slices(&mut self) {
         self.trending = Trending::of_pieces(self.setup.sketch_members_max, &self.slices).ok();
     }
@@ -329,7 +335,7 @@ impl CountersRestore {
         let trending = Trending::paused(self.setup.sketch_members_max, self.lowest);
         let at_end =
             self.trending.map_or_else(|| Trending::of_pieces(self.setup.sketch_members_max, &self.slices), Ok)?;
-        let trending_at_end = Some(at_end).filter(|_| !self.slices.is_empty());
+        let trending_at_end = if self.slices.is_empty() { None } else { Some(at_end) };
         let counters = Counters { table, candidates, scans: Vec::new(), trending, trending_at_end, entry_millis: None };
         Ok((counters, self.applied))
     }

@@ -1,8 +1,8 @@
 //! Compaction of a large candidate set in slices.
 //!
-//! A small set is compacted in one go. For a set that was enlarged for a large table, for a read of many keys, or because
-//! counts keep falling, that would block everything else for milliseconds. So its compaction runs in slices, with
-//! increments and reads in between:
+//! A small set is compacted in one go. For a set that was enlarged for a large table, for a read of many keys, or
+//! because counts keep falling, that would block everything else for milliseconds. So its compaction runs in slices,
+//! with increments and reads in between:
 //!
 //! 1. *Gathering.* The pairs of all members are copied, one slice of members at a time, including members that are
 //!    admitted meanwhile.
@@ -11,19 +11,19 @@
 //! 3. *Dropping.* The members whose copies were below the boundary are looked up again, one slice at a time, and those
 //!    below the current `admission` are dropped. The others need no check, because keeping a member is always right.
 //!
-//! **Why it can be interrupted anywhere.** Gathering and selecting change nothing. The copies may be stale when the boundary is
-//! selected. But raising a boundary weakens the invariants A and B, whatever pair it is raised to, so stale copies only
-//! make the choice better or worse. If counts only rose, no copy is higher than the current pair of its member, so at
-//! least m members are not below the boundary, as after a compaction in one go. A member is dropped only while it is
-//! below `admission`, which is never above `certification`, so A and B hold after every single drop. A rebuild that
-//! begins in the middle lowers `admission`, and then nothing more is dropped. If flags were cleared before the
-//! boundaries are raised, a read in between would miss the dropped keys and still call its answer exact.
+//! **Why it can be interrupted anywhere.** Gathering and selecting change nothing. The copies may be stale when the
+//! boundary is selected. But raising a boundary weakens the invariants A and B, whatever pair it is raised to, so stale
+//! copies only make the choice better or worse. If counts only rose, no copy is higher than the current pair of its
+//! member, so at least m members are not below the boundary, as after a compaction in one go. A member is dropped only
+//! while it is below `admission`, which is never above `certification`, so A and B hold after every single drop. A
+//! rebuild that begins in the middle lowers `admission`, and then nothing more is dropped. If flags were cleared before
+//! the boundaries are raised, a read in between would miss the dropped keys and still call its answer exact.
 //!
-//! **What drives it.** Every few admissions make a small slice due, which runs after their log entry ([`super::upkeep`]).
-//! So the set grows meanwhile by less than a third, and by the admissions of one entry. A table scan
-//! continues the compaction first. Without admissions or scans the set does not grow, so nothing has to wait for the
-//! compaction. If members rise after they were copied, there may be nothing to drop. Then the set is compacted in one
-//! go, or it would grow without limit.
+//! **What drives it.** Every few admissions make a small slice due, which runs after their log entry
+//! ([`super::upkeep`]). So the set grows meanwhile by less than a third, and by the admissions of one entry. A table
+//! scan continues the compaction first. Without admissions or scans the set does not grow, so nothing has to wait for
+//! the compaction. If members rise after they were copied, there may be nothing to drop. Then the set is compacted in
+//! one go, or it would grow without limit.
 //!
 //! If several members have the same two hashes, each occurrence of the hashes in the list is looked up to all of them.
 //! It counts as the lowest of them, and each occurrence drops at most one member together with itself. So the hashes
@@ -99,7 +99,8 @@ impl CandidateSet {
         }
     }
 
-    /// Begins to select the new boundary. If a larger read has raised the target to all pairs, there is nothing to drop.
+    /// Begins to select the new boundary. If a larger read has raised the target to all pairs, there is nothing to
+    /// drop.
     fn begin_raising(&self, pairs: Pairs) -> Option<Compaction> {
         (self.target < pairs.len()).then(|| Compaction::Raising(Quickselect::new(pairs, self.target)))
     }
@@ -122,7 +123,8 @@ impl CandidateSet {
     /// Drops the members in positions `from..to` of the list that are below the boundary. Those from `to` on were
     /// already checked, or were admitted since.
     fn drop_slice(&mut self, table: &mut Table, pairs: &Pairs, from: usize, to: usize) {
-        // A delete moves another member to the position of a copy. At worst, that member stays until the next compaction.
+        // A delete moves another member to the position of a copy. At worst, that member stays until the next
+        // compaction.
         let admission = &self.admission;
         let was_below = |(count, key)| admission.is_above_plain(count, key);
         let positions: Vec<usize> = (from..to).filter(|&at| was_below(pairs.pair(at))).collect();

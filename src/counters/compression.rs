@@ -1,19 +1,21 @@
 //! Key compression: when a symbol table is trained, and which symbol table a page takes.
 //!
-//! Compression is local to a store, and invisible. Hashes, answers and scans have plain keys, and a page is full by the size that
-//! it would have with plain keys ([`super::arena`]). So replicas may have different symbols, or none. The hash tables of a
-//! namespace in one store share their symbol tables and reviews ([`shared`]).
+//! Compression is local to a store, and invisible. Hashes, answers and scans have plain keys, and a page is full by the
+//! size that it would have with plain keys ([`super::arena`]). So replicas may have different symbols, or none. The
+//! hash tables of a namespace in one store share their symbol tables and reviews ([`shared`]).
 //!
-//! **Pages.** All keys of a page are encoded with one symbol table, which the page keeps alive. A page changes to the newest
-//! table when it is split or repacked, if that suits its keys. A growing page also tries the newest table twice per doubling,
-//! and changes if that is much better. So no step encodes more than one page again. A shard split changes no symbols.
+//! **Pages.** All keys of a page are encoded with one symbol table, which the page keeps alive. A page changes to the
+//! newest table when it is split or repacked, if that suits its keys. A growing page also tries the newest table twice
+//! per doubling, and changes if that is much better. So no step encodes more than one page again. A shard split changes
+//! no symbols.
 //!
-//! **Reviews.** When a hash table gets a key, and the namespace has got an eighth of that table's keys since its last review,
-//! a sample is taken from one page, and from a few if that shows a change. Half of it is their newest keys,
-//! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was chosen, the
-//! review ends. Otherwise, and now and then in any case, another table is trained on one half of the sample, and both are compared on
-//! the other half. The new one must be clearly better, because pages then encode all their keys again. Without a table that saves
-//! a sixth, pages stay plain. Training takes 1 to 2 ms, so a large namespace spreads the rounds over its next new keys.
+//! **Reviews.** When a hash table gets a key, and the namespace has got an eighth of that table's keys since its last
+//! review, a sample is taken from one page, and from a few if that shows a change. Half of it is their newest keys,
+//! because the next keys will resemble them. If the newest table does as well on the sample as it did when it was
+//! chosen, the review ends. Otherwise, and now and then in any case, another table is trained on one half of the
+//! sample, and both are compared on the other half. The new one must be clearly better, because pages then encode all
+//! their keys again. Without a table that saves a sixth, pages stay plain. Training takes 1 to 2 ms, so a large
+//! namespace spreads the rounds over its next new keys.
 
 mod key_ref;
 mod shared;
@@ -43,7 +45,8 @@ const NEW_KEYS_DIVISOR: usize = 8;
 const SAVING_DIVISOR: u64 = 6;
 /// A review trains if the codes are longer than expected by this fraction.
 const DRIFT_DIVISOR: u64 = 6;
-/// A page is encoded again without a split if its codes are longer by this fraction than those of the newest symbol table.
+/// A page is encoded again without a split if its codes are longer by this fraction than those of the newest symbol
+/// table.
 const OUTDATED_DIVISOR: u64 = 3;
 /// A new symbol table replaces the newest one if its codes are shorter by this fraction.
 const IMPROVEMENT_DIVISOR: u64 = 16;
@@ -61,8 +64,8 @@ const SAMPLE_PAGES_MIN: usize = 4;
 const SAMPLE_PAGES_MAX: usize = 256;
 /// How many of its keys a page encodes to find out whether the newest symbol table suits it.
 const TRIAL_KEYS: usize = 32;
-/// A server's store keeps plain keys while its tables take less than this. Decoding would add a quarter to the instructions of a
-/// batch, and save little memory.
+/// A server's store keeps plain keys while its tables take less than this. Decoding would add a quarter to the
+/// instructions of a batch, and save little memory.
 const PLAIN_STORE_BYTES_MAX: u64 = 1 << 20;
 /// The same limit as a fraction of the store's memory limit. The lower limit applies.
 const PLAIN_STORE_DIVISOR: u64 = 32;
@@ -72,8 +75,8 @@ const PLAIN_STORE_DIVISOR: u64 = 32;
 pub struct Compression {
     /// A store whose tables take less memory does not train.
     store_bytes_min: usize,
-    /// A namespace that takes less of the store's memory with plain keys does not train. The new keys between two reviews have
-    /// at least this size, too.
+    /// A namespace that takes less of the store's memory with plain keys does not train. The new keys between two
+    /// reviews have at least this size, too.
     namespace_bytes_min: usize,
     /// A smaller table has too few keys for a sample.
     table_bytes_min: usize,
@@ -142,6 +145,15 @@ impl Sizes {
     }
 }
 
+/// The size of some keys of a page with two symbol tables.
+#[derive(Clone, Copy)]
+struct Trial {
+    /// As the page stores them.
+    own: u64,
+    /// With the newest symbol table.
+    newest: u64,
+}
+
 /// A symbol table that is being trained on one half of a sample.
 struct Training {
     sample: PackedKeys,
@@ -191,11 +203,13 @@ impl Compressor {
         self.thresholds.and_then(|_| self.namespace.newest())
     }
 
-    /// The symbol table for a page whose image has these symbols; `None` if keys are not compressed. Until the namespace has
-    /// trained, other pages take it too.
+    /// The symbol table for a page whose image has these symbols; `None` if keys are not compressed. Until the
+    /// namespace has trained, other pages take it too.
     pub(super) fn adopt(&self, symbols: &Symbols) -> Option<Rc<Symbols>> {
         self.thresholds?;
-        if let Some(newest) = self.newest().filter(|_| mutant!("images-take-the-newest-symbols")) {
+        if let Some(newest) = self.newest()
+            && mutant!("images-take-the-newest-symbols")
+        {
             return Some(newest);
         }
         let shared = self.namespace.intern(symbols);
@@ -246,8 +260,8 @@ impl Compressor {
         table_bytes * Rc::strong_count(&self.namespace)
     }
 
-    /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without compression.
-    /// Returns whether there is a new symbol table.
+    /// Reviews the newest symbol table with a hash table of `keys` keys that would take `plain_bytes` without
+    /// compression. Returns whether there is a new symbol table.
     pub(super) fn review(&self, meter: &Meter, pages: &[Page], keys: u64, plain_bytes: usize) -> bool {
         let Some(thresholds) = self.thresholds else { return false };
         if let Some(has_new_symbols) = self.continue_training(meter) {
@@ -276,7 +290,10 @@ impl Compressor {
         keys: u64,
     ) -> Option<PackedKeys> {
         let inserted = reviews.reviewed_keys + reviews.new_keys;
-        (reviews.reviewed_keys, reviews.new_keys, reviews.new_bytes) = (inserted, 0, 0);
+        reviews.reviewed_keys = inserted;
+        reviews.new_keys = 0;
+        reviews.new_bytes = 0;
+
         let interval = if self.newest().is_some() { TRAINING_INTERVAL_KEYS } else { PLAIN_TRAINING_INTERVAL_KEYS };
         let interval = (3 * reviews.trained_at).min(interval.max(keys));
         let must_train = inserted >= reviews.trained_at + interval || thresholds.is_restless;
@@ -337,17 +354,18 @@ impl Compressor {
         false
     }
 
-    /// The symbol table for a page that is about to be split or repacked. It is the newest one, unless the page's own is
-    /// clearly better for its keys.
+    /// The symbol table for a page that is about to be split or repacked. It is the newest one, unless the page's own
+    /// is clearly better for its keys.
     pub(super) fn choose_for(&self, page: &Page, meter: &Meter) -> Option<Rc<Symbols>> {
-        let keeps_own = self.trial(page, meter).is_some_and(|(own, newest)| own + own / IMPROVEMENT_DIVISOR < newest);
+        let is_clearly_better = |Trial { own, newest }| own + own / IMPROVEMENT_DIVISOR < newest;
+        let keeps_own = self.trial(page, meter).is_some_and(is_clearly_better);
         if keeps_own && !self.is_restless() { page.symbols().cloned() } else { self.newest() }
     }
 
     /// Whether to recompress a page now, because the newest symbol table compresses its keys much better.
     pub(super) fn is_outdated(&self, page: &Page, meter: &Meter) -> bool {
         let divisor = if page.symbols().is_some() { OUTDATED_DIVISOR } else { SAVING_DIVISOR };
-        let is_much_better = |(own, newest)| newest + newest / divisor < own || self.is_restless();
+        let is_much_better = |Trial { own, newest }| newest + newest / divisor < own || self.is_restless();
         self.newest().is_some() && self.trial(page, meter).is_some_and(is_much_better)
     }
 
@@ -356,21 +374,22 @@ impl Compressor {
         page.symbols().map(Rc::as_ptr) == self.newest().as_ref().map(Rc::as_ptr)
     }
 
-    /// The size of some keys of a page as they are stored, and with the newest symbol table. `None` if the page has that table.
-    fn trial(&self, page: &Page, meter: &Meter) -> Option<(u64, u64)> {
+    /// Encodes some keys of a page with the newest symbol table. `None` if the page has that table.
+    fn trial(&self, page: &Page, meter: &Meter) -> Option<Trial> {
         if self.has_newest(page) {
             return None;
         }
         let symbols = self.newest();
         meter.charge(page.len() / VISITED_KEYS_PER_WORK);
-        let (mut buffer, mut codes) = (KEY_BUFFER, KEY_BUFFER);
-        let (mut own, mut newest) = (0, 0);
+        let mut buffer = KEY_BUFFER;
+        let mut codes = KEY_BUFFER;
+        let mut trial = Trial { own: 0, newest: 0 };
         for stored in page.offsets().step_by(1 + page.len() / TRIAL_KEYS).map(|offset| page.key(offset)) {
             let key = stored.decode(&mut buffer);
-            own += stored.stored_len() as u64;
-            newest += symbols.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len()) as u64;
+            trial.own += stored.stored_len() as u64;
+            trial.newest += symbols.as_ref().map_or(key.len(), |symbols| symbols.encode(key, &mut codes).len()) as u64;
         }
-        Some((own, newest))
+        Some(trial)
     }
 
     fn is_restless(&self) -> bool {
@@ -383,10 +402,11 @@ impl Compressor {
     }
 }
 
-/// About `bytes` of keys from the pages, beginning with any page. Pages are selected by hashes, so each is a fair sample. Half
-/// of the keys are from the ends of the arenas, where the newest are.
+/// About `bytes` of keys from the pages, beginning with any page. Pages are selected by hashes, so each is a fair
+/// sample. Half of the keys are from the ends of the arenas, where the newest are.
 fn sample(pages: &[Page], first: usize, bytes: usize) -> PackedKeys {
-    let (mut sample, mut buffer) = (PackedKeys::default(), KEY_BUFFER);
+    let mut sample = PackedKeys::default();
+    let mut buffer = KEY_BUFFER;
     let share = bytes / pages.len().clamp(1, SAMPLE_PAGES_MIN);
     for page in (first..).take(pages.len().min(SAMPLE_PAGES_MAX)).map(|number| &pages[number % pages.len()]) {
         let new = page.len().div_ceil(NEW_KEYS_DIVISOR);

@@ -1,13 +1,13 @@
 //! Keys that expire.
 //!
-//! A deadline is stored in its key's table entry ([`super::arena`]), so it is saved with its page. A key is *due* once its
-//! deadline is reached. Nothing here reads a clock: a due key is deleted when a log entry names it, by the time of that
-//! entry.
+//! A deadline is stored in its key's table entry ([`super::arena`]), so it is saved with its page. A key is *due* once
+//! its deadline is reached. Nothing here reads a clock: a due key is deleted when a log entry names it, by the time of
+//! that entry.
 //!
-//! **Bounds.** Each block of a page with deadlines has a lower bound of its deadlines, and the page has the lowest of them.
-//! Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds exact. They
-//! include the due keys, because the entry that is to delete them may be lost. So a page or block whose bound is in the
-//! future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
+//! **Bounds.** Each block of a page with deadlines has a lower bound of its deadlines, and the page has the lowest of
+//! them. Setting a deadline lowers both. A search visits only blocks whose bounds are reached, and makes these bounds
+//! exact. They include the due keys, because the entry that is to delete them may be lost. So a page or block whose
+//! bound is in the future has no due key. Bounds differ between replicas. They only save work, and decide no outcome.
 //!
 //! A separate index of deadlines would not match the pages of a fuzzy checkpoint.
 
@@ -184,8 +184,8 @@ pub struct DueSearch {
 }
 
 impl Counters {
-    /// Sets the time by which the present log entry deletes due keys. [`Counters::begin_entry`] resets it, and without one
-    /// no key is due.
+    /// Sets the time by which the present log entry deletes due keys. [`Counters::begin_entry`] resets it, and without
+    /// one no key is due.
     pub fn set_entry_millis(&mut self, time: Option<UnixMillis>) {
         self.entry_millis = time;
     }
@@ -286,10 +286,10 @@ impl Counters {
         self.earliest_deadline().is_some_and(|earliest| earliest <= now)
     }
 
-    /// One slice of a search for due keys. It skips pages and blocks by their bounds, visits about as many keys as a page has,
-    /// and appends the due keys. No replicated state changes.
+    /// One slice of a search for due keys. It skips pages and blocks by their bounds, visits about as many keys as a
+    /// page has, and appends the due keys. No replicated state changes.
     pub fn find_due(&mut self, now: UnixMillis, from: PageCursor, keys: &mut PackedKeys) -> DueSearch {
-        let mut next = Some(from.0).filter(|_| self.may_have_due(now));
+        let mut next = if self.may_have_due(now) { Some(from.0) } else { None };
         let mut visited = 0;
         for _ in 0..SEARCH_PAGES_MAX {
             let Some(cursor) = next else { break };

@@ -1,8 +1,8 @@
 //! Divides the counters of a shard between its two children.
 //!
-//! Pages change owners whole, so the work is a step for each page and not for each key. That is possible because a child
-//! keeps the positions ([`super::hashing`]) of its founding ancestor: cursors and saved pages mean the same in both. A few
-//! empty pages cover the positions that the child does not own.
+//! Pages change owners whole, so the work is a step for each page and not for each key. That is possible because a
+//! child keeps the positions ([`super::hashing`]) of its founding ancestor: cursors and saved pages mean the same in
+//! both. A few empty pages cover the positions that the child does not own.
 //!
 //! ```text
 //!   parent   │ a │ b │ c   ╎ │ d │ e │        c has the cut, and is divided key by key
@@ -26,14 +26,15 @@ impl CountersConfig {
         if let Some(founding_shards) = self.founding_shards {
             // Not from the present number of shards: replicas learn that at different times.
             let shards = founding_shards.saturating_mul(2usize.saturating_pow(config.splits()));
-            (config.candidates, config.sketch_members_max) =
-                (candidates_per_shard(shards), trending::members_per_shard(shards));
+            config.candidates = candidates_per_shard(shards);
+            config.sketch_members_max = trending::members_per_shard(shards);
             config.candidates_if_large = candidates_per_large_table(shards);
         }
         config
     }
 
-    /// The configurations of the lower and the upper child. `upper_first` must be a hash of the shard, and not its first.
+    /// The configurations of the lower and the upper child. `upper_first` must be a hash of the shard, and not its
+    /// first.
     #[must_use]
     pub fn of_children(&self, upper_first: KeyHash) -> [CountersConfig; 2] {
         let (first, last) = (*self.hashes.start(), *self.hashes.end());
@@ -44,15 +45,16 @@ impl CountersConfig {
     /// How often the founding range was halved to give the shard's range.
     pub(super) fn splits(&self) -> u32 {
         let width = |hashes: &RangeInclusive<KeyHash>| u128::from(hashes.end().0 - hashes.start().0) + 1;
-        let (founding, own) = (width(self.founding_hashes.as_ref().unwrap_or(&self.hashes)), width(&self.hashes));
+        let founding = width(self.founding_hashes.as_ref().unwrap_or(&self.hashes));
+        let own = width(&self.hashes);
         // Rounded, because a range with an odd width has unequal halves.
         ((founding + own / 2) / own).max(1).ilog2()
     }
 }
 
 impl Counters {
-    /// The counters of the lower and the upper child, whose configurations are from [`CountersConfig::of_children`]. Open
-    /// scans end. After a restore, [`Counters::end_replay`] must have been called.
+    /// The counters of the lower and the upper child, whose configurations are from [`CountersConfig::of_children`].
+    /// Open scans end. After a restore, [`Counters::end_replay`] must have been called.
     #[must_use]
     pub fn divide(mut self, children: &[CountersConfig; 2]) -> [Counters; 2] {
         debug_assert!(self.trending_at_end.is_none(), "the replay over a checkpoint has ended");

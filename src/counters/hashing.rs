@@ -148,7 +148,8 @@ impl Hashing {
         KeyHash(self.last)
     }
 
-    /// The last hash of the shard's range whose position is below the given position, which is not 0. Found by bisection.
+    /// The last hash of the shard's range whose position is below the given position, which is not 0. Found by
+    /// bisection.
     pub(super) fn last_before(&self, position: u64) -> KeyHash {
         let (mut low, mut high) = (self.first, self.last);
         while low < high {

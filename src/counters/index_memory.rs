@@ -25,12 +25,17 @@ impl IndexMemory {
     }
 }
 
-/// Moves an index to an earlier place in its pool, if one is free. Returns what was added to its address, wrapping around.
+/// Moves an index to an earlier place in its pool, if one is free. Returns what was added to its address, wrapping
+/// around.
 pub(super) fn defragment(index: &mut HashTable<u16, IndexMemory>) -> usize {
     let address =
         |index: &HashTable<u16, IndexMemory>| index.iter().next().map(|first| std::ptr::from_ref(first).addr());
     let bytes = index.allocation_size();
-    let Some(old) = address(index).filter(|_| POOLED_BYTES.contains(&bytes)) else { return 0 };
+    let Some(old) = address(index) else { return 0 };
+    if !POOLED_BYTES.contains(&bytes) {
+        return 0;
+    }
+
     if index.allocator().0.begin_move(old, bytes) {
         // A clone has the same buckets, so no key is hashed.
         let moved = index.clone();
@@ -44,11 +49,11 @@ fn is_pooled(layout: Layout) -> bool {
 }
 
 // SAFETY:
-// - A piece is an exclusive reference until it is given back, even if the pool, its clones and this allocator are moved or
-//   dropped. So no two pieces in use overlap.
+// - A piece is an exclusive reference until it is given back, even if the pool, its clones and this allocator are moved
+//   or dropped. So no two pieces in use overlap.
 // - A piece has the requested size, and is aligned to `ALIGNMENT`.
-// - Whether memory is a piece or comes from the heap depends only on the layout. All clones share the pool. So memory goes
-//   back to where it came from.
+// - Whether memory is a piece or comes from the heap depends only on the layout. All clones share the pool. So memory
+//   goes back to where it came from.
 unsafe impl Allocator for IndexMemory {
     fn allocate(&self, layout: Layout) -> Result<NonNull<[u8]>, AllocError> {
         if is_pooled(layout) { Ok(self.0.take_piece(layout.size()).into_raw()) } else { Global.allocate(layout) }
@@ -56,8 +61,8 @@ unsafe impl Allocator for IndexMemory {
 
     unsafe fn deallocate(&self, memory: NonNull<u8>, layout: Layout) {
         if is_pooled(layout) {
-            // SAFETY: `allocate` decides in the same way, so the memory was a piece of this size, and the caller gives it up.
-            // The bytes are initialized again before they are a slice.
+            // SAFETY: `allocate` decides in the same way, so the memory was a piece of this size, and the caller gives
+            // it up. The bytes are initialized again before they are a slice.
             self.0.give_back_piece(unsafe {
                 memory.write_bytes(0, layout.size());
                 Piece::from_raw(NonNull::slice_from_raw_parts(memory, layout.size()))

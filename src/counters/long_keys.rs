@@ -1,7 +1,7 @@
 //! The keys of a page that are too long for a table entry.
 //!
-//! They are packed into *slabs*, which are pieces of the pool, and never get an allocation of their own. So short and long keys use the same
-//! memory, and what deleted keys of one length have freed serves keys of any other length.
+//! They are packed into *slabs*, which are pieces of the pool, and never get an allocation of their own. So short and
+//! long keys use the same memory, and what deleted keys of one length have freed serves keys of any other length.
 
 use super::pool::{Piece, Pool};
 
@@ -33,7 +33,8 @@ impl LongKeys {
         if self.slabs.last().is_none_or(|last| self.fill + key.len() > last.len()) {
             // Slabs grow with the page, so that the unused end of the last one is a small part of all.
             let slab = pool.take_piece_up_to(self.slab_bytes / 4);
-            (self.fill, self.slab_bytes) = (0, self.slab_bytes + slab.len());
+            self.fill = 0;
+            self.slab_bytes += slab.len();
             self.slabs.push(slab);
         }
         let slab = self.slabs.len() - 1;

@@ -31,7 +31,8 @@
 //! **Deterministic.** The same increments in the same order give the same outcomes, the same answers and the same scan
 //! order on every machine. Nothing here reads a clock, draws a random number or depends on the iteration order of a
 //! hash index. Only one thing depends on the secret of the process: the scan order of keys that were chosen so that
-//! their hashes collide. Compression changes no answer, and the scan order only if a page's codes need more room than its keys.
+//! their hashes collide. Compression changes no answer, and the scan order only if a page's codes need more room than
+//! its keys.
 //!
 //! **Bounded work.** An increment touches one page. If that page is full, it splits or is repacked, which takes about
 //! 0.1 ms. Most pages split earlier, between two log entries ([`Counters::run_upkeep_step`]).
@@ -39,9 +40,9 @@
 //! counts were lowered, or for a k larger than the set: it may scan the whole table. [`Counters::top_step`] does the
 //! same in bounded steps.
 //!
-//! **Memory.** Keys longer than [`KEY_INLINE_BYTES_MAX`] bytes are stored apart from their counts. The memory of deleted
-//! keys returns to the pool when their page is repacked ([`Counters::repack_page`]).
-//! It is used for new ones of any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
+//! **Memory.** Keys longer than [`KEY_INLINE_BYTES_MAX`] bytes are stored apart from their counts. The memory of
+//! deleted keys returns to the pool when their page is repacked ([`Counters::repack_page`]). It is used for new ones of
+//! any length and any shard of the store. For 16-byte keys, a counter takes this many bytes:
 //!
 //! ```text
 //!   18     header, count, key; compression leaves 7 for a key like `key:000000000042`
@@ -188,8 +189,8 @@ pub struct Counter<'a> {
 }
 
 impl Counter<'_> {
-    /// A hash of key, count and deadline. The wrapping sum of these is the digest of a set of counters. Replicas of different versions
-    /// compare such sums, so it must never change.
+    /// A hash of key, count and deadline. The wrapping sum of these is the digest of a set of counters. Replicas of
+    /// different versions compare such sums, so it must never change.
     #[must_use]
     pub fn digest(self) -> u64 {
         // The count is mixed separately: as a seed of the hash it would cancel against the bytes of short keys.
@@ -263,8 +264,8 @@ pub struct CountersConfig {
     pub candidates_if_large: usize,
     /// The memory pool.
     pub pool: Pool,
-    /// Members of the candidate set that one slice of a compaction looks at. Only a set of up to four times as many may be
-    /// compacted in one go.
+    /// Members of the candidate set that one slice of a compaction looks at. Only a set of up to four times as many may
+    /// be compacted in one go.
     pub top_slice_members: usize,
     /// The maximum number of keys in a page. It changes no answer, only the extent of pages and the scan order.
     pub page_keys_max: usize,
@@ -345,8 +346,8 @@ impl Counters {
         }
     }
 
-    /// The increments of another log entry are applied from now on. The index is for [`PageView::last_change`], the time
-    /// for [`Counters::top_recent`]: entries without one are not in its answers.
+    /// The increments of another log entry are applied from now on. The index is for [`PageView::last_change`], the
+    /// time for [`Counters::top_recent`]: entries without one are not in its answers.
     pub fn begin_entry(&mut self, index: Index, time: Option<UnixSeconds>) {
         if index != self.table.applying() {
             self.finish_upkeep();
@@ -437,6 +438,8 @@ impl Counters {
             outcomes.push(self.apply(increment, self.table.find(increment.hash, increment.key)));
             return self.end_batch();
         }
+
+        // The lookups of a batch overlap, so that they wait for memory at the same time.
         let mut lookups = Lookups::of(batch.len());
         for step in lookups.steps() {
             let key = |number: usize| (batch[number].hash, batch[number].key);
@@ -554,15 +557,15 @@ impl Counters {
         self.candidates.try_top(&self.table, k)
     }
 
-    /// The keys whose counts rose most in a window that ends now, at most `k`. It begins with a minute, or, if more than an
-    /// hour ago, with an hour, or, if more than a day ago, with a day.
+    /// The keys whose counts rose most in a window that ends now, at most `k`. It begins with a minute, or, if more
+    /// than an hour ago, with an hour, or, if more than a day ago, with a day.
     #[must_use]
     pub fn top_recent(&self, k: usize, window: RangeInclusive<UnixSeconds>) -> TrendingTop {
         self.trending.top(&self.table, k, window)
     }
 
-    /// Begins [`Counters::top_recent`] in bounded steps. The answer shows this moment, whatever changes meanwhile. `None`
-    /// if the read has to be tried again: another one is under way, or deferred work comes first.
+    /// Begins [`Counters::top_recent`] in bounded steps. The answer shows this moment, whatever changes meanwhile.
+    /// `None` if the read has to be tried again: another one is under way, or deferred work comes first.
     pub fn begin_trend_read(&mut self, k: usize, window: &RangeInclusive<UnixSeconds>) -> Option<TrendRead> {
         self.trending.begin_read(&self.table, k, window)
     }
@@ -619,8 +622,8 @@ impl Counters {
         self.candidates.needs_maintenance()
     }
 
-    /// Does one slice of background work, about one page of it, if a table scan is under way. Returns whether there is more
-    /// to do. It changes no answers, only how soon they are available.
+    /// Does one slice of background work, about one page of it, if a table scan is under way. Returns whether there is
+    /// more to do. It changes no answers, only how soon they are available.
     pub fn run_maintenance_slice(&mut self) -> bool {
         self.candidates.run_maintenance_slice(&mut self.table)
     }
@@ -724,8 +727,8 @@ impl Counters {
         std::iter::successors(Some(self.page(PageCursor::START)), |page| page.next().map(|cursor| self.page(cursor)))
     }
 
-    /// A hash of all keys, counts and deadlines. It does not depend on their order or memory layout, so replicas can compare it.
-    /// Visits all keys.
+    /// A hash of all keys, counts and deadlines. It does not depend on their order or memory layout, so replicas can
+    /// compare it. Visits all keys.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.pages().flat_map(PageView::counters).map(Counter::digest).fold(0, u64::wrapping_add)

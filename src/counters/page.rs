@@ -69,8 +69,13 @@ impl NearlyFull {
 /// The bits of a hash that an index of 4,096 buckets uses: the tag and the bucket.
 const INDEX_BITS: u64 = 0x7f << 57 | 0xfff;
 
-/// The subtable of a page, if any, and its prefix and depth.
-pub(super) type Place = (Option<u32>, u64, u32);
+/// Where a page is in its table. The fields are those of [`Page`].
+#[derive(Clone, Copy)]
+pub(super) struct PagePlace {
+    pub(super) subtable: Option<u32>,
+    pub(super) prefix: u64,
+    pub(super) depth: u32,
+}
 
 /// The counters whose positions begin with the top `depth` bits of `prefix`. Lookups use the first fields.
 #[repr(C)]
@@ -98,14 +103,13 @@ impl Page {
     /// An empty page, without any allocation. Bits of `prefix` after the first `depth` are zero.
     pub(super) fn empty(pool: &Pool, subtable: Option<u32>, prefix: u64, depth: u32) -> Page {
         let index = HashTable::new_in(IndexMemory::of(pool));
-        let (arena, deadlines) = (Arena::default(), PageDeadlines::NONE);
         Page {
             tags: 0,
             index,
-            arena,
+            arena: Arena::default(),
             changed: Index(0),
             sum: 0,
-            deadlines,
+            deadlines: PageDeadlines::NONE,
             block_deadlines: None,
             prefix,
             depth,
@@ -179,8 +183,8 @@ impl Page {
         self.deadlines
     }
 
-    /// Appends the keys that are due, and returns how many keys it has visited. Without due keys, the bound of the deadlines
-    /// is then after `now`.
+    /// Appends the keys that are due, and returns how many keys it has visited. Without due keys, the bound of the
+    /// deadlines is then after `now`.
     pub(super) fn visit_deadlines(&mut self, now: UnixMillis, due: &mut PackedKeys) -> usize {
         let Some(blocks) = &mut self.block_deadlines else { return 0 };
         let visited = blocks.visit(&self.arena, now, due);
@@ -363,7 +367,8 @@ impl Page {
     /// Adds a table entry to the index.
     #[inline(always)]
     fn add_to_index(&mut self, shared: &TableContext, index_hash: u64, offset: u16) {
-        let (arena, in_subtable) = (&self.arena, self.subtable.is_some());
+        let arena = &self.arena;
+        let in_subtable = self.subtable.is_some();
         let hasher = |&offset: &u16| arena.key(offset).with(|key| shared.hashing.bits(in_subtable, key).index);
         let entry = self.index.insert_unique(index_hash, offset, hasher);
         self.tags = std::ptr::from_ref(entry.get()).addr() + (entry.bucket_index() + 1) * size_of::<u16>();
@@ -390,8 +395,8 @@ impl Page {
         self.arena.is_of(offset, key)
     }
 
-    /// Replaces the count and the deadline of a table entry, and returns its offset. It moves if they need another layout.
-    /// `None` if the arena is full; then nothing has changed.
+    /// Replaces the count and the deadline of a table entry, and returns its offset. It moves if they need another
+    /// layout. `None` if the arena is full; then nothing has changed.
     pub(super) fn set(&mut self, shared: &TableContext, index_hash: u64, offset: u16, state: KeyState) -> Option<u16> {
         let before = self.entry(offset).state();
         let mut new = offset;
@@ -436,10 +441,12 @@ impl Page {
 
     /// Makes the page the first page of a subtable: from now on its positions are secret hashes. All offsets change.
     pub(super) fn begin_subtable(&mut self, shared: &TableContext, subtable: u32) {
-        self.repack(shared, (Some(subtable), 0, 0), shared.compressor.choose_for(self, &shared.meter));
+        let place = PagePlace { subtable: Some(subtable), prefix: 0, depth: 0 };
+        self.repack(shared, place, shared.compressor.choose_for(self, &shared.meter));
     }
 
-    /// Encodes the keys with the newest symbol table. All offsets change, but not when the page is full or fragmented.
+    /// Encodes the keys with the newest symbol table. All offsets change. The plain layout stays, so this does not
+    /// change when the page becomes full or fragmented.
     pub(super) fn encode_again(&mut self, shared: &TableContext) {
         let symbols = shared.compressor.newest();
         let [mut page] = self.rebuild(shared, [self.place()], self.len(), symbols, |[page], offset, key| {
@@ -458,11 +465,11 @@ impl Page {
         Some(())
     }
 
-    fn place(&self) -> Place {
-        (self.subtable, self.prefix, self.depth)
+    fn place(&self) -> PagePlace {
+        PagePlace { subtable: self.subtable, prefix: self.prefix, depth: self.depth }
     }
 
-    fn repack(&mut self, shared: &TableContext, place: Place, symbols: Option<Rc<Symbols>>) {
+    fn repack(&mut self, shared: &TableContext, place: PagePlace, symbols: Option<Rc<Symbols>>) {
         let [packed] = self.rebuild(shared, [place], self.len(), symbols, |[page], offset, key| {
             let entry = self.entry(offset);
             let pushed = page.arena.push(&shared.pool, entry, key)?;
@@ -480,27 +487,28 @@ impl Page {
         let depth = self.depth + 1;
         let bit = 1 << (u64::BITS - depth);
         let symbols = shared.compressor.choose_for(self, &shared.meter);
-        self.partition(shared, (self.prefix | bit, depth), symbols, |bits, _| bits.position & bit != 0)
+        self.partition(shared, self.prefix | bit, depth, symbols, |bits, _| bits.position & bit != 0)
     }
 
     /// Moves the keys with hashes from `upper_first` on to another page with the same positions, and returns that. Both
     /// pages keep the symbols: a shard split divides a page of every table, and the children's writes wait for it.
     pub(super) fn divide(&mut self, shared: &TableContext, upper_first: KeyHash) -> Page {
         let symbols = self.symbols().cloned();
-        self.partition(shared, (self.prefix, self.depth), symbols, |_, key| shared.hashing.hash(key) >= upper_first)
+        self.partition(shared, self.prefix, self.depth, symbols, |_, key| shared.hashing.hash(key) >= upper_first)
     }
 
-    /// Moves some keys to a new page with this prefix. Both pages get the depth.
+    /// Moves the keys that `is_upper` chooses to a new page with `upper_prefix`. Both pages get `depth`.
     fn partition(
         &mut self,
         shared: &TableContext,
-        (upper_prefix, depth): (u64, u32),
+        upper_prefix: u64,
+        depth: u32,
         symbols: Option<Rc<Symbols>>,
         is_upper: impl Fn(Bits, &[u8]) -> bool,
     ) -> Page {
         // Room for about half of the keys on each side.
         let keys = self.len() / 2 + self.len() / 32;
-        let places = [self.prefix, upper_prefix].map(|prefix| (self.subtable, prefix, depth));
+        let places = [self.prefix, upper_prefix].map(|prefix| PagePlace { subtable: self.subtable, prefix, depth });
         let [lower, upper] = self.rebuild(shared, places, keys, symbols, |halves, offset, key| {
             let bits = shared.hashing.bits(self.subtable.is_some(), key);
             halves[usize::from(is_upper(bits, key))].copy(shared, self, offset, key, bits)
@@ -509,15 +517,15 @@ impl Page {
         upper
     }
 
-    /// Builds the replacements for this page, each with index capacity for `keys` keys. `add` adds the table entry at an
-    /// offset, with its plain key, to one of them. It returns `None` if that page is full.
+    /// Builds the replacements for this page, each with index capacity for `keys` keys. `add` adds the table entry at
+    /// an offset, with its plain key, to one of them. It returns `None` if that page is full.
     ///
-    /// Codes may be longer than keys. If they do not fit, the pages become plain. Then there is always room: blocks are filled in
-    /// order ("next fit"), and leaving out or shortening table entries never makes that need more blocks.
+    /// Codes may be longer than keys. If they do not fit, the pages become plain. Then there is always room: blocks are
+    /// filled in order ("next fit"), and leaving out or shortening table entries never makes that need more blocks.
     fn rebuild<const N: usize>(
         &self,
         shared: &TableContext,
-        places: [Place; N],
+        places: [PagePlace; N],
         keys: usize,
         symbols: Option<Rc<Symbols>>,
         add: impl Fn(&mut [Page; N], u16, &[u8]) -> Option<()>,
@@ -539,7 +547,7 @@ impl Page {
     /// An empty page with index capacity for `keys` keys.
     fn with_capacity(
         shared: &TableContext,
-        (subtable, prefix, depth): Place,
+        PagePlace { subtable, prefix, depth }: PagePlace,
         changed: Index,
         keys: usize,
         symbols: Option<Rc<Symbols>>,
@@ -557,7 +565,8 @@ impl Page {
     pub(super) fn invariants(&self, shared: &TableContext) {
         self.arena.invariants();
         assert_eq!(self.index.len(), self.offsets().count(), "every entry is in the index once");
-        let (mut sum, mut deadlines) = (0, PageDeadlines::NONE);
+        let mut sum = 0;
+        let mut deadlines = PageDeadlines::NONE;
         let mut buffer = KEY_BUFFER;
         for offset in self.offsets() {
             let TableEntry { key, count, deadline, .. } = self.entry(offset);

@@ -6,18 +6,19 @@
 //!   piece    1, 3, 6 or 12 units           an index, or long keys
 //! ```
 //!
-//! An index has 3, 6 or 12 KiB, and 16 bytes. A unit is 16 bytes larger than a block, so that an index needs no further unit.
-//! The runtime or the simulator supplies the frames, because the engine cannot map memory. Create one pool per thread.
+//! An index has 3, 6 or 12 KiB, and 16 bytes. A unit is 16 bytes larger than a block, so that an index needs no further
+//! unit. The runtime or the simulator supplies the frames, because the engine cannot map memory. Create one pool per
+//! thread.
 //!
-//! **Blocks and pieces are exclusive references**, and their holders own them. So a page accesses its counters directly,
-//! without a lookup in the pool and without `unsafe`.
+//! **Blocks and pieces are exclusive references**, and their holders own them. So a page accesses its counters
+//! directly, without a lookup in the pool and without `unsafe`.
 //!
-//! **First fit.** An allocation gets the first place that is free, in the order of the frames. Free units have no size class, so
-//! freed blocks serve indexes, and freed indexes serve blocks.
+//! **First fit.** An allocation gets the first place that is free, in the order of the frames. Free units have no size
+//! class, so freed blocks serve indexes, and freed indexes serve blocks.
 //!
-//! **Defragmentation.** Free units may be too scattered for a piece, and they are of no use to the heap. So holders can move
-//! their blocks and pieces to earlier places. Once every block has had that chance, no unit before a block is free. The last
-//! frames become empty, and [`Pool::shrink`] returns them to their source.
+//! **Defragmentation.** Free units may be too scattered for a piece, and they are of no use to the heap. So holders can
+//! move their blocks and pieces to earlier places. Once every block has had that chance, no unit before a block is
+//! free. The last frames become empty, and [`Pool::shrink`] returns them to their source.
 
 mod free_units;
 #[cfg(test)]
@@ -200,8 +201,8 @@ impl Pool {
         }
     }
 
-    /// Whether the next allocation of `bytes` will be before `address`, which is in a block or piece of that length. If so, the
-    /// caller must move it.
+    /// Whether the next allocation of `bytes` will be before `address`, which is in a block or piece of that length. If
+    /// so, the caller must move it.
     pub(super) fn begin_move(&self, address: usize, bytes: usize) -> bool {
         let mut state = self.state.borrow_mut();
         let is_earlier = state.free.first(size_class(bytes)).is_some_and(|place| place < state.place_of(address));
@@ -227,8 +228,9 @@ impl PoolState {
         self.free.remove(place, size_class);
         self.taken_bytes += bytes;
         let start = first_unit(self.frames[place.frame]).wrapping_add(place.unit * UNIT_BYTES);
-        // SAFETY: the bytes are in units of a frame, which is initialized and valid for ever. `remove` has checked that the units
-        // were free, so nothing else refers to them. They stay in use until `give_back` consumes this reference.
+        // SAFETY: the bytes are in units of a frame, which is initialized and valid for ever. `remove` has checked that
+        // the units were free, so nothing else refers to them. They stay in use until `give_back` consumes this
+        // reference.
         unsafe { std::slice::from_raw_parts_mut(start, bytes) }
     }
 
@@ -247,7 +249,8 @@ impl PoolState {
 
     /// Adds a frame, and returns its first unit.
     fn grow(&mut self) -> Place {
-        let (frame, number) = (NonNull::from(self.source.take()), self.frames.len());
+        let frame = NonNull::from(self.source.take());
+        let number = self.frames.len();
         self.frames.push(frame);
         self.frame_numbers.insert(first_unit(frame).addr(), number);
         self.free.push_frame();
@@ -255,10 +258,14 @@ impl PoolState {
     }
 
     fn shrink(&mut self) -> bool {
-        let Some(mut frame) = self.frames.pop_if(|_| self.free.is_last_frame_empty()) else { return false };
+        if !self.free.is_last_frame_empty() {
+            return false;
+        }
+        let Some(mut frame) = self.frames.pop() else { return false };
         self.frame_numbers.remove(&first_unit(frame).addr());
         self.free.pop_frame();
-        // SAFETY: the pointer was a `Frame`. All its units were free, so nothing refers to it, and the pool has forgotten it.
+        // SAFETY: the pointer was a `Frame`. All its units were free, so nothing refers to it, and the pool has
+        // forgotten it.
         self.source.give_back(unsafe { frame.as_mut() });
         true
     }

@@ -1,7 +1,7 @@
 //! Reads by hash range, for backups and replica checks.
 //!
-//! Replicas have the same keys, but may divide them into other pages. So these reads are defined by hashes and keys alone,
-//! and a reader can continue at any replica, after any change of the table.
+//! Replicas have the same keys, but may divide them into other pages. So these reads are defined by hashes and keys
+//! alone, and a reader can continue at any replica, after any change of the table.
 //!
 //! A subtable has no hash order, so a read that touches one visits all its pages. The result is bounded all the same.
 
@@ -21,8 +21,8 @@ const RANGE_PAGES_MAX: usize = 64;
 pub struct RangeRead<'a> {
     /// Ascending by hash and key. May be empty although more follow.
     pub counters: Vec<Counter<'a>>,
-    /// Where the next read begins; `None` at the end of the shard. The key is empty unless the keys of one hash are too many
-    /// for one read.
+    /// Where the next read begins; `None` at the end of the shard. The key is empty unless the keys of one hash are too
+    /// many for one read.
     pub next: Option<(KeyHash, KeyRef<'a>)>,
 }
 
@@ -33,13 +33,16 @@ impl<'a> Counter<'a> {
 }
 
 impl Counters {
-    /// The next counters from a hash and a key on, including that key. It returns at most `keys_max` of them, whose keys
-    /// take at most `key_bytes_max` bytes; but one counter always fits. The hash must be in the shard's range.
+    /// The next counters from a hash and a key on, including that key. It returns at most `keys_max` of them, whose
+    /// keys take at most `key_bytes_max` bytes; but one counter always fits. The hash must be in the shard's range.
     #[must_use]
     pub fn read_range(&self, from: (KeyHash, &[u8]), keys_max: usize, key_bytes_max: usize) -> RangeRead<'_> {
         let keys_max = keys_max.max(1);
-        let (from, no_key) = ((from.0, KeyRef::from(from.1)), KeyRef::from(&[][..]));
+        let from = (from.0, KeyRef::from(from.1));
+        let no_key = KeyRef::from(&[][..]);
         let last = self.range_end(from.0, keys_max);
+
+        // A range may have far more keys than fit, so the list is cut back whenever it has doubled.
         let mut counters = Vec::new();
         for counter in self.counters_in(from.0..=last).filter(|counter| counter.sort_key() >= from) {
             // One more than fits is kept: the next read begins there.
@@ -50,6 +53,7 @@ impl Counters {
             counters.push(counter);
         }
         counters.sort_unstable_by_key(Counter::sort_key);
+
         let mut key_bytes = 0;
         let fits = |counter: &&Counter<'_>| {
             key_bytes += counter.key.plain_len();
@@ -59,6 +63,7 @@ impl Counters {
         // The keys of a hash share their event ids, so a backup needs them from the same moment.
         let whole = counters.get(count).map_or(count, |next| counters.partition_point(|one| one.hash < next.hash));
         let count = if whole == 0 || mutant!("ranges-end-within-a-hash") { count } else { whole };
+
         let next = match counters.get(count) {
             Some(next) if next.hash == counters[count - 1].hash => Some(next.sort_key()),
             Some(next) => Some((next.hash, no_key)),
@@ -68,15 +73,16 @@ impl Counters {
         RangeRead { counters, next }
     }
 
-    /// The last hash of a range that begins at `first` and ends with a page. It has as many pages as hold `keys_max` keys
-    /// together, but at least one. `first` must be in the shard's range.
+    /// The last hash of a range that begins at `first` and ends with a page. It has as many pages as hold `keys_max`
+    /// keys together, but at least one. `first` must be in the shard's range.
     #[must_use]
     pub fn range_end(&self, first: KeyHash, keys_max: usize) -> KeyHash {
         let hashing = self.table.hashing();
         let mut end = hashing.position(first);
         let mut keys = 0;
         for taken in 0..RANGE_PAGES_MAX {
-            let (mut next, mut pages) = (None, self.pages_from(end));
+            let mut next = None;
+            let mut pages = self.pages_from(end);
             for page in &mut pages {
                 keys += page.len();
                 next = page.next().and_then(|cursor| cursor.0.position_if_first());

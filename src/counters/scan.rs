@@ -57,7 +57,8 @@ pub(super) struct Scan {
 impl Scan {
     /// Begins a scan of the current counters.
     pub(super) fn begin(id: u64) -> Scan {
-        let (cursor, bytes_max) = (Some(Cursor::START), SCAN_CHANGES_BYTES_MAX);
+        let cursor = Some(Cursor::START);
+        let bytes_max = SCAN_CHANGES_BYTES_MAX;
         Scan { id, cursor, before: BTreeMap::new(), deleted: BTreeMap::new(), bytes: 0, bytes_max }
     }
 
@@ -71,8 +72,8 @@ impl Scan {
         if self.is_lost() { 0 } else { self.bytes }
     }
 
-    /// Saves the count of a key that is about to change; `None` if it does not exist yet. The key is at the first of the
-    /// positions. It was at the second one before its page became a subtable.
+    /// Saves the count of a key that is about to change; `None` if it does not exist yet. The key is at the first of
+    /// the positions. It was at the second one before its page became a subtable.
     pub(super) fn save_old_state(&mut self, at: [Cursor; 2], key: &[u8], state: Option<KeyState>) {
         if !self.is_ahead(at[0]) || self.before.contains_key(key) || mutant!("scan-shows-changes") {
             return;
@@ -106,10 +107,12 @@ impl Scan {
         Some(state)
     }
 
-    /// Once the scan is lost, the saved counts are useless. `bytes` stays above the limit, which marks the scan as lost.
+    /// Once the scan is lost, the saved counts are useless. `bytes` stays above the limit, which marks the scan as
+    /// lost.
     fn forget_if_lost(&mut self) {
         if self.is_lost() {
-            (self.before, self.deleted) = (BTreeMap::new(), BTreeMap::new());
+            self.before = BTreeMap::new();
+            self.deleted = BTreeMap::new();
         }
     }
 
@@ -119,6 +122,8 @@ impl Scan {
         if self.is_lost() {
             return ScanProgress::Lost;
         }
+
+        // A key that has changed is returned with its old state, and left out if it did not exist then.
         let page = table.page_at(cursor);
         let mut buffer = KEY_BUFFER;
         for entry in page.offsets().map(|offset| page.entry(offset)) {
@@ -131,6 +136,8 @@ impl Scan {
                 each(key, state);
             }
         }
+
+        // Deleted keys are in no page. They are returned when the cursor passes their position.
         self.cursor = table.end_of(page);
         while let Some(first) = self.deleted.first_entry()
             && self.cursor.is_none_or(|cursor| first.key().0 < cursor)

@@ -116,11 +116,13 @@ impl Page {
 /// What an update does to a key with this count, or without any: the count afterwards, and the outcome.
 #[must_use]
 pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, IncrementOutcome) {
-    let (before, wanted) = (i128::from(count.unwrap_or(0)), i128::from(delta));
+    let before = i128::from(count.unwrap_or(0));
+    let wanted = i128::from(delta);
     let (lowest, highest) = match update.bounds() {
         Some(Bounds { minimum, maximum }) => (i128::from(minimum), i128::from(maximum)),
         None => (i64::MIN.into(), i64::MAX.into()),
     };
+
     let fits = (lowest..=highest).contains(&(before + wanted));
     let added = match update {
         Update::Delete => return (None, count.map_or(IncrementOutcome::NoKey, IncrementOutcome::Deleted)),
@@ -135,6 +137,7 @@ pub fn updated(update: Update, count: Option<i64>, delta: i64) -> (Option<i64>, 
     if i64::try_from(added).is_err() && delta != 0 {
         return (count, IncrementOutcome::TooFar(delta));
     }
+
     let added = i64::try_from(added).unwrap_or(0);
     let sum = before as i64 + added;
     let is_whole = i128::from(added) == wanted;

@@ -7,9 +7,9 @@
 //!
 //! Source: Fagin, Nievergelt, Pippenger, Strong, "Extendible Hashing" (ACM TODS 1979).
 //!
-//! **Growth.** A page that fills up splits in two. No step rehashes more than one page. Only the directory (4 bytes per slot)
-//! and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are a
-//! thousandth of the table.
+//! **Growth.** A page that fills up splits in two. No step rehashes more than one page. Only the directory (4 bytes per
+//! slot) and the vector of page headers (176 bytes per page, moved but not rehashed) double in size. Together they are
+//! a thousandth of the table.
 //!
 //! **Upkeep.** Pages become full at random, so some log entries would split many. Therefore a page that is nearly full
 //! splits between two entries ([`upkeep`]). Only a page that becomes full within one entry splits at once.
@@ -23,7 +23,8 @@
 //! page also becomes a subtable when more than a few dozen of its keys collide in its index, because every search for
 //! one of them compares all of them. So an attacker can only cause the cost of those comparisons, and of a second hash.
 //!
-//! **Splits of the shard.** A child uses only half of its parent's positions, so each split raises the depth limit by one.
+//! **Splits of the shard.** A child uses only half of its parent's positions, so each split raises the depth limit by
+//! one.
 //!
 //! **Deletes** leave gaps, and so do new deadlines. A page that has lost an eighth of its bytes is *fragmented*, and
 //! waits for [`Table::repack_page`]. It is repacked at once only if it is full, or mostly gaps. So a run of deletes
@@ -248,7 +249,7 @@ pub(super) struct Table {
     totals: Totals,
     deadlines: TableDeadlines,
     /// The largest number of keys that the table has had.
-    keys_max: u64,
+    keys_peak: u64,
     /// Total of [`Page::heap_bytes`] over all pages, and of the subtables' directories.
     page_bytes: usize,
     /// Total of [`Page::saved_bytes`] over all pages.
@@ -276,7 +277,7 @@ impl Table {
             fragmented: BTreeSet::new(),
             totals: Totals::default(),
             deadlines: TableDeadlines::default(),
-            keys_max: 0,
+            keys_peak: 0,
             page_bytes: 0,
             saved_bytes: 0,
             layout_version: 0,
@@ -532,7 +533,7 @@ impl Table {
                 self.pages[number as usize].set_changed(self.applying);
                 self.totals.keys += 1;
                 self.totals.sum += i128::from(state.count);
-                self.keys_max = self.keys_max.max(self.totals.keys);
+                self.keys_peak = self.keys_peak.max(self.totals.keys);
 
                 let page = &self.pages[number as usize];
                 if page.is_nearly_full(&self.shared) {
@@ -614,6 +615,8 @@ impl Table {
         let TableEntry { count: old, member, .. } = self.entry(entry_ref);
         self.totals.sum += i128::from(state.count) - i128::from(old);
         self.pages[entry_ref.page as usize].set_changed(self.applying);
+
+        // If the entry has to move and the page is full, the page gets room, and the entry is tried again.
         let mut is_stored = false;
         while !is_stored {
             let second = || self.key(entry_ref).with(|key| self.shared.hashing.secret_hash(key));
@@ -704,8 +707,11 @@ impl Table {
         let depth_max = self.depth_max();
         let page = &mut self.pages[number as usize];
         page.set_changed(self.applying);
+
         match page.subtable() {
             None if page.depth() >= depth_max => {
+                // Uniform hashes do not reach the depth limit. These keys may be chosen to collide, so a secret hash
+                // distributes them from now on.
                 let subtable = self.subtables.len() as u32;
                 let (prefix, depth) = (page.prefix(), page.depth());
                 self.change_page(number, |page, shared| page.begin_subtable(shared, subtable));
@@ -718,6 +724,8 @@ impl Table {
                 let upper = self.change_page(number, Page::split);
                 let (prefix, depth) = (upper.prefix(), upper.depth());
                 let upper_number = self.push_page(upper);
+
+                // The lower half keeps the page's number, so only the slots of the upper half change.
                 match subtable {
                     None => self.directory.set(prefix, depth, upper_number),
                     Some(subtable) => {
@@ -733,7 +741,7 @@ impl Table {
 
     /// The depth limit for the table's largest size so far.
     fn depth_max(&self) -> u32 {
-        let full_pages = self.keys_max / self.shared.keys_max as u64;
+        let full_pages = self.keys_peak / self.shared.keys_max as u64;
         full_pages.checked_ilog2().unwrap_or(0) + DIRECTORY_DEPTH_SLACK + self.shared.hashing.splits()
     }
 
@@ -782,7 +790,10 @@ impl Table {
     pub(super) fn invariants(&self) {
         assert_eq!(self.directory.slots.len(), 1 << self.directory.depth, "the directory has a slot for every prefix");
         assert!(self.directory.depth <= self.depth_max(), "the directory is in proportion to the keys");
-        let (mut pages, mut totals, mut bytes) = (0, Totals::default(), 0);
+
+        let mut pages = 0;
+        let mut totals = Totals::default();
+        let mut bytes = 0;
         let mut deadlines = TableDeadlines::default();
         let mut cursor = Some(Cursor::START);
         while let Some(start) = cursor {
@@ -795,12 +806,14 @@ impl Table {
             let slots = &directory.slots[first..first + (1 << (directory.depth - page.depth()))];
             assert!(slots.iter().all(|&slot| slot == slots[0]), "the slots of a page name it");
             assert!(page.len() <= self.shared.keys_max, "no page outgrows the limit");
+
             pages += 1;
             totals = totals + page.totals();
             deadlines.replace(PageDeadlines::NONE, page.deadlines());
             bytes += page.heap_bytes();
             cursor = self.end_of(page);
         }
+
         bytes += self.subtables.iter().map(|subtable| subtable.directory.heap_bytes()).sum::<usize>();
         assert_eq!(pages, self.pages.len(), "every page is in a directory");
         assert_eq!((totals, bytes), (self.totals, self.page_bytes), "the sums are those of the pages");

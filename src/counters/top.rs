@@ -38,27 +38,29 @@
 //! - *A count falls.* A non-member only moves further down. A member stays a member. What falls in the head stays
 //!   there, even below the boundary (D).
 //! - *A key is deleted.* For a non-member, nothing changes. A member leaves the list, and the last answer is dropped.
-//!   The head stays: D is about fewer keys, and a lookup skips former members. Then fewer members may be certified, as after a fall.
+//!   The head stays: D is about fewer keys, and a lookup skips former members. Then fewer members may be certified, as
+//!   after a fall.
 //! - *Compaction*, when the set has twice its target size m. If the m-th best member is not below `admission`, its pair
 //!   becomes `admission`, and also `certification` if that was lower. That holds during a rebuild too; otherwise the
 //!   next step would drop keys for which A must hold. Only then all members below `admission` are dropped. What is
 //!   dropped is below `admission` ≤ `certification` (A and B). Raising a boundary weakens A and B, and D is about fewer
 //!   keys. A compaction in one go drops at least m members, so it costs O(1) per admission. An unusually large set is
 //!   compacted in slices ([`super::compaction`]).
-//! - *Rebuild*, when a read needs more members than are certified. `admission` falls to minus infinity, which admits everything, and
-//!   the cursor goes to the start, so B says nothing. `certification` stays, so A still holds, and reads that it
-//!   certifies do not have to wait. The others are not tried again before the end. Each step visits a page and admits what is not below `admission`. Compactions
-//!   raise `admission` again as the set fills, and after that nearly every visited key costs one failed comparison.
-//!   Pages may split or become subtables, but that does not change the page order, so every key stays on the same side
-//!   of the cursor. At the end B covers the whole table, so `certification` may become `admission`.
+//! - *Rebuild*, when a read needs more members than are certified. `admission` falls to minus infinity, which admits
+//!   everything, and the cursor goes to the start, so B says nothing. `certification` stays, so A still holds, and
+//!   reads that it certifies do not have to wait. The others are not tried again before the end. Each step visits a
+//!   page and admits what is not below `admission`. Compactions raise `admission` again as the set fills, and after
+//!   that nearly every visited key costs one failed comparison. Pages may split or become subtables, but that does not
+//!   change the page order, so every key stays on the same side of the cursor. At the end B covers the whole table, so
+//!   `certification` may become `admission`.
 //! - *Refill.* A read that finds fewer than half of the usual members certified starts a rebuild, but does not wait for
 //!   it. A table that nobody reads is never refilled.
-//! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the keys
-//!   that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table is
-//!   much larger. Background work continues it too.
+//! - *Growth.* When the table becomes large, m rises to the shard's share of the largest read. One rebuild finds the
+//!   keys that were dropped before. Increments drive it, a slice for a few hundred of them, so it ends before the table
+//!   is much larger. Background work continues it too.
 //! - *A restore* offers every key to a [`Selection`], which keeps all pairs that are not below a rising boundary. They
-//!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages may
-//!   be of different times: the invariants are about stored counts, and replay changes them by the rules here.
+//!   become the members, and that boundary becomes both boundaries, so A to C hold for the restored table. Its pages
+//!   may be of different times: the invariants are about stored counts, and replay changes them by the rules here.
 //! - *A read with k larger than the set* starts a rebuild whose target size is 1.25 k. The set keeps that size for the
 //!   next million increments, so that such reads rarely need a rebuild. Then a compaction shrinks the set. Reads that
 //!   arrive during a rebuild raise its target. If it ends with fewer members than they need, they start another one.
@@ -67,11 +69,12 @@
 //!   either. So a read of 100 keys looks up about 150 members instead of thousands, and each lookup can be three cache
 //!   misses. A head that has too few members, or that too many have entered, is found again in steps.
 //! - *A repeated read* of unchanged data copies the last answer. That cache is invalidated when a member rises to its
-//!   last count or above, when a member falls or is deleted, when a key becomes a member, and when a boundary is raised. While none
-//!   of that happens, only non-members rise otherwise, and by A they stay below `certification`, which was not above
-//!   the last key of the answer and has not changed (E). This costs one comparison, and only for increments of members.
-//! - *A split of the shard.* Each child takes its members and `certification`, which holds for any part of the keys (A).
-//!   A rebuild begins again. The caches and a running compaction are dropped.
+//!   last count or above, when a member falls or is deleted, when a key becomes a member, and when a boundary is
+//!   raised. While none of that happens, only non-members rise otherwise, and by A they stay below `certification`,
+//!   which was not above the last key of the answer and has not changed (E). This costs one comparison, and only for
+//!   increments of members.
+//! - *A split of the shard.* Each child takes its members and `certification`, which holds for any part of the keys
+//!   (A). A rebuild begins again. The caches and a running compaction are dropped.
 //! - *Counts that keep falling* would cause one rebuild after another. If a rebuild comes within a million increments
 //!   of the last one, m doubles, up to a thousandth of the number of keys; it never shrinks by this rule. Then a
 //!   rebuild of N keys is needed only after about N / 2,000 members have fallen, for any N, and that costs a few
@@ -80,8 +83,8 @@
 //!   faster than a rebuild runs, so that its read is still unanswered after it, the next rebuild has twice the target,
 //!   up to [`TOP_CANDIDATES_MAX`]. It takes more steps, but no longer ones, and succeeds unless that many members fall.
 //!
-//! **Counts that only rise** need no rebuild except for growth: a compaction or a restore leaves m members that are not below `certification`, none
-//! of them falls, and the set answers every read with k ≤ m.
+//! **Counts that only rise** need no rebuild except for growth: a compaction or a restore leaves m members that are not
+//! below `certification`, none of them falls, and the set answers every read with k ≤ m.
 //!
 //! **Ties.** The boundaries include the key, because a count alone would fail on a million keys with count 1: "above
 //! the boundary's count" would certify nothing, and "at least the boundary's count" would certify the wrong keys.
@@ -131,8 +134,8 @@ const GROWTH_SLICES_PER_PAGE: usize = 16;
 const ADMISSION_SLICE_MEMBERS: usize = 8;
 /// Admissions pool their slices up to this many members, because the lookups of a larger slice overlap better.
 const POOLED_SLICE_MEMBERS: usize = 128;
-/// Admissions leave their slices to the upkeep, up to this many slices of background work. That covers a log entry of the
-/// usual size. A larger entry does the rest itself, or the set would grow with the entry.
+/// Admissions leave their slices to the upkeep, up to this many slices of background work. That covers a log entry of
+/// the usual size. A larger entry does the rest itself, or the set would grow with the entry.
 const OWED_SLICES_MAX: usize = ADMISSION_SLICE_MEMBERS * ENTRY_KEYS_TARGET / TOP_SLICE_MEMBERS;
 
 /// How many candidates each of `shards` shards certifies, so that together they answer for the top [`TOP_CANDIDATES`] /
@@ -145,8 +148,8 @@ pub fn candidates_per_shard(shards: usize) -> usize {
     (2 * (mean + 3 * mean.isqrt() + 2)).clamp(TOP_CANDIDATES_MIN, TOP_CANDIDATES)
 }
 
-/// How many candidates a large table of one of `shards` shards certifies: what a gateway first asks it for in the largest
-/// read, and an eighth more for deletes and for the children of a split.
+/// How many candidates a large table of one of `shards` shards certifies: what a gateway first asks it for in the
+/// largest read, and an eighth more for deletes and for the children of a split.
 pub(crate) fn candidates_per_large_table(shards: usize) -> usize {
     let share = TOP_KEYS_MAX.div_ceil(shards.max(1));
     let asked = TOP_KEYS_MAX.min(share + TOP_FIRST_MARGIN * (share.isqrt() + 1));
@@ -285,7 +288,8 @@ impl CandidateSet {
     /// The set of a child of the shard. The child's table has kept the flags of its members.
     pub(super) fn of_child(&self, config: &CountersConfig) -> CandidateSet {
         let rebuild = self.rebuild.map(|_| Cursor::START);
-        let (empty, has_grown) = (CandidateSet::for_shard(config), self.grows_at_keys == u64::MAX);
+        let empty = CandidateSet::for_shard(config);
+        let has_grown = self.grows_at_keys == u64::MAX;
         CandidateSet {
             members: self.members.iter().filter(|member| config.hashes.contains(&member.hash)).copied().collect(),
             admission: if rebuild.is_some() { Boundary::MINUS_INFINITY } else { self.admission.clone() },
@@ -436,7 +440,8 @@ impl CandidateSet {
         self.heads.enter(Some(old), count, key, || table.member(entry_ref));
     }
 
-    /// A member is about to be deleted. A compaction in slices goes on: copies that are outdated or missing do not harm it.
+    /// A member is about to be deleted. A compaction in slices goes on: copies that are outdated or missing do not harm
+    /// it.
     pub(super) fn delete(&mut self, member: MemberHashes) {
         if !mutant!("deleted-keys-stay-candidates") {
             self.members.remove(member);
@@ -447,7 +452,9 @@ impl CandidateSet {
         {
             *end = members.min(*end);
         }
-        self.last_answer.take_if(|_| !mutant!("answers-keep-deleted-keys"));
+        if !mutant!("answers-keep-deleted-keys") {
+            self.last_answer = None;
+        }
     }
 
     /// Updates the caches after the count of a member has fallen to `count`.
@@ -517,7 +524,7 @@ impl CandidateSet {
         let step = heads.read(&self.view(table), k);
         self.heads = heads;
         if let ReadStep::Answered(top) = &step {
-            let last = top.counts.last().filter(|_| top.memory_bytes() <= TOP_ANSWER_BYTES_KEPT);
+            let last = if top.memory_bytes() <= TOP_ANSWER_BYTES_KEPT { top.counts.last() } else { None };
             self.last_answer = last.map(|&last| CachedAnswer { top: top.clone(), last });
         }
         step
@@ -577,10 +584,10 @@ impl CandidateSet {
         self.rebuild.is_some() || self.compaction.is_some()
     }
 
-    /// Continues the running compaction, or else visits the page at the cursor of the running rebuild. Returns how many keys
-    /// the rebuild has visited.
+    /// Continues the running compaction, or else visits the page at the cursor of the running rebuild. Returns how many
+    /// keys the rebuild has visited.
     fn run_slice(&mut self, table: &mut Table) -> usize {
-        let cursor = self.rebuild.filter(|_| self.compaction.is_none());
+        let cursor = if self.compaction.is_none() { self.rebuild } else { None };
         match cursor {
             Some(cursor) => self.visit_page(table, cursor),
             None => self.compact_slice(table, self.slice_members),
@@ -622,7 +629,7 @@ impl CandidateSet {
     /// Visits the page at the cursor of the running rebuild. For a large set, the compaction that this makes necessary
     /// runs in the next slices, so the set exceeds twice its target by at most one page.
     fn visit_page(&mut self, table: &mut Table, cursor: Cursor) {
-        // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
+        // Most keys fail by their count, so only the others are decoded.
         let visited = table.entries_at(cursor);
         let mut buffer = KEY_BUFFER;
         let mut decoded = 0;
@@ -633,6 +640,8 @@ impl CandidateSet {
             .map(|(entry_ref, _)| entry_ref)
             .collect();
         table.charge(1 + (table.page_at(cursor).len() + decoded) / VISITED_KEYS_PER_WORK + found.len());
+
+        // A compaction may raise the boundary during the loop, so each key is checked again before it is admitted.
         for entry_ref in found {
             if table.entry(entry_ref).count >= self.admission.count {
                 let length = table.key(entry_ref).with(|key| {
@@ -649,6 +658,8 @@ impl CandidateSet {
         if self.compaction.is_none() && self.members.len() >= self.target.saturating_mul(2) {
             self.begin_compaction(table);
         }
+
+        // After the last page, invariant B covers the whole table. So `admission` also certifies.
         self.rebuild = table.end_of(table.page_at(cursor));
         if self.rebuild.is_none() {
             self.certification = self.admission.clone();
@@ -734,6 +745,7 @@ impl CandidateSet {
             }
             cursor = table.end_of(table.page_at(start));
         }
+
         if let Some(CachedAnswer { top, .. }) = &self.last_answer {
             best.sort_unstable();
             let answer = top.counts.iter().map(|&count| Reverse(count)).zip(top.keys.iter().map(KeyRef::from));

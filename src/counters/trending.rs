@@ -1,15 +1,17 @@
 //! What is rising now: the keys whose counts rose most in the last minutes, hours or days.
 //!
-//! This is Space-Saving (Metwally, Agrawal, El Abbadi 2005) over exact totals. The table knows every count, so a member of
-//! the sketch needs no updates: its rise is its present count minus the lowest count that it had in the window.
+//! This is Space-Saving (Metwally, Agrawal, El Abbadi 2005) over exact totals. The table knows every count, so a member
+//! of the sketch needs no updates: its rise is its present count minus the lowest count that it had in the window.
 //!
-//! **Slices.** Time is divided into minutes. The present minute is the *open* slice. When an entry of another minute comes,
-//! the slice is closed: its best members become a sorted list. Minutes are merged into hours, and hours into days
-//! ("basic windows", Golab and others 2003). Slices follow each other in the order of the log, whatever their times are.
+//! **Slices.** Time is divided into minutes. The present minute is the *open* slice. When an entry of another minute
+//! comes, the slice is closed: its best members become a sorted list. Minutes are merged into hours, and hours into
+//! days ("basic windows", Golab and others 2003). Slices follow each other in the order of the log, whatever their
+//! times are.
 //!
-//! **The open slice.** It has *members*, each with bounds of its lowest count in the slice: `low` ≤ lowest ≤ `high`. A key
-//! that is no member is only looked at when its count passes a multiple of `step`, which grows with the load. So most
-//! increments cost one comparison. For every key that is no member, with the lowest count L in the slice, this holds:
+//! **The open slice.** It has *members*, each with bounds of its lowest count in the slice: `low` ≤ lowest ≤ `high`. A
+//! key that is no member is only looked at when its count passes a multiple of `step`, which grows with the load. So
+//! most increments cost one comparison. For every key that is no member, with the lowest count L in the slice, this
+//! holds:
 //!
 //! ```text
 //! count − L ≤ boundary + (count mod step)          (a)
@@ -18,18 +20,19 @@
 //! - *The count rises, but passes no multiple of `step`*: both sides grow by the same number.
 //! - *It passes one*: before, it had risen by `unseen` = boundary + (old mod step) at most. If that and the new rise
 //!   together are not above `boundary`, (a) holds. Otherwise the key becomes a member, with `low` = old − unseen.
-//! - *It falls*: count − L shrinks by as much, and what is left of (a) does not grow. Members note the new lowest count.
+//! - *It falls*: count − L shrinks by as much, and what is left of (a) does not grow. Members note the new lowest
+//!   count.
 //! - *There are too many members*: `boundary` becomes the middle one of their rises, and all members that rose no more
-//!   leave. For those (a) holds. `boundary` never sinks. `step` is an eighth of what it will be at the end of the minute if
-//!   the load goes on, and never more than half of what it is.
+//!   leave. For those (a) holds. `boundary` never sinks. `step` is an eighth of what it will be at the end of the
+//!   minute if the load goes on, and never more than half of what it is.
 //!
-//! So a key that is no member rose by at most `boundary` + `step` − 1. This is the *floor* of the slice. A key that does not
-//! exist counts as 0, and a delete is a change to 0.
+//! So a key that is no member rose by at most `boundary` + `step` − 1. This is the *floor* of the slice. A key that
+//! does not exist counts as 0, and a delete is a change to 0.
 //!
-//! **Merging** goes from the newest slice to the oldest. A slice that has a key can lower the bounds of its lowest count.
-//! In a slice that does not have it, the key rose by at most the floor, so `low` is lowered by that. Floors add up: a key
-//! in none of the slices rose by at most their sum. Because slices keep counts and not rises, it hardly matters if some of
-//! them lack a key.
+//! **Merging** goes from the newest slice to the oldest. A slice that has a key can lower the bounds of its lowest
+//! count. In a slice that does not have it, the key rose by at most the floor, so `low` is lowered by that. Floors add
+//! up: a key in none of the slices rose by at most their sum. Because slices keep counts and not rises, it hardly
+//! matters if some of them lack a key.
 //!
 //! **Replicas** have the same slices, because everything here depends on log entries alone, and never on the order of a
 //! hash table: keys with equal rises stay or leave together. Merging and packing are done later, in steps (`deferred`),
@@ -81,8 +84,8 @@ const EXACT_KEYS: usize = 1_024;
 /// Members that a closed slice may have, however many shards there are.
 const CLOSED_MEMBERS_MIN: usize = 32;
 
-/// Members of the open slice in each of this many shards. A closed slice has room for the shard's share of [`EXACT_KEYS`],
-/// and for four standard deviations more.
+/// Members of the open slice in each of this many shards. A closed slice has room for the shard's share of
+/// [`EXACT_KEYS`], and for four standard deviations more.
 pub(super) fn members_per_shard(shards: usize) -> usize {
     let mean = EXACT_KEYS / shards.max(1);
     CLOSED_DIVISOR * (mean + 4 * mean.isqrt() + 2).clamp(CLOSED_MEMBERS_MIN, EXACT_KEYS)
@@ -233,8 +236,8 @@ impl Trending {
         self.lowest = self.lowest.min(lowest);
     }
 
-    /// Drops all slices, and begins a new one at the time of the last entry. A paused sketch has no slices, and the one that
-    /// replaces it has seen the reset.
+    /// Drops all slices, and begins a new one at the time of the last entry. A paused sketch has no slices, and the one
+    /// that replaces it has seen the reset.
     pub(super) fn reset(&mut self, table: &Table) {
         if self.open.is_some() && !mutant!("windows-not-reset") {
             let second = self.second;
@@ -266,7 +269,8 @@ impl Trending {
         new < old || (old ^ new) >> self.step_bits != 0 && !self.is_within_boundary(new)
     }
 
-    /// Whether a key with this count cannot have risen by more than the boundary. That holds for most keys while counts are low.
+    /// Whether a key with this count cannot have risen by more than the boundary. That holds for most keys while counts
+    /// are low.
     #[inline]
     fn is_within_boundary(&self, count: i64) -> bool {
         self.open.as_ref().is_some_and(|open| rise(count, self.lowest) <= open.boundary)
@@ -280,11 +284,13 @@ impl Trending {
         if self.is_paused || self.open.as_ref().is_some_and(|open| minute_of(open.start) == start) {
             return;
         }
+
         self.take_share();
         match self.open.take() {
             Some(open) => self.close(table, &open),
             None => self.has_past = table.len() > 0,
         }
+
         let sum_before = table.totals().sum;
         // Without knowledge of what was before, the first slice begins with its first entry.
         let is_first = self.rings[0].slices.is_empty() && self.has_past;
@@ -320,21 +326,32 @@ impl Trending {
         }
 
         self.lowest = self.lowest.min(new);
-        let Some(open) = self.open.as_mut().filter(|_| !self.is_paused) else { return };
+        let Some(open) = self.open.as_mut() else { return };
+        if self.is_paused {
+            return;
+        }
+
+        // A fall matters only for a member, whose lowest count may be new. For other keys (a) still holds.
         if new < old {
             let key = table.member_hashes(hash, key);
             let known = open.members_mut(&mut self.work).find_mut(key.second(), |member| member.key == key);
-            if let Some(member) = known.filter(|_| !mutant!("falls-not-noted-in-slices")) {
-                (member.low, member.high) = (member.low.min(new), member.high.min(new));
+            if let Some(member) = known
+                && !mutant!("falls-not-noted-in-slices")
+            {
+                member.low = member.low.min(new);
+                member.high = member.high.min(new);
             }
             return;
         }
+
+        // By (a), the key may have risen by `unseen` already. It needs no member while it stays within the boundary.
         let below_step = old as u64 & ((1 << self.step_bits) - 1);
         let unseen = open.boundary.saturating_add(below_step).min(rise(old, self.lowest));
-        // Before the key is hashed, because this ends most calls while many new keys come.
+        // This check comes before the key is hashed, because it ends most calls while many new keys come.
         if unseen.saturating_add(rise(new, old)) <= open.boundary {
             return;
         }
+
         let unseen = if mutant!("slices-forget-what-they-missed") { 0 } else { unseen };
         let key = table.member_hashes(hash, key);
         let same = |member: &SliceMember| member.key == key;
@@ -410,8 +427,9 @@ impl OpenSlice {
         self.boundary.saturating_add((1 << step_bits) - 1)
     }
 
-    /// Log2 of the `step` that suits the boundary, if this is the time. The load will probably go on until the minute is
-    /// over, so `step` is a part of the boundary at that time. Otherwise a minute would look at most increments for a while.
+    /// Log2 of the `step` that suits the boundary, if this is the time. The load will probably go on until the minute
+    /// is over, so `step` is a part of the boundary at that time. Otherwise a minute would look at most increments for
+    /// a while.
     fn step_bits(&self, now: UnixSeconds) -> u32 {
         let seconds = SPANS[0].0 - self.start.0 % SPANS[0].0;
         let gone = 1 + now.0.saturating_sub(self.start.0);
@@ -537,14 +555,16 @@ impl Merge {
 
     /// Adds a slice that was before all others so far.
     fn add(&mut self, floor: u64, members: impl Iterator<Item = SliceMember>) {
-        let (before, after) = (self.floors, self.floors + u128::from(floor));
+        let before = self.floors;
+        let after = self.floors + u128::from(floor);
         for SliceMember { key, low, high } in members {
             self.members_added += 1;
             match self.keys.entry(key.second(), |known| known.key == key, |known| known.key.second()) {
                 Entry::Occupied(mut known) => {
                     let known = known.get_mut();
                     known.lacks(before);
-                    (known.low, known.high) = (known.low.min(i128::from(low)), known.high.min(high));
+                    known.low = known.low.min(i128::from(low));
+                    known.high = known.high.min(high);
                     known.floors = after;
                 }
                 Entry::Vacant(place) => {

@@ -1,9 +1,9 @@
 //! Upkeep: the work that a log entry makes due, but that its outcomes do not depend on. It splits pages that are nearly
 //! full, trains symbols, encodes pages again, and grows and compacts a large candidate set.
 //!
-//! Applying pauses only between entries, and one step of upkeep can cost more than an entry. So an entry only notes what is
-//! due, and the store runs the steps afterwards, within its work budget. All steps are done before the next entry begins.
-//! So upkeep never falls behind.
+//! Applying pauses only between entries, and one step of upkeep can cost more than an entry. So an entry only notes
+//! what is due, and the store runs the steps afterwards, within its work budget. All steps are done before the next
+//! entry begins. So upkeep never falls behind.
 
 use super::Counters;
 use crate::types::ids::Index;

@@ -11,8 +11,8 @@ pub(super) const SINGLE_UPDATE_WORK: usize = 2;
 pub(super) const INSERT_WORK: usize = 1;
 /// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.
 pub(super) const MEMBER_WORK: usize = 2;
-/// Keys that a split or a repack copies in one unit, or that a growing index rehashes. A key with a deadline counts twice.
-/// Encoding a key with other symbols takes one more unit.
+/// Keys that a split or a repack copies in one unit, or that a growing index rehashes. A key with a deadline counts
+/// twice. Encoding a key with other symbols takes one more unit.
 pub(super) const COPIED_KEYS_PER_WORK: usize = 2;
 /// Keys that a table scan visits in one unit. A key that it decodes counts twice.
 /// Ranking copies of keys, and copying event ids, are as fast.

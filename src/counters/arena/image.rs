@@ -1,8 +1,8 @@
 //! Page images: the blocks of an arena in a checkpoint, with the symbols that decode their keys.
 //!
-//! Saving copies the blocks. They hold no deleted key, because the arena zeroes its gaps. The last block ends where its used
-//! part ends. Loading checks each table entry and appends its bytes to a new arena. So it encodes no key, leaves the gaps out, and
-//! does not depend on the writer's block size.
+//! Saving copies the blocks. They hold no deleted key, because the arena zeroes its gaps. The last block ends where its
+//! used part ends. Loading checks each table entry and appends its bytes to a new arena. So it encodes no key, leaves
+//! the gaps out, and does not depend on the writer's block size.
 
 use super::{Arena, EntryLayout, Head, LENGTH_FOLLOWS, LENGTH_MASK, MEMBER, fits_inline};
 use crate::archive::{ArchivedPageImage, PageImage};
@@ -21,9 +21,14 @@ pub(in crate::counters) struct ImageEntry<'a> {
 }
 
 impl Arena {
-    /// Copies the symbols and the blocks into an image. Returns false for an arena without symbols, or with keys out of line.
+    /// Copies the symbols and the blocks into an image. Returns false for an arena without symbols, or with keys out of
+    /// line.
     pub(in crate::counters) fn save_image(&self, image: &mut PageImage) -> bool {
-        let (Some(symbols), None) = (&self.symbols, &self.long_keys) else { return false };
+        let Some(symbols) = &self.symbols else { return false };
+        if self.long_keys.is_some() {
+            return false;
+        }
+
         symbols.save(&mut image.symbols);
         image.block_bytes = BLOCK_BYTES as u32;
         image.blocks.clear();
@@ -34,8 +39,8 @@ impl Arena {
         true
     }
 
-    /// Appends a table entry of an image with the same symbols, and clears its member flag. Its plain key has `key_bytes`.
-    /// `None` if the arena is full.
+    /// Appends a table entry of an image with the same symbols, and clears its member flag. Its plain key has
+    /// `key_bytes`. `None` if the arena is full.
     #[inline(always)]
     pub(in crate::counters) fn push_image_entry(
         &mut self,
@@ -64,8 +69,8 @@ impl ArchivedPageImage {
         })
     }
 
-    /// Like [`ArchivedPageImage::for_each`], with the bytes of each table entry. `symbols` are the image's own. It calls `each`
-    /// at most `self.keys` times.
+    /// Like [`ArchivedPageImage::for_each`], with the bytes of each table entry. `symbols` are the image's own. It
+    /// calls `each` at most `self.keys` times.
     #[inline(always)]
     pub(in crate::counters) fn read_entries(
         &self,
@@ -74,18 +79,23 @@ impl ArchivedPageImage {
     ) -> Result<(), &'static str> {
         const WRONG_NUMBER: &str = "a page image has another number of counters than it says";
         const CROSSES_BLOCK: &str = "an entry of a page image crosses the end of its block";
-        let (block_bytes, mut left) = (self.block_bytes.to_native() as usize, self.keys.to_native());
+        let block_bytes = self.block_bytes.to_native() as usize;
+        let mut left = self.keys.to_native();
         if block_bytes == 0 {
             return Err("the block size of a page image is zero");
         }
+
         let mut buffer = KEY_BUFFER;
         for mut rest in self.blocks.chunks(block_bytes) {
             while let [header, length, ..] = *rest {
+                // A gap has its length in the second byte. With 0 there, it reaches to the end of the block.
                 if header & LENGTH_MASK == 0 {
                     let is_last = length == 0 || mutant!("images-end-at-a-gap");
                     rest = if is_last { &[] } else { rest.get(usize::from(length)..).ok_or(CROSSES_BLOCK)? };
                     continue;
                 }
+
+                // The image comes from a file, so each entry is checked before `each` gets it.
                 let layout = EntryLayout::of(0, header, || length);
                 if header & LENGTH_MASK == LENGTH_FOLLOWS && (layout.out_of_line || !fits_inline(layout.key_bytes)) {
                     return Err("a key of a page image has an invalid length");
@@ -96,6 +106,8 @@ impl ArchivedPageImage {
                 each(key, layout.state(entry), ImageEntry { rest, bytes: entry.len() })?;
                 rest = after;
             }
+
+            // A single byte at the end of a block can only be a gap.
             if !matches!(rest, [] | [0]) {
                 return Err(CROSSES_BLOCK);
             }

@@ -1,7 +1,8 @@
 //! Who owns symbol tables: the store. All its hash tables of one namespace share them, across shards and periods.
 //!
-//! So compression does not depend on how a namespace is divided. Namespaces share nothing, because symbols are fragments of
-//! keys: they go with their namespace, and have no effect that a client of another namespace could measure.
+//! So compression does not depend on how a namespace is divided. Namespaces share nothing, because symbols are
+//! fragments of keys: they go with their namespace, and have no effect that a client of another namespace could
+//! measure.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

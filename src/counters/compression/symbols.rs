@@ -1,7 +1,8 @@
 //! A symbol table, and the encoding of keys with it.
 //!
-//! This is FSST (Boncz, Neumann, Leis, "FSST: Fast Random Access String Compression", VLDB 2020). A *symbol* is a string of
-//! 1 to 8 bytes, and its *code* is its number in the table. Each key is encoded by itself, as a string of codes:
+//! This is FSST (Boncz, Neumann, Leis, "FSST: Fast Random Access String Compression", VLDB 2020). A *symbol* is a
+//! string of 1 to 8 bytes, and its *code* is its number in the table. Each key is encoded by itself, as a string of
+//! codes:
 //!
 //! ```text
 //!   0 to 253   that symbol
@@ -9,8 +10,8 @@
 //!   255        the next byte stands for itself
 //! ```
 //!
-//! The reference implementation encodes with lookup tables of 150 KB. Here they take 6 KB, because each page encodes new keys
-//! with its own symbol table, and a store has many.
+//! The reference implementation encodes with lookup tables of 150 KB. Here they take 6 KB, because each page encodes
+//! new keys with its own symbol table, and a store has many.
 
 use std::cmp::Ordering;
 
@@ -151,7 +152,8 @@ impl Symbols {
                 return Err("a symbol table is malformed");
             }
             let symbol = Symbol::of(Words::of(rest).at(0), length);
-            // A symbol that the encoder has no room for is only decoded. So the lookup tables are no part of the format.
+            // A symbol that the encoder has no room for is only decoded. So the lookup tables are no part of the
+            // format.
             symbols.add_to_encoder(symbol);
             symbols.add_to_decoder(symbol);
             bytes = &rest[length..];
@@ -171,7 +173,8 @@ impl Symbols {
     }
 
     fn add_to_decoder(&mut self, Symbol { word, length }: Symbol) {
-        (self.words[self.count], self.lengths[self.count]) = (word, length as u8);
+        self.words[self.count] = word;
+        self.lengths[self.count] = length as u8;
         self.count += 1;
     }
 
@@ -193,7 +196,8 @@ impl Symbols {
     fn add_pair(&mut self, bytes: [u8; 2], code: u8) -> bool {
         let mut place = [0; 2];
         for (side, byte) in bytes.into_iter().enumerate() {
-            let (class, used) = (&mut self.classes[side][usize::from(byte)], &mut self.classes_used[side]);
+            let class = &mut self.classes[side][usize::from(byte)];
+            let used = &mut self.classes_used[side];
             if *class == 0 {
                 if usize::from(*used) + 1 == PAIR_CLASSES {
                     return false;
@@ -235,8 +239,8 @@ impl Symbols {
         usize::from(self.lengths[usize::from(code)])
     }
 
-    /// The code and the length of the longest symbol that a word begins with. Only `left` bytes of the word are part of the
-    /// key. Without such a symbol it is [`ESCAPE`] and 1.
+    /// The code and the length of the longest symbol that a word begins with. Only `left` bytes of the word are part of
+    /// the key. Without such a symbol it is [`ESCAPE`] and 1.
     #[inline(always)]
     pub(super) fn longest(&self, word: u64, left: usize) -> (u8, usize) {
         // Most bytes of ids and hashes end here.
@@ -262,17 +266,22 @@ impl Symbols {
 
     /// Encodes a key of at most [`KEY_BYTES_MAX`] bytes. The codes are at most one byte longer than the key.
     pub fn encode<'a>(&self, key: &[u8], codes: &'a mut [u8]) -> &'a [u8] {
-        let (words, mut at, mut length) = (Words::of(key), 0, 0);
+        let words = Words::of(key);
+        let mut at = 0;
+        let mut length = 0;
         while at < key.len() && length < key.len() {
             let word = words.at(at);
             let (code, bytes) = self.longest(word, key.len() - at);
             codes[length] = code;
-            (at, length) = (at + bytes, length + 1);
+            at += bytes;
+            length += 1;
             if code == ESCAPE {
                 codes[length] = word as u8;
                 length += 1;
             }
         }
+
+        // The codes became as long as the key before its end, so the key is stored as it is.
         if at < key.len() {
             codes[0] = LITERALS;
             length = 1 + key.len();
@@ -281,11 +290,12 @@ impl Symbols {
         &codes[..length]
     }
 
-    /// Decodes a key into a buffer that is at least a word longer. `None` if it is shorter, a code has no symbol, or the
-    /// codes end with an escape.
+    /// Decodes a key into a buffer that is at least a word longer. `None` if it is shorter, a code has no symbol, or
+    /// the codes end with an escape.
     #[inline(always)]
     pub fn decode<'a>(&self, codes: &[u8], buffer: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (mut codes, mut length) = (codes.iter(), 0);
+        let mut codes = codes.iter();
+        let mut length = 0;
         while let Some(&code) = codes.next() {
             let room = buffer.get_mut(length..length + WORD_BYTES)?.first_chunk_mut::<WORD_BYTES>()?;
             if usize::from(code) < self.count {
@@ -305,8 +315,8 @@ impl Symbols {
         buffer.get(..length)
     }
 
-    /// Like [`Symbols::decode`], for a key of up to [`SHORT_KEY_BYTES`]. Every lookup does this, so the loop checks no bounds:
-    /// a longer key wraps around in the buffer, and gives `None`. So do codes with [`LITERALS`].
+    /// Like [`Symbols::decode`], for a key of up to [`SHORT_KEY_BYTES`]. Every lookup does this, so the loop checks no
+    /// bounds: a longer key wraps around in the buffer, and gives `None`. So do codes with [`LITERALS`].
     #[inline(always)]
     pub(super) fn decode_short<'a>(&self, codes: &[u8], buffer: &'a mut ShortKeyBuffer) -> Option<&'a [u8]> {
         let mut codes = codes.iter();
@@ -338,7 +348,8 @@ impl Symbols {
 
     /// The length of the key that these codes stand for.
     pub fn decoded_len(&self, codes: &[u8]) -> usize {
-        let (mut codes, mut length) = (codes.iter(), 0);
+        let mut codes = codes.iter();
+        let mut length = 0;
         while let Some(&code) = codes.next() {
             match code {
                 LITERALS => return length + codes.len(),

@@ -1,8 +1,8 @@
 //! Builds a symbol table for a sample of keys.
 //!
-//! As in the FSST paper, it takes several rounds. Each round encodes the sample with the table so far, and counts the symbols
-//! that it uses and the concatenations of neighbours. The candidates that cover the most bytes form the next table. The result
-//! depends only on the sample.
+//! As in the FSST paper, it takes several rounds. Each round encodes the sample with the table so far, and counts the
+//! symbols that it uses and the concatenations of neighbours. The candidates that cover the most bytes form the next
+//! table. The result depends only on the sample.
 
 use std::cmp::Reverse;
 
@@ -43,10 +43,11 @@ impl Symbols {
 struct Candidates(HashTable<(Symbol, usize)>);
 
 impl Candidates {
-    /// Counts the symbols with which a key is encoded, and their first bytes. If `concatenates`, also each symbol together
-    /// with the next one, and with the next byte.
+    /// Counts the symbols with which a key is encoded, and their first bytes. If `concatenates`, also each symbol
+    /// together with the next one, and with the next byte.
     fn count_key(&mut self, symbols: &Symbols, key: &[u8], concatenates: bool) {
-        let (words, mut at) = (Words::of(key), 0);
+        let words = Words::of(key);
+        let mut at = 0;
         let mut previous: Option<(u64, usize)> = None;
         while at < key.len() {
             let word = words.at(at);

@@ -4,12 +4,12 @@
 //!   map ─► pages, a few thousand ids each ─► leaves ─► a block of the pool with up to 32 ids of 32 bytes
 //! ```
 //!
-//! It is a B+-tree of fixed height. Ids are not stored with their counters, because one hot key may have millions of them.
-//! The order gives splits, backups and checks a cursor that means the same on every replica. The layout may differ between
-//! replicas, and no result depends on it.
+//! It is a B+-tree of fixed height. Ids are not stored with their counters, because one hot key may have millions of
+//! them. The order gives splits, backups and checks a cursor that means the same on every replica. The layout may
+//! differ between replicas, and no result depends on it.
 //!
-//! **Bounded work.** An insert rewrites at most five blocks. A sweep rebuilds the few pages of its range, which also merges
-//! what has become sparse. A shard split rebuilds one page, and moves the others whole.
+//! **Bounded work.** An insert rewrites at most five blocks. A sweep rebuilds the few pages of its range, which also
+//! merges what has become sparse. A shard split rebuilds one page, and moves the others whole.
 
 mod page;
 mod stored;
@@ -69,7 +69,8 @@ impl IdEntry<'_> {
 
     /// Inserts or replaces the id. It must have the key of this entry.
     pub fn set(self, id: StoredId, ttl_seconds: u32) {
-        let (IdEntry { map, page, slot, found }, id) = (self, id.to_bytes());
+        let IdEntry { map, page, slot, found } = self;
+        let id = id.to_bytes();
         map.ttl_seconds_max = map.ttl_seconds_max.max(ttl_seconds);
         match found {
             Some(_) => map.pages[page].replace(slot, &id),
@@ -133,7 +134,8 @@ impl IdMap {
     /// Looks up an id.
     #[must_use]
     pub fn get(&self, key: IdKey) -> Option<StoredId> {
-        StoredId::of_bytes(self.find(key.sort_key()).2?)
+        let (_, _, found) = self.find(key.sort_key());
+        StoredId::of_bytes(found?)
     }
 
     /// Looks up an id, in order to insert it.
@@ -178,7 +180,8 @@ impl IdMap {
         Ok(())
     }
 
-    /// One slice of the search for due ids. Returns the range that it has visited, if any, and where the search continues.
+    /// One slice of the search for due ids. Returns the range that it has visited, if any, and where the search
+    /// continues.
     #[must_use]
     pub fn find_due(&self, from: IdKey, time: UnixSeconds) -> (Option<DueIds>, Option<IdKey>) {
         let (_, rest) = self.skip_pages(from, time);
@@ -233,7 +236,8 @@ impl IdMap {
         let lower = self.copy(shared.clone(), |id| sort_key(id) < cut);
         let mut upper = self.copy(shared.clone(), |id| sort_key(id) >= cut);
         for page in self.pages.drain(shared.end..) {
-            (self.len, self.page_bytes) = (self.len - page.len as u64, self.page_bytes - page.heap_bytes());
+            self.len -= page.len as u64;
+            self.page_bytes -= page.heap_bytes();
             upper.push_page(page);
         }
         self.replace(shared, lower);
@@ -273,7 +277,8 @@ impl IdMap {
     }
 
     fn push_page(&mut self, page: IdPage) {
-        (self.len, self.page_bytes) = (self.len + page.len as u64, self.page_bytes + page.heap_bytes());
+        self.len += page.len as u64;
+        self.page_bytes += page.heap_bytes();
         self.pages.push(page);
     }
 
@@ -283,7 +288,8 @@ impl IdMap {
         self.page_bytes -= page.heap_bytes();
         add(page, &self.pool);
         let upper = page.split_above(self.page_ids_max.div_ceil(LEAF_IDS_MAX));
-        (self.len, self.page_bytes) = (self.len + 1, self.page_bytes + page.heap_bytes());
+        self.len += 1;
+        self.page_bytes += page.heap_bytes();
         if let Some(upper) = upper {
             self.page_bytes += upper.heap_bytes();
             self.pages.insert(at + 1, upper);
@@ -299,9 +305,11 @@ impl IdMap {
 
     /// Frees some pages, and puts the pages of another map in their place.
     fn replace(&mut self, pages: Range<usize>, mut new: IdMap) {
-        (self.len, self.page_bytes) = (self.len + new.len, self.page_bytes + new.page_bytes);
+        self.len += new.len;
+        self.page_bytes += new.page_bytes;
         for page in self.pages.splice(pages, new.pages.drain(..)) {
-            (self.len, self.page_bytes) = (self.len - page.len as u64, self.page_bytes - page.heap_bytes());
+            self.len -= page.len as u64;
+            self.page_bytes -= page.heap_bytes();
             page.release(&self.pool);
         }
         if self.pages.len() <= self.pages.capacity() / 4 {

@@ -29,12 +29,14 @@ impl Leaf {
         let ids: &mut [IdBytes] = self.block.as_chunks_mut().0;
         ids.copy_within(offset..self.len, offset + 1);
         ids[offset] = *id;
-        (self.first, self.len) = (sort_key(&ids[0]), self.len + 1);
+        self.first = sort_key(&ids[0]);
+        self.len += 1;
     }
 
     fn fill(&mut self, ids: &[IdBytes]) {
         self.block[..size_of_val(ids)].copy_from_slice(ids.as_flattened());
-        (self.first, self.len) = (sort_key(&ids[0]), ids.len());
+        self.first = sort_key(&ids[0]);
+        self.len = ids.len();
     }
 }
 
@@ -90,7 +92,8 @@ impl IdPage {
             slot = self.find(sort_key(id)).0;
         }
         self.leaves[slot.leaf].insert(slot.offset, id);
-        (self.first, self.len) = (self.first.min(sort_key(id)), self.len + 1);
+        self.first = self.first.min(sort_key(id));
+        self.len += 1;
         self.earliest = self.earliest.min(deadline(id));
     }
 
@@ -107,11 +110,13 @@ impl IdPage {
     fn balance(&mut self, pool: &Pool, full: usize) {
         let mut end = (full.saturating_sub(1) + WINDOW_LEAVES).min(self.leaves.len());
         let start = end.saturating_sub(WINDOW_LEAVES);
-        let (mut all, mut len) = ([IdBytes::default(); WINDOW_LEAVES * LEAF_IDS_MAX], 0);
+        let mut all = [IdBytes::default(); WINDOW_LEAVES * LEAF_IDS_MAX];
+        let mut len = 0;
         for leaf in &self.leaves[start..end] {
             all[len..len + leaf.len].copy_from_slice(leaf.ids());
             len += leaf.len;
         }
+
         if len > (end - start) * LEAF_IDS_PACKED {
             self.add_leaf(pool, end);
             end += 1;

@@ -1,9 +1,9 @@
-//! Saves a page as an image, and restores a page from a checkpoint. It is built at its final size, so nothing is moved or
-//! grown on the way. No restored key is marked as a candidate.
+//! Saves a page as an image, and restores a page from a checkpoint. It is built at its final size, so nothing is moved
+//! or grown on the way. No restored key is marked as a candidate.
 
 use std::rc::Rc;
 
-use super::{Page, Place, TableContext};
+use super::{Page, PagePlace, TableContext};
 use crate::archive::{ArchivedPageImage, PageImage};
 use crate::counters::compression::Symbols;
 use crate::types::ids::Index;
@@ -13,7 +13,10 @@ use crate::types::operation::KeyState;
 impl Page {
     /// Copies the page into an image. Returns false if it has to be saved with plain keys.
     pub(in crate::counters) fn save_image(&self, image: &mut PageImage) -> bool {
-        (image.position, image.depth, image.keys) = (self.prefix, self.depth, self.len() as u32);
+        image.position = self.prefix;
+        image.depth = self.depth;
+        image.keys = self.len() as u32;
+
         // The disk reserve goes by the memory with plain keys. With its symbols, a very small page can exceed that.
         let bytes_max = self.heap_bytes() + self.saved_bytes();
         self.subtable.is_none() && self.arena.save_image(image) && image.symbols.len() + image.blocks.len() <= bytes_max
@@ -25,7 +28,7 @@ impl Page {
     /// The counters cannot belong to such a page.
     pub(in crate::counters) fn of_counters<'a>(
         shared: &TableContext,
-        place: Place,
+        place: PagePlace,
         changed: Index,
         keys: usize,
         mut counters: impl Iterator<Item = Result<(&'a [u8], KeyState), &'static str>>,
@@ -44,11 +47,12 @@ impl Page {
     /// The image is malformed, or its counters cannot belong to such a page.
     pub(in crate::counters) fn of_image(
         shared: &TableContext,
-        place: Place,
+        place: PagePlace,
         image: &ArchivedPageImage,
         mut each: impl FnMut(&[u8], KeyState) -> Result<(), &'static str>,
     ) -> Result<Page, &'static str> {
-        let (changed, keys) = (Index(image.applied.to_native()), image.keys.to_native() as usize);
+        let changed = Index(image.applied.to_native());
+        let keys = image.keys.to_native() as usize;
         let symbols = Symbols::load(&image.symbols)?;
         Page::filled(shared, place, changed, keys, shared.compressor.adopt(&symbols), |page| {
             image.read_entries(&symbols, |key, state, entry| {
@@ -69,7 +73,7 @@ impl Page {
     /// A new page for `keys` keys, after `fill`. If that fails, all memory goes back to the pool.
     fn filled(
         shared: &TableContext,
-        place: Place,
+        place: PagePlace,
         changed: Index,
         keys: usize,
         symbols: Option<Rc<Symbols>>,
@@ -110,8 +114,8 @@ impl Page {
         key: &[u8],
         state: KeyState,
     ) -> Result<(), &'static str> {
-        // Table entries come in their original order and are not longer than they were, so with plain keys they need no more
-        // blocks. Their codes may.
+        // Table entries come in their original order and are not longer than they were, so with plain keys they need no
+        // more blocks. Their codes may.
         if self.insert(shared, index_hash, key, state).is_none() {
             self.repack(shared, self.place(), None);
             self.insert(shared, index_hash, key, state).ok_or("a page is too large")?;

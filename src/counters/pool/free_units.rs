@@ -1,7 +1,7 @@
 //! Which units of a pool are free: a bitmap for each frame.
 //!
-//! An allocation begins at a multiple of its size, and each size divides the next. So free neighbours make room for the next
-//! size, as in a buddy allocator.
+//! An allocation begins at a multiple of its size, and each size divides the next. So free neighbours make room for the
+//! next size, as in a buddy allocator.
 
 use std::collections::BTreeSet;
 
@@ -42,14 +42,16 @@ impl FreeUnits {
 
     /// Marks the units of an allocation as used.
     pub(super) fn remove(&mut self, place: Place, size_class: usize) {
-        let (bitmap, units) = (self.bitmaps[place.frame], bitmap_of(place, size_class));
+        let bitmap = self.bitmaps[place.frame];
+        let units = bitmap_of(place, size_class);
         assert!(bitmap & units == units, "only free units are allocated");
         self.set(place.frame, bitmap & !units);
     }
 
     /// Marks the units of an allocation as free.
     pub(super) fn insert(&mut self, place: Place, size_class: usize) {
-        let (bitmap, units) = (self.bitmaps[place.frame], bitmap_of(place, size_class));
+        let bitmap = self.bitmaps[place.frame];
+        let units = bitmap_of(place, size_class);
         assert!(bitmap & units == 0, "only used units are freed");
         self.set(place.frame, bitmap | units);
     }
@@ -73,7 +75,8 @@ impl FreeUnits {
     fn set(&mut self, frame: usize, bitmap: u64) {
         let old = std::mem::replace(&mut self.bitmaps[frame], bitmap);
         self.len = self.len + bitmap.count_ones() as usize - old.count_ones() as usize;
-        let (before, after) = (starts(old), starts(bitmap));
+        let before = starts(old);
+        let after = starts(bitmap);
         for (size_class, frames) in self.with_room.iter_mut().enumerate() {
             match (before[size_class], after[size_class]) {
                 (0, 1..) => _ = frames.insert(frame),

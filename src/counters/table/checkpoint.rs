@@ -4,7 +4,7 @@ use super::{Cursor, Directory, SUBTABLE, Subtable, Table, top_bits};
 use crate::archive::ArchivedPageImage;
 use crate::counters::compression::Compression;
 use crate::counters::hashing::Hashing;
-use crate::counters::page::{Page, Place, end};
+use crate::counters::page::{Page, PagePlace, end};
 use crate::counters::pool::Pool;
 use crate::types::ids::{Index, KeyHash};
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
@@ -137,16 +137,24 @@ impl Table {
     }
 }
 
+/// The value of all directory slots whose positions begin with the top `depth` bits of `prefix`.
+struct SlotValue {
+    prefix: u64,
+    depth: u32,
+    /// The number of a page, or that of a subtable with the bit [`SUBTABLE`].
+    value: u32,
+}
+
 /// Builds a table from pages. They must come in page order, without a gap.
 pub(in crate::counters) struct TableRestore {
     /// The pages so far. The directories are built at the end, once their size has been checked.
     table: Table,
     /// Where the next page must begin; `None` after the last one.
     next: Option<Cursor>,
-    /// For each page or subtable in the main directory: prefix, depth, and value of its slots.
-    slot_values: Vec<(u64, u32, u32)>,
+    /// The slots of each page or subtable in the main directory.
+    slot_values: Vec<SlotValue>,
     /// The same for the directory of each subtable.
-    subtable_slot_values: Vec<Vec<(u64, u32, u32)>>,
+    subtable_slot_values: Vec<Vec<SlotValue>>,
     proportion: DirectorySizeCheck,
 }
 
@@ -213,10 +221,11 @@ impl TableRestore {
         Ok(extent.start())
     }
 
-    /// Checks the routing hash of a key where its position is not enough. In a subtable, pages are selected by the secret hash,
-    /// and at the ends of the range a page has positions of other shards.
+    /// Checks the routing hash of a key where its position is not enough. In a subtable, pages are selected by the
+    /// secret hash, and at the ends of the range a page has positions of other shards.
     fn owner_check(&self, extent: Extent) -> impl Fn(&[u8]) -> Result<(), &'static str> + use<> {
-        let (hashing, Extent { position, depth, second }) = (self.table.hashing().clone(), extent);
+        let hashing = self.table.hashing().clone();
+        let Extent { position, depth, second } = extent;
         let may_have_strays = second.is_some() || !hashing.owns_positions(position, end(position, depth));
         move |key| {
             let is_stray = may_have_strays && !hashing.has_prefix(key, position, depth);
@@ -264,7 +273,11 @@ impl TableRestore {
             while low < high {
                 let middle = low.midpoint(high);
                 let is_before = self.table.hashing().position(KeyHash(middle as u64)) < position;
-                (low, high) = if is_before { (middle + 1, high) } else { (low, middle) };
+                if is_before {
+                    low = middle + 1;
+                } else {
+                    high = middle;
+                }
             }
             low
         };
@@ -275,13 +288,13 @@ impl TableRestore {
 
     /// Adds the next page, which comes from a table with the same positions.
     pub(super) fn adopt(&mut self, extent: Extent, mut page: Page) {
-        let (subtable, ..) = self.place(extent).expect("the pages of a table tile the positions");
-        page.renumber_subtable(subtable);
+        let place = self.place(extent).expect("the pages of a table tile the positions");
+        page.renumber_subtable(place.subtable);
         self.append(extent, page);
     }
 
-    /// Enters the next page into the directories. Returns its subtable, and its prefix and depth there.
-    fn place(&mut self, extent: Extent) -> Result<Place, &'static str> {
+    /// Enters the next page into the directories. Returns its place.
+    fn place(&mut self, extent: Extent) -> Result<PagePlace, &'static str> {
         if !extent.is_valid() || self.next != Some(extent.start()) {
             return Err("pages are missing, overlapping or repeated");
         }
@@ -290,12 +303,12 @@ impl TableRestore {
             return Err("there are too many pages");
         }
         let Some((prefix, depth)) = extent.second else {
-            self.slot_values.push((extent.position, extent.depth, number));
-            return Ok((None, extent.position, extent.depth));
+            self.slot_values.push(SlotValue { prefix: extent.position, depth: extent.depth, value: number });
+            return Ok(PagePlace { subtable: None, prefix: extent.position, depth: extent.depth });
         };
         let subtable = self.subtable_of(extent)?;
-        self.subtable_slot_values[subtable as usize].push((prefix, depth, number));
-        Ok((Some(subtable), prefix, depth))
+        self.subtable_slot_values[subtable as usize].push(SlotValue { prefix, depth, value: number });
+        Ok(PagePlace { subtable: Some(subtable), prefix, depth })
     }
 
     fn append(&mut self, extent: Extent, page: Page) {
@@ -313,7 +326,8 @@ impl TableRestore {
             let directory = Directory { depth: 0, slots: Vec::new() };
             self.table.subtables.push(Subtable { prefix: extent.position, depth: extent.depth, directory });
             self.subtable_slot_values.push(Vec::new());
-            self.slot_values.push((extent.position, extent.depth, SUBTABLE | subtable));
+            let value = SUBTABLE | subtable;
+            self.slot_values.push(SlotValue { prefix: extent.position, depth: extent.depth, value });
             return Ok(subtable);
         }
         match self.table.subtables.last() {
@@ -341,10 +355,13 @@ impl TableRestore {
     /// Builds the directories of a complete table.
     pub(super) fn assemble(mut self) -> Table {
         self.table.directory = directory(&self.slot_values);
-        // The table was at least so large when its directory became so deep.
+
+        // A checkpoint does not have the peak number of keys. But the depth limit shows how many keys the table needed
+        // at least for a directory of this depth.
         let full_pages =
             1 << self.table.directory.depth.saturating_sub(DIRECTORY_DEPTH_SLACK + self.table.hashing().splits());
-        self.table.keys_max = self.table.len().max(self.table.shared.keys_max as u64 * full_pages);
+        self.table.keys_peak = self.table.len().max(self.table.shared.keys_max as u64 * full_pages);
+
         for (subtable, pages) in self.table.subtables.iter_mut().zip(&self.subtable_slot_values) {
             subtable.directory = directory(pages);
             self.table.page_bytes += subtable.directory.heap_bytes();
@@ -365,10 +382,10 @@ fn depth_allowed(pages: usize) -> u32 {
     pages.max(1).ilog2() + DIRECTORY_DEPTH_SLACK + IMAGE_DEPTH_SLACK
 }
 
-fn directory(slot_values: &[(u64, u32, u32)]) -> Directory {
-    let depth = slot_values.iter().map(|(_, depth, _)| *depth).max().unwrap_or(0);
+fn directory(slot_values: &[SlotValue]) -> Directory {
+    let depth = slot_values.iter().map(|slots| slots.depth).max().unwrap_or(0);
     let mut directory = Directory { depth, slots: vec![0; 1 << depth] };
-    for &(prefix, depth, value) in slot_values {
+    for &SlotValue { prefix, depth, value } in slot_values {
         let first = top_bits(prefix, directory.depth);
         directory.slots[first..first + (1 << (directory.depth - depth))].fill(value);
     }

@@ -9,8 +9,8 @@ use crate::counters::CountersConfig;
 use crate::counters::page::Page;
 
 impl Table {
-    /// The tables of the lower and the upper child. If the cut is in a subtable, both get all its pages, each with their
-    /// own keys.
+    /// The tables of the lower and the upper child. If the cut is in a subtable, both get all its pages, each with
+    /// their own keys.
     pub(in crate::counters) fn divide(mut self, children: &[CountersConfig; 2]) -> [Table; 2] {
         let upper_first = *children[1].hashes.start();
         let cut = self.extent(self.page_at(Cursor::at(self.hashing().position(upper_first))));
@@ -30,6 +30,7 @@ impl Table {
         for extent in siblings(cut).filter(|sibling| sibling.position < cut.position) {
             upper.adopt(extent, empty(extent));
         }
+
         let cursors = iter::successors(Some(Cursor::START), |cursor| self.end_of(self.page_at(*cursor)));
         let numbers: Vec<u32> = cursors.map(|cursor| self.page_number(cursor)).collect();
         for number in numbers {
@@ -44,6 +45,7 @@ impl Table {
                 }
             }
         }
+
         for extent in siblings(cut).rev().filter(|sibling| sibling.position > cut.position) {
             lower.adopt(extent, empty(extent));
         }

@@ -23,7 +23,8 @@ impl DroppedCounters {
 
     /// Frees a few pages. Returns whether any are left.
     pub fn free_slice(&mut self) -> bool {
-        let (table, mut freed) = (&mut self.0.table, 0);
+        let table = &mut self.0.table;
+        let mut freed = 0;
         while freed < SLICE_BYTES
             && let Some(mut page) = table.pages.pop()
         {

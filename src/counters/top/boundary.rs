@@ -70,7 +70,8 @@ pub(super) fn prefix(key: &[u8]) -> u128 {
 #[inline(always)]
 fn sorts_after(key: &[u8], other: &[u8]) -> bool {
     let shared = key.len().min(other.len());
-    let ((words, rest), (other_words, other_rest)) = (key[..shared].as_chunks::<8>(), other[..shared].as_chunks::<8>());
+    let (words, rest) = key[..shared].as_chunks::<8>();
+    let (other_words, other_rest) = other[..shared].as_chunks::<8>();
     if let Some((word, other)) = words.iter().zip(other_words).find(|(word, other)| word != other) {
         return u64::from_be_bytes(*word) > u64::from_be_bytes(*other);
     }

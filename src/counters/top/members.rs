@@ -13,8 +13,8 @@ const UNINDEXED_MAX: usize = 512;
 #[derive(Default)]
 pub(in crate::counters) struct Members {
     list: Vec<MemberHashes>,
-    /// The positions in `list`, by secret hash. The first removal from a long list builds it, so a table without deletes
-    /// has none.
+    /// The positions in `list`, by secret hash. The first removal from a long list builds it, so a table without
+    /// deletes has none.
     index: Option<HashTable<u32>>,
 }
 

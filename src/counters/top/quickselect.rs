@@ -32,7 +32,8 @@ pub(in crate::counters) struct Quickselect {
 impl Quickselect {
     /// `m` is at least 1, and at most the number of pairs.
     pub(in crate::counters) fn new(pairs: Pairs, m: usize) -> Quickselect {
-        let (positions, open) = ((0..pairs.len() as u32).collect(), 0..pairs.len());
+        let positions = (0..pairs.len() as u32).collect();
+        let open = 0..pairs.len();
         Quickselect { pairs, m, positions, open, compared_end: 0, better_end: 0, passes_left: PASSES_MAX }
     }
 
@@ -107,7 +108,8 @@ impl Quickselect {
             let start = if rank < self.m { rank + 1 } else { self.open.start };
             let end = if rank + 1 >= self.m { rank } else { self.open.end };
             self.open = start..end;
-            (self.compared_end, self.better_end) = (start, start);
+            self.compared_end = start;
+            self.better_end = start;
         }
         slice.len()
     }

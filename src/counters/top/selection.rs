@@ -58,7 +58,8 @@ impl Selection {
         if self.pairs.len() >= set.target.saturating_mul(2) {
             self.cut_to(set.target);
         }
-        (set.admission, set.certification) = (self.boundary.clone(), self.boundary);
+        set.admission = self.boundary.clone();
+        set.certification = self.boundary;
         let skipped = if mutant!("candidates-of-some-pages") { self.pairs.len() / 2 } else { 0 };
         for (_, key) in self.pairs.iter().take(self.pairs.len() - skipped) {
             let hash = table.hashing().hash(key);

@@ -11,7 +11,7 @@ use crate::counters::table::{MemberHashes, Table};
 use crate::types::ids::{KeyHash, UnixSeconds};
 
 /// A ring never has more slices than this.
-const SLICES_MAX: usize = 2 * SPANS[0].1;
+const RING_SLICES_MAX: usize = 2 * SPANS[0].1;
 
 impl SlicePiece {
     fn push(&mut self, member: &SliceMember) {
@@ -82,6 +82,7 @@ impl Trending {
             open.sorted_members().iter().for_each(|member| piece.push(member));
             piece
         });
+
         let Trending { rings, keys, .. } = self;
         let places = (0..SPANS.len()).flat_map(|ring| (0..rings[ring].slices.len()).map(move |slice| (ring, slice)));
         let places: Vec<(usize, usize)> = places.collect();
@@ -99,6 +100,8 @@ impl Trending {
         if head.length != 0 || head.step_bits >= NO_STEP {
             return Err("the slices do not begin with the open one");
         }
+
+        // The piece of the open slice also has the values of the whole sketch.
         let mut members = HashTable::new();
         for member in head.members()? {
             members.insert_unique(member.key.parts().1, member, |member| member.key.parts().1);
@@ -116,12 +119,14 @@ impl Trending {
             second: UnixSeconds(head.last_second),
             ..Trending::new(members_max)
         };
+
+        // The closed slices come ring by ring. They are packed together, because each packing reads the whole key list.
         let rings = Rc::make_mut(&mut trending.rings);
-        let mut before = 0;
+        let mut previous_length = 0;
         let members = closed.iter().map(SlicePiece::members).collect::<Result<Vec<_>, _>>()?;
         for (piece, members) in closed.iter().zip(trending.keys.pack(&members)) {
             let ring = usize::from(piece.length).checked_sub(1).and_then(|at| rings.get_mut(at));
-            let ring = ring.filter(|ring| piece.length >= before && ring.slices.len() < SLICES_MAX);
+            let ring = ring.filter(|ring| piece.length >= previous_length && ring.slices.len() < RING_SLICES_MAX);
             let slice = ClosedSlice {
                 start: UnixSeconds(piece.start),
                 sum_before: piece.sum_before(),
@@ -129,10 +134,12 @@ impl Trending {
                 members,
             };
             ring.ok_or("there are too many slices, or they are out of order")?.slices.push_back(slice);
-            before = piece.length;
+            previous_length = piece.length;
         }
+
         for (ring, (merged, dropped)) in rings.iter_mut().zip(head.merged.into_iter().zip(head.dropped)) {
-            (ring.merged, ring.has_dropped) = (merged as usize, dropped != 0);
+            ring.merged = merged as usize;
+            ring.has_dropped = dropped != 0;
             if ring.merged > ring.slices.len() {
                 return Err("more slices were merged than there are");
             }

@@ -119,8 +119,8 @@ impl Trending {
     /// Saves the count that a key had before a change, if a merge may need it.
     pub(super) fn save_old_count(&mut self, table: &Table, key: MemberHashes, old: i64) {
         let counts_per_step = OLD_COUNTS_PER_STEP_MEMBER * self.step_members();
-        let Some(pending) = self.pending.as_mut().filter(|_| !mutant!("merges-read-later-counts")) else { return };
-        if pending.old_count(key).is_some() {
+        let Some(pending) = self.pending.as_mut() else { return };
+        if mutant!("merges-read-later-counts") || pending.old_count(key).is_some() {
             return;
         }
         pending.old_counts.insert_unique(key.second(), (key, old), |(key, _)| key.second());

@@ -29,7 +29,8 @@ pub(super) struct WindowStart {
 impl WindowStart {
     /// `open` is the minute of the open slice.
     pub(super) fn find(rings: &[Ring], open: UnixSeconds, window: &RangeInclusive<UnixSeconds>) -> WindowStart {
-        let (from, mut dips) = (*window.start(), Vec::new());
+        let from = *window.start();
+        let mut dips = Vec::new();
         // After a smaller step back, a corrected clock could have run into the window by itself.
         let is_dip = |(before, next): &(UnixSeconds, UnixSeconds)| {
             window.contains(before) && next.0.saturating_add(2 * DIP_SECONDS_MAX) < from.0

@@ -2,8 +2,8 @@
 //!
 //! Both get every slice with its floor, which still bounds the keys that are no members. Members go by their hashes.
 //!
-//! Each child's share of the sum at the beginning of a slice is unknown. So the upper child takes its present sum for all
-//! slices, and the lower child the rest. The totals of a window are then right for both together.
+//! Each child's share of the sum at the beginning of a slice is unknown. So the upper child takes its present sum for
+//! all slices, and the lower child the rest. The totals of a window are then right for both together.
 //!
 //! The split itself copies nothing. A child takes its share before it first changes or reads the sketch, and skips the
 //! packed members of its sibling until they are removed in the background.

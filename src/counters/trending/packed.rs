@@ -1,4 +1,5 @@
-//! The members of closed slices, packed. Keys recur from minute to minute, so a table stores their hashes once, in a [`KeyList`].
+//! The members of closed slices, packed. Keys recur from minute to minute, so a table stores their hashes once, in a
+//! [`KeyList`].
 //!
 //! ```text
 //!   member   ┌──────────────────────────────────────┬─────┬────────────┐
@@ -54,8 +55,8 @@ struct Numbered {
 }
 
 impl KeyList {
-    /// Packs the members of slices, in their order, and adds the keys that are new. It reads the whole list once: an index would
-    /// save little time, and take memory.
+    /// Packs the members of slices, in their order, and adds the keys that are new. It reads the whole list once: an
+    /// index would save little time, and take memory.
     pub(super) fn pack(&mut self, slices: &[Vec<SliceMember>]) -> Vec<Members> {
         let mut numbers: HashTable<(MemberHashes, Option<usize>)> = HashTable::new();
         for &SliceMember { key, .. } in slices.iter().flatten() {
@@ -66,6 +67,8 @@ impl KeyList {
                 known.1 = Some(number);
             }
         }
+
+        // A key that is not in the list gets the next number.
         let mut new_keys = Vec::new();
         let mut numbered = |&SliceMember { key, low, high }: &SliceMember| {
             let known = numbers.find_mut(key.second(), |known| known.0 == key).expect("it was inserted above");
@@ -76,6 +79,7 @@ impl KeyList {
             Numbered { number, low, high }
         };
         let packed = slices.iter().map(|members| members.iter().map(&mut numbered).collect()).collect();
+
         if !new_keys.is_empty() {
             let keys = Rc::make_mut(&mut self.keys);
             keys.reserve_exact(new_keys.len());
@@ -207,7 +211,8 @@ pub(crate) fn take_members_read() -> usize {
 
 impl FromIterator<Numbered> for Members {
     fn from_iter<I: IntoIterator<Item = Numbered>>(members: I) -> Members {
-        let (mut bytes, mut last) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut last = 0;
         for Numbered { number, low, high } in members {
             for value in [number as i64 - last, low, high.wrapping_sub(low)] {
                 push_signed(&mut bytes, value);
@@ -220,7 +225,8 @@ impl FromIterator<Numbered> for Members {
 
 /// Reads what [`push_signed`] wrote. `None` at the end.
 fn take_varint(rest: &mut &[u8]) -> Option<i64> {
-    let (mut zigzag, mut shift) = (0, 0);
+    let mut zigzag = 0;
+    let mut shift = 0;
     loop {
         let byte = *rest.split_off_first()?;
         zigzag |= u64::from(byte & 0x7f) << shift;

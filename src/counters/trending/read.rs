@@ -198,7 +198,8 @@ impl Trending {
     fn closed_since(&self, from: UnixSeconds, start: &WindowStart) -> (Vec<&ClosedSlice>, bool) {
         let mut newer: Vec<&ClosedSlice> = Vec::new();
         for (length, ring) in self.rings.iter().enumerate() {
-            let (mut found, mut start) = (newer.clone(), start.clone());
+            let mut found = newer.clone();
+            let mut start = start.clone();
             for slice in ring.slices.iter().rev() {
                 if !start.admits(slice.start) {
                     return (found, true);
