@@ -40,7 +40,8 @@ impl EndedSessions {
             && end.0.saturating_add(1) >= first.0
         {
             self.ranges.remove(&start);
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
         self.ranges.insert(first, last);
     }

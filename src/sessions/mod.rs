@@ -37,10 +37,10 @@
 //! `Fenced` for the sequence number. That refuses copies that are still on their way, so the answer "not applied" stays
 //! true.
 //!
-//! **Names.** A named session outlives its client. A client that opens it again gets the next *epoch*, and shards refuse
-//! requests of an earlier epoch (`SessionTaken`) as soon as they have seen the new one. The requests come from a source
-//! that can be read again, so the new client sends everything after the acknowledged requests again, and each request
-//! counts once.
+//! **Names.** A named session outlives its client. A client that opens it again gets the next *epoch*, and shards
+//! refuse requests of an earlier epoch (`SessionTaken`) as soon as they have seen the new one. The requests come from a
+//! source that can be read again, so the new client sends everything after the acknowledged requests again, and each
+//! request counts once.
 //!
 //! **Input.** A client may track the input of a named session. Then the digest in each request covers all input up to
 //! it (`InputProgress`). Shards keep it as the digest of the request, and the registry keeps the one of the last

@@ -78,8 +78,8 @@ pub enum Registered {
 /// How many openings are remembered for a name.
 const OPENINGS_KEPT: usize = 4;
 
-/// How many openings are remembered after that, in the whole cluster: earlier ones, and those of names that do not exist
-/// any more. A copy of an opening that came before all of these is taken for a new one.
+/// How many openings are remembered after that, in the whole cluster: earlier ones, and those of names that do not
+/// exist any more. A copy of an opening that came before all of these is taken for a new one.
 const FORMER_OPENINGS_MAX: usize = 1 << 14;
 
 /// What is stored for a name.
@@ -213,17 +213,24 @@ impl SessionRegistry {
                 Registered::Opened { session, epoch, progress, resumed: true, input }
             }
             before => {
-                let fresh = (Sequence(0), Default::default(), tracks_input.then(InputProgress::default));
-                let former = before.as_ref().map(|named| named.session);
-                let (progress, openings, input) =
-                    before.map_or(fresh, |named| (named.progress, named.openings, named.input));
+                // A known name continues where its last session was closed.
+                let before = before.as_deref();
+                let former = before.map(|named| named.session);
+                let progress = before.map_or(Sequence(0), |named| named.progress);
+                let openings = before.map(|named| named.openings).unwrap_or_default();
+                let input = before.map_or(tracks_input.then(InputProgress::default), |named| named.input);
+
                 let session = self.allocate_id();
                 let epoch = SessionEpoch(1);
                 let mut named = NameRecord { session, epoch, progress, closed: false, openings, input };
                 let replaced = named.note_opening(opening);
                 self.note_former_opening(replaced);
                 self.names.insert(name.to_vec(), named);
-                if let Some(former) = former.filter(|_| self.level > FormatLevel::FIRST) {
+
+                // At format level 0, the former session keeps its slot and its name until it expires.
+                if let Some(former) = former
+                    && self.level > FormatLevel::FIRST
+                {
                     self.end(former);
                     self.named.remove(&former);
                 }
@@ -271,6 +278,7 @@ impl SessionRegistry {
         if !closed && !self.end(session) {
             return Registered::Expired;
         }
+
         let Some(named) = self.names.get_mut(&name).filter(|named| !named.closed) else { return Registered::Closed };
         named.closed = true;
         if progress >= named.progress {
@@ -295,7 +303,8 @@ impl SessionRegistry {
     /// version. Version 0 asks for the version.
     pub fn forget(&mut self, name: &[u8], version: NameVersion) -> Registered {
         let Some(named) = self.names.get(name) else { return Registered::Forgotten { was_known: false } };
-        let (session, present) = (named.session, named.version());
+        let session = named.session;
+        let present = named.version();
         if version == NameVersion(0) {
             return Registered::NameVersion(present);
         }
@@ -395,8 +404,8 @@ impl SessionRegistry {
     }
 
     /// The oldest sessions after `after` that have no name and are older than `age_micros`, at most `most`. Ending them
-    /// frees slots. The second value is where to continue, because one call looks at a limited number of sessions. It is
-    /// `after` if none is old enough.
+    /// frees slots. The second value is where to continue, because one call looks at a limited number of sessions. It
+    /// is `after` if none is old enough.
     #[must_use]
     pub fn evictable(
         &self,
@@ -406,7 +415,8 @@ impl SessionRegistry {
         most: usize,
     ) -> (Vec<SessionId>, SessionId) {
         let now = self.log_time.plus(elapsed_micros.min(LOG_TIME_STEP_MICROS_MAX));
-        let (mut found, mut last) = (Vec::new(), after);
+        let mut found = Vec::new();
+        let mut last = after;
         for (&session, opened) in self.opened.after(&after).take(SESSIONS_AT_ONCE) {
             if found.len() == most || opened.plus(age_micros) > now {
                 break;
@@ -458,7 +468,8 @@ impl SessionRegistry {
     /// second value is where to continue; `None` if these are the last ones.
     #[must_use]
     pub fn ended_after(&self, after: SessionId, most: usize) -> (Vec<SessionRange>, Option<SessionId>) {
-        let (mut ranges, mut previous) = (Vec::new(), after.max(self.expired_up_to));
+        let mut ranges = Vec::new();
+        let mut previous = after.max(self.expired_up_to);
         for (position, (&session, _)) in self.opened.after(&previous).enumerate() {
             if ranges.len() == most || position == SESSIONS_AT_ONCE {
                 return (ranges, Some(previous));

@@ -95,7 +95,7 @@ impl Secrets {
 
     /// The secrets whose certificates, invitations and operator's keys are accepted. The signing secret is the first.
     pub fn accepted(&self) -> impl Iterator<Item = &SessionSecret> {
-        let first = Some(&self.session).filter(|_| mutant!("first-secret-accepted-for-ever"));
+        let first = if mutant!("first-secret-accepted-for-ever") { Some(&self.session) } else { None };
         [&self.signing].into_iter().chain(&self.other).chain(first)
     }
 

@@ -143,6 +143,8 @@ impl Applied {
         if detail.positions.as_deref() == positions {
             return (detail.refused.into(), detail.values.into());
         }
+
+        // The retry has other increments here than the original had, so each is found by its position in the request.
         let stored = |position: u32| match &detail.positions {
             Some(positions) => positions.binary_search(&position).ok(),
             None => Some(position as usize),
@@ -263,8 +265,8 @@ impl DedupTable {
         .unwrap_or_else(Decision::Refuse)
     }
 
-    /// Stores the results of single increments of a request that [`DedupTable::decide`] has admitted. Does nothing if the
-    /// client has acknowledged the request since.
+    /// Stores the results of single increments of a request that [`DedupTable::decide`] has admitted. Does nothing if
+    /// the client has acknowledged the request since.
     pub fn record(&mut self, session: SessionId, sequence: Sequence, detail: impl Into<PackedResults>) {
         let Some(window) = self.windows.get_mut(session) else { return };
         let Ok(i) = window.find(sequence) else { return };
@@ -469,6 +471,7 @@ impl DedupTable {
             let first = self.windows.iter().next().map_or(session, |(first, _)| first);
             self.windows.remove_up_to(first, |window| self.bytes -= window.bytes());
         }
+
         let bytes = &mut self.bytes;
         let window = self.windows.get_or_insert_with(session, || {
             let window = Window::default();
@@ -479,6 +482,7 @@ impl DedupTable {
             return Err(ErrorCode::SessionTaken);
         }
         window.epoch = epoch.max(window.epoch);
+
         let before = window.bytes();
         let changed = change(window);
         self.bytes = self.bytes - before + window.bytes();

@@ -88,13 +88,16 @@ impl SessionRegistry {
         if registry.level > FormatLevel::NEWEST {
             return Err("the cluster has a newer format level than this program knows; run a newer one");
         }
+
+        // Input digests and named sessions refer to names by position, so the names are restored before them.
         registry.add_opened(pieces, ended)?;
         pieces.iter().try_for_each(|piece| piece.add_to(&mut registry.names))?;
         registry.add_inputs(inputs)?;
         if registry.names.iter().any(|(_, named)| named.session > registry.last) {
             return Err("a name belongs to a session that was never opened");
         }
-        // From level 1 on, these are the last sessions of all names, and some may have expired.
+
+        // From level 1 on, the named sessions are the last sessions of all names, and some may have expired.
         let floor = if registry.level == FormatLevel::FIRST { registry.expired_up_to } else { SessionId::NONE };
         let names: Vec<Vec<u8>> = registry.names.iter().map(|(name, _)| name.clone()).collect();
         for piece in pieces {
@@ -104,7 +107,8 @@ impl SessionRegistry {
             for (&session, &position) in piece.named_sessions.iter().zip(&piece.named_positions) {
                 let session = SessionId(session);
                 let last = registry.named.last_key_value().map_or(floor, |(last, _)| *last);
-                let name = names.get(position as usize).filter(|_| session > last && session <= registry.last);
+                let is_in_order = session > last && session <= registry.last;
+                let name = if is_in_order { names.get(position as usize) } else { None };
                 registry.named.insert(session, name.ok_or("a session is assigned to the wrong name")?.clone());
             }
         }
@@ -117,6 +121,8 @@ impl SessionRegistry {
         const STRANGE: &str = "the number or order of open sessions does not match their ids";
         let mut all = EndedSessions::default();
         ended.iter().try_for_each(|piece| all.add(piece))?;
+
+        // The pieces have no ids. So they must have exactly one time for each id that has neither expired nor ended.
         let ended_count: u64 = all.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
         let is_beyond = all.iter().next().is_some_and(|(first, _)| first <= self.expired_up_to)
             || all.iter().next_back().is_some_and(|(_, last)| last > self.last);
@@ -125,7 +131,9 @@ impl SessionRegistry {
         if is_beyond || open != Some(pieces.iter().map(|piece| piece.opened.len() as u64).sum()) {
             return Err(STRANGE);
         }
-        let (mut ranges, mut session) = (all.iter().peekable(), self.expired_up_to.0);
+
+        let mut ranges = all.iter().peekable();
+        let mut session = self.expired_up_to.0;
         for opened in opened {
             session += 1;
             if let Some((_, last)) = ranges.next_if(|(first, _)| first.0 == session) {
@@ -197,6 +205,7 @@ impl RegistryPiece {
         if columns.iter().any(|&column| column != count) || !odd.is_empty() || bytes != self.names.len() {
             return Err("the columns of session names have inconsistent lengths");
         }
+
         let mut rest = &self.names[..];
         for (position, openings) in openings.iter().enumerate() {
             let (name, after) = rest.split_at(usize::from(self.name_lengths[position]));

@@ -11,7 +11,7 @@ const CHUNK_ENTRIES_MAX: usize = 512;
 
 #[derive(Clone, Debug)]
 pub(super) struct ChunkedMap<K, V> {
-    /// None is empty.
+    /// No chunk is empty.
     chunks: Vec<Arc<Vec<(K, V)>>>,
     len: usize,
 }

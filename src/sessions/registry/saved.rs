@@ -21,8 +21,8 @@ impl SessionRegistry {
         self.opened.contains_key(&session)
     }
 
-    /// Adds a name from a backup, unless it exists. It gets a new session, which has ended already. So a name that is in
-    /// doubt is expired.
+    /// Adds a name from a backup, unless it exists. It gets a new session, which has ended already. So a name that is
+    /// in doubt is expired.
     pub fn restore_name(&mut self, SavedName { name, closed, .. }: &SavedName) {
         if self.knows(name) {
             return;

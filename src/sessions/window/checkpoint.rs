@@ -80,20 +80,29 @@ impl Iterator for Pieces {
     type Item = DedupPiece;
 
     fn next(&mut self) -> Option<DedupPiece> {
-        let (mut piece, mut bytes) = (DedupPiece::default(), 0);
-        while let Some(block) = self.block.as_ref().filter(|_| bytes < ARCHIVE_PIECE_BYTES) {
+        let mut piece = DedupPiece::default();
+        let mut bytes = 0;
+        while bytes < ARCHIVE_PIECE_BYTES
+            && let Some(block) = &self.block
+        {
             let Some((session, window)) = block.get(self.position) else {
-                (self.block, self.position) = (self.blocks.next(), 0);
+                self.block = self.blocks.next();
+                self.position = 0;
                 continue;
             };
+
+            // If the piece becomes full within a window, the next piece begins with the same session.
             piece.begin(*session, window);
             bytes += ENTRY_BYTES;
-            while let Some(record) = window.records.get(self.record).filter(|_| bytes < ARCHIVE_PIECE_BYTES) {
+            while bytes < ARCHIVE_PIECE_BYTES
+                && let Some(record) = window.records.get(self.record)
+            {
                 bytes += ENTRY_BYTES + piece.push(record);
                 self.record += 1;
             }
             if self.record == window.records.len() {
-                (self.position, self.record) = (self.position + 1, 0);
+                self.position += 1;
+                self.record = 0;
             }
         }
         (!piece.sessions.is_empty()).then_some(piece)
@@ -113,6 +122,8 @@ impl DedupPiece {
         *self.record_counts.last_mut().expect("a session has begun") += 1;
         self.sequences.push(record.sequence.0);
         self.digests.push(record.digest);
+
+        // Every record has a value in these columns, so a fenced one gets zeros.
         let (outcome, index, first_position, increments, detail) = match &record.outcome {
             StoredOutcome::Fenced(index) => (FENCED, index, 0, 0, None),
             StoredOutcome::Applied(Applied { index, first_position, increments, detail }) => {
@@ -129,6 +140,8 @@ impl DedupPiece {
         self.indexes.push(index.0);
         self.first_positions.push(first_position);
         self.increments.push(increments);
+
+        // Only records with details have values in the other columns. A position count of 0 means the whole request.
         let Some(detail) = detail else { return 0 };
         let positions = detail.positions.as_deref();
         self.position_counts.push(positions.map_or(0, |positions| 1 + positions.len() as u32));
@@ -141,7 +154,8 @@ impl DedupPiece {
         4 * positions.map_or(0, <[u32]>::len) + 4 * detail.refused.len() + 8 * detail.values.len()
     }
 
-    fn add_to(&self, windows: &mut DedupTable) -> Result<(), &'static str> {
+    fn add_to(&self, table: &mut DedupTable) -> Result<(), &'static str> {
+        // The piece comes from a file, and the code below indexes its columns. So their lengths are checked first.
         let of_sessions = [self.epochs.len(), self.acked_up_to.len(), self.record_counts.len()];
         let of_records = [
             self.digests.len(),
@@ -151,24 +165,27 @@ impl DedupPiece {
             self.increments.len(),
         ];
         let of_details = [self.position_counts.len(), self.overflowed_counts.len(), self.value_counts.len()];
-        let details =
+        let with_details =
             self.outcomes.iter().filter(|&&outcome| matches!(outcome, APPLIED_IN_DETAIL | APPLIED_WITH_LIMIT)).count();
         let fits = of_sessions.iter().all(|&count| count == self.sessions.len())
             && of_records.iter().all(|&count| count == self.sequences.len())
-            && of_details.iter().all(|&count| count == details);
+            && of_details.iter().all(|&count| count == with_details);
         if !fits {
             return Err("the columns of sessions have inconsistent lengths");
         }
+
         let mut record = 0;
         let mut details = Details::of(self);
         for position in 0..self.sessions.len() {
             let session = SessionId(self.sessions[position]);
-            let (epoch, acked_up_to) = (SessionEpoch(self.epochs[position]), Sequence(self.acked_up_to[position]));
+            let epoch = SessionEpoch(self.epochs[position]);
+            let acked_up_to = Sequence(self.acked_up_to[position]);
             let after = record + self.record_counts[position] as usize;
             if after > self.sequences.len() {
                 return Err("some request records are missing");
             }
-            let taken = match windows.windows.last() {
+
+            let bytes_before = match table.windows.last() {
                 // The window was too large for one piece and continues in this one.
                 Some((last, window)) if (last, window.epoch, window.acked_up_to) == (session, epoch, acked_up_to) => {
                     window.bytes()
@@ -177,11 +194,12 @@ impl DedupPiece {
                 _ => 0,
             };
             let window =
-                windows.windows.get_or_insert_with(session, || Window { epoch, acked_up_to, ..Window::default() });
-            match taken {
+                table.windows.get_or_insert_with(session, || Window { epoch, acked_up_to, ..Window::default() });
+            match bytes_before {
                 0 => window.records.reserve_exact(after - record),
                 _ => window.records.reserve(after - record),
             }
+
             while record < after {
                 let one = self.record(record, &mut details)?;
                 if one.sequence <= window.records.back().map_or(acked_up_to, |last| last.sequence) {
@@ -193,8 +211,9 @@ impl DedupPiece {
                 window.records.push_back(one);
                 record += 1;
             }
-            windows.bytes = windows.bytes - taken + window.bytes();
+            table.bytes = table.bytes - bytes_before + window.bytes();
         }
+
         if record != self.sequences.len() || !details.is_empty() {
             return Err("there are too many request records");
         }
@@ -248,7 +267,8 @@ impl<'a> Details<'a> {
         let mut limit = None;
         if has_limit {
             let (numbers, rest) = self.values.split_first_chunk().ok_or(TOO_FEW)?;
-            (limit, self.values) = (Some(Limit::of_numbers(*numbers)), rest);
+            limit = Some(Limit::of_numbers(*numbers));
+            self.values = rest;
         }
         let values = self.values.split_off(..values as usize).ok_or(TOO_FEW)?;
         Ok(IncrementResults {

@@ -93,7 +93,8 @@ impl<T: Clone> CowMap<T> {
 
     /// Removes all sessions in a range, and calls `visit` for each.
     pub(super) fn remove_range(&mut self, (first, last): SessionRange, mut visit: impl FnMut(&T)) {
-        let (mut from, end_block) = (first.0 / BLOCK_IDS, last.0 / BLOCK_IDS);
+        let mut from = first.0 / BLOCK_IDS;
+        let end_block = last.0 / BLOCK_IDS;
         while from <= end_block
             && let Some((&number, block)) = self.blocks.range_mut(from..=end_block).next()
         {
