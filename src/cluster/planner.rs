@@ -1,11 +1,12 @@
 //! Decides where the replicas of all shards should be, and which shards split.
 //!
-//! The planner is a pure function of the cluster state and of what stores report. The controller, which is the leader of
-//! the meta shard, calls it again and again, and writes what it returns to the meta shard's log as placements. Each
+//! The planner is a pure function of the cluster state and of what stores report. The controller, which is the leader
+//! of the meta shard, calls it again and again, and writes what it returns to the meta shard's log as placements. Each
 //! shard then follows its placement by itself.
 //!
 //! In this order:
-//! 1. moves to nodes that are unreachable or have no disk space, and lost replicas, first of the shards with the fewest left
+//! 1. moves whose target is unreachable or has no disk space; then lost replicas, first those of the shards that have
+//!    the fewest left
 //! 2. leaders on drained nodes, and replicas on leaving nodes
 //! 3. the number of replicas
 //! 4. two replicas in one zone, although another zone has room
@@ -18,8 +19,8 @@
 //!
 //! If two nodes fail, the shards lose their majority that have two of three replicas there. So each node should have
 //! shards in common with few others, in the way of copysets (Cidon and others, USENIX ATC 2013). New clusters are
-//! created like this (`place_in_ring`), and where several stores are equally good for a replica, the planner prefers one
-//! whose node has shards in common with the nodes of the other replicas.
+//! created like this (`place_in_ring`), and where several stores are equally good for a replica, the planner prefers
+//! one whose node has shards in common with the nodes of the other replicas.
 
 mod balance;
 mod layout;
@@ -42,7 +43,7 @@ use crate::types::location::StoreLocation;
 use crate::types::warning::Warning;
 use layout::Layout;
 
-/// A node gets replicas and leaders only if it was heard so recently, and is not dead. It reports more often.
+/// A node gets replicas and leaders only if it was heard within this time, and is not dead. Nodes report more often.
 pub(crate) const NODE_UNREACHABLE_MICROS_MAX: u64 = 8_000_000;
 /// A replica that was unreachable for longer does not answer at the moment. Leaders send heartbeats much more often.
 pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
@@ -54,7 +55,7 @@ const SLOW_MOVE_MICROS: u64 = 120_000_000;
 const FULL_PERCENT: u64 = 85;
 /// Smaller replicas count like this one for balancing: then their number matters, and not their size.
 const REPLICA_BYTES_MIN: u64 = 16 << 20;
-/// No shard is taken for larger, whatever is reported.
+/// A shard that is reported as larger counts with this size.
 const SHARD_BYTES_MAX: u64 = 1 << 48;
 /// While a store has this many bytes to receive, it gets no other replica. That is about a second of transfers.
 const RECEIVED_BYTES_MAX: u64 = 64 << 20;
@@ -77,7 +78,8 @@ pub struct Observed {
     /// How long ago each node was last heard, microseconds; 0 for the controller's own. A node that is missing here was
     /// never heard.
     pub silent_micros: BTreeMap<NodeId, u64>,
-    /// The nodes that have not reported to this controller. They may have been unreachable for much longer than it knows.
+    /// The nodes that have not reported to this controller. They may have been unreachable for much longer than it
+    /// knows.
     pub unseen: BTreeSet<NodeId>,
     /// The nodes that have no disk space for replicas.
     pub disk_full: BTreeSet<NodeId>,
@@ -124,6 +126,8 @@ pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Pla
     if state.is_empty() {
         return Plan::default();
     }
+
+    // The most urgent steps come first, because a shard gets only one new placement in a plan.
     let mut layout = Layout::new(state, map, observed, false);
     layout.give_up_targets();
     layout.avoid_full_disks();
@@ -135,24 +139,28 @@ pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Pla
         layout.balance_bytes();
         layout.balance_leaders();
     }
+
+    // A shard that has not reported its newest placement may still have a replica on any node.
     let is_removable = |node: &&layout::NodeEntry| node.state == NodeState::Leaving && !node.has_replicas;
-    let removable = layout.nodes.iter().filter(|_| layout.is_all_reported).filter(is_removable);
-    Plan {
-        removable: removable.map(|node| node.number).collect(),
-        placements: layout.placements(),
-        problems: layout.problems.warnings(),
-        splits: layout.splits,
-    }
+    let removable = if layout.is_all_reported {
+        layout.nodes.iter().filter(is_removable).map(|node| node.number).collect()
+    } else {
+        Vec::new()
+    };
+    Plan { removable, placements: layout.placements(), problems: layout.problems.warnings(), splits: layout.splits }
 }
 
 /// What [`plan`] would do until nothing is left to do, if all nodes stay as they are. Replicas that are moving already
 /// are not counted. All splits are taken to come before the first move.
 #[must_use]
 pub fn forecast(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Forecast {
-    let (mut after_splits, mut observed, balances) = (state.clone(), observed.clone(), state.settings().balance);
+    let mut after_splits = state.clone();
+    let mut observed = observed.clone();
+    let balances = state.settings().balance;
     if balances {
         splits::finish_splits(&mut after_splits, map, &mut observed);
     }
+
     let mut layout = Layout::new(&after_splits, map, &observed, true);
     for _ in 0..FORECAST_PLANS_MAX {
         layout.replace_dead();
@@ -165,9 +173,10 @@ pub fn forecast(state: &ClusterState, map: &FoundingMap, observed: &Observed) ->
         }
         layout.follow();
     }
+
     let mut received: BTreeMap<usize, u64> = BTreeMap::new();
-    for (store, bytes) in &layout.added {
-        *received.entry(*store).or_default() += bytes;
+    for replica in &layout.added {
+        *received.entry(replica.store).or_default() += replica.bytes;
     }
     Forecast {
         splits: (after_splits.splits().len() - state.splits().len()) as u32,
@@ -200,8 +209,8 @@ fn slow_move_micros(bytes: u64) -> u64 {
     SLOW_MOVE_MICROS + bytes / CHECKPOINT_RATE_MIN * 1_000_000
 }
 
-/// How many nodes count for the size of the meta shard. `zones` has the zone of each node. Three replicas in three zones
-/// survive the loss of a zone; five do so only if no zone has a majority of them.
+/// How many nodes count for the size of the meta shard. `zones` has the zone of each node. Three replicas in three
+/// zones survive the loss of a zone; five do so only if no zone has a majority of them.
 fn meta_nodes(mut zones: Vec<impl Ord>) -> usize {
     zones.sort_unstable();
     let by_zone = || zones.chunk_by(|one, other| one == other);

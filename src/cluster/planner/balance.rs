@@ -25,13 +25,14 @@ struct Donation {
 impl Layout {
     /// Moves replicas from the fullest stores to the emptiest. A move makes the two shares more equal, so this ends.
     pub(super) fn balance_bytes(&mut self) {
-        // A single server that gets other nodes keeps its shards until they have more replicas. Otherwise the failure of
-        // any new node would stop some of them.
+        // A single server that gets other nodes keeps its shards until they have more replicas. Otherwise the failure
+        // of any new node would stop some of them.
         if let Some(node) = self.single_server_among_others() {
             let problem = Problem::SingleServer(self.nodes[node].number);
             self.shards.iter().for_each(|shard| self.problems.add(problem.clone(), shard.id));
             return;
         }
+
         let mut is_done = vec![false; self.nodes.len()];
         let mut is_busy = vec![false; self.stores.len()];
         // Whether an emptier store has to finish receiving. Until then only what would go there in the end moves.
@@ -44,6 +45,7 @@ impl Layout {
             if self.is_complete() || fullest - self.share(emptiest) <= self.slack() {
                 return;
             }
+
             if self.is_busy(emptiest) {
                 is_busy[emptiest] = true;
                 is_waiting = true;
@@ -61,7 +63,8 @@ impl Layout {
     fn single_server_among_others(&self) -> Option<usize> {
         let mut used = self.stores.iter().filter(|store| !store.shards.is_empty());
         let node = used.next()?.node;
-        let is_single = self.copies == [1, 1] && used.all(|store| store.node == node);
+        let has_one_replica = self.replication_factor == 1 && self.meta_replication_factor == 1;
+        let is_single = has_one_replica && used.all(|store| store.node == node);
         let has_others = self.nodes.iter().enumerate().any(|(at, other)| at != node && other.is_usable);
         (is_single && has_others && !mutant!("single-server-gives-shards-away")).then_some(node)
     }
@@ -73,6 +76,7 @@ impl Layout {
         if is_waiting && share >= self.share_mean {
             return None;
         }
+
         for (from, donor) in self.stores.iter().enumerate() {
             let difference = self.share(from) - share;
             let level = ((fullest - self.share(from)) / self.step()) as u64;
@@ -80,6 +84,7 @@ impl Layout {
             if !is_enough || !self.nodes[donor.node].is_usable || best.is_some_and(|best| best.level < level) {
                 continue;
             }
+
             for &shard in donor.shards.iter().filter(|shard| **shard != 0) {
                 let size = (self.share_of(shard, from) + self.share_of(shard, receiver)) / 2.0;
                 let overshoots = is_waiting && share + self.share_of(shard, receiver) / 2.0 >= self.share_mean;

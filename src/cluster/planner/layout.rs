@@ -126,6 +126,12 @@ pub(super) struct Blocked {
     pub(super) store: usize,
 }
 
+/// A replica that a new placement adds.
+pub(super) struct AddedReplica {
+    pub(super) store: usize,
+    pub(super) bytes: u64,
+}
+
 /// All tables, and the placements that were decided.
 pub(super) struct Layout {
     /// Ascending by id.
@@ -136,8 +142,10 @@ pub(super) struct Layout {
     pub(super) shards: Vec<ShardEntry>,
     pub(super) stuck: Vec<Stuck>,
     pub(super) blocked: Vec<Blocked>,
-    /// Number of replicas of the meta shard, and of each other shard.
-    pub(super) copies: [usize; 2],
+    /// How many replicas each counting shard should have.
+    pub(super) replication_factor: usize,
+    /// How many replicas the meta shard should have.
+    pub(super) meta_replication_factor: usize,
     pub(super) dead_after_micros: u64,
     /// Share of its memory that each store would use if everything were spread evenly.
     pub(super) share_mean: f64,
@@ -147,8 +155,7 @@ pub(super) struct Layout {
     pub(super) placed: Vec<usize>,
     /// The shards that should split.
     pub(super) splits: Vec<ShardId>,
-    /// The replicas that were added: their stores and bytes.
-    pub(super) added: Vec<(usize, u64)>,
+    pub(super) added: Vec<AddedReplica>,
     pub(super) problems: Problems,
     /// For each node a bit for each node with which it has a shard in common.
     near: Vec<u64>,
@@ -167,7 +174,7 @@ struct Candidate {
     /// Nodes of other replicas with which its node has no shard in common yet.
     strangers: usize,
     /// The bits of its share of memory in use. They compare like the number, which is never negative.
-    share: u64,
+    share_bits: u64,
     store: usize,
 }
 
@@ -175,13 +182,15 @@ impl Layout {
     /// Builds the tables. In a forecast, replicas that are being moved have arrived.
     pub(super) fn new(state: &ClusterState, map: &FoundingMap, observed: &Observed, is_forecast: bool) -> Layout {
         let settings = state.settings();
+        let replication_factor = usize::from(settings.copies.max(1));
         let mut layout = Layout {
             nodes: Vec::new(),
             stores: Vec::new(),
             shards: Vec::with_capacity(map.shards.len() + state.splits().len() + 1),
             stuck: Vec::new(),
             blocked: Vec::new(),
-            copies: [usize::from(settings.copies.max(1)); 2],
+            replication_factor,
+            meta_replication_factor: replication_factor,
             dead_after_micros: settings.dead_after_micros,
             share_mean: 0.0,
             is_all_reported: true,
@@ -193,13 +202,15 @@ impl Layout {
             is_forecast,
         };
         layout.add_nodes(state, observed);
+
+        // The size of the meta shard depends on the nodes that are present. A drained node counts even if it is silent.
         let is_present = |node: &&NodeEntry| {
             node.state == NodeState::Active && (node.is_drained || node.silent_micros <= settings.dead_after_micros)
         };
-        layout.copies[0] = meta_replicas(
-            layout.copies[1],
-            meta_nodes(layout.nodes.iter().filter(is_present).map(|node| node.zone).collect()),
-        );
+        let zones = layout.nodes.iter().filter(is_present).map(|node| node.zone).collect();
+        layout.meta_replication_factor = meta_replicas(replication_factor, meta_nodes(zones));
+
+        // The meta shard comes first: the planner knows it by position 0.
         for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
             let revision = state.placement(shard).map_or(Revision(0), |placement| placement.revision);
             layout.add_shard(shard, state.locations_of(map, shard), revision, observed);
@@ -211,8 +222,11 @@ impl Layout {
     fn add_nodes(&mut self, state: &ClusterState, observed: &Observed) {
         let mut present: Vec<_> = state.nodes().filter(|(_, record)| record.state != NodeState::Removed).collect();
         present.sort_unstable_by_key(|(_, record)| record.description.node);
+
+        // A store's capacity is relative to the mean of the memory limits that are known.
         let known = present.iter().map(|(_, record)| &record.description).filter(|one| one.memory_bytes_max > 0);
         let (count, sum) = known.fold((0.0, 0.0), |(count, sum), one| (count + 1.0, sum + one.memory_bytes_max as f64));
+
         let mut zones = BTreeMap::new();
         for (at, (number, record)) in present.into_iter().enumerate() {
             let described = &record.description;
@@ -235,9 +249,11 @@ impl Layout {
                 weight: 0.0,
                 leader_weight: 0,
             }));
+
             let silent_micros = observed.silent_micros.get(&described.node).copied().unwrap_or(u64::MAX);
             let is_drained = record.drain_micros > 0;
-            // A node must not be chosen again as soon as it was given up, so it has to be unreachable for less time than that.
+            // This limit is below the time after which a target is given up. Otherwise the same node could be chosen
+            // again at once.
             let is_seen = silent_micros <= NODE_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros / 2)
                 && !observed.unseen.contains(&described.node);
             self.nodes.push(NodeEntry {
@@ -259,6 +275,7 @@ impl Layout {
                 has_replicas: false,
             });
         }
+
         self.near = vec![0; self.nodes.len() * self.nodes.len().div_ceil(64)];
     }
 
@@ -277,6 +294,7 @@ impl Layout {
         let is_stable = report.is_some_and(|(_, load)| load.is_stable);
         let is_followed = is_stable && report.is_some_and(|(_, load)| load.revision == revision);
         self.is_all_reported &= is_followed || mutant!("removed-without-reports");
+
         let members = report.and_then(|report| self.members_of(report));
         if members.is_none() {
             // Nobody says where its replicas are. So they are taken to be where they should be.
@@ -288,11 +306,13 @@ impl Layout {
         }
         let is_current = members.is_some() && wanted.len() == locations.len();
         let members = members.unwrap_or_default();
+
         // Of two replicas only the first one votes.
         let voters = members.iter().filter(|(_, member)| member.is_voter || wanted.len() == 2);
         let voters = voters.map(|(store, member)| ReplicaEntry::new(*store, member, self.dead_after_of(*store)));
         let voters: Vec<ReplicaEntry> = voters.collect();
-        // One that is on its way counts as one that is there.
+
+        // The tables show the placement, so a replica that is still on its way counts as ready.
         let coming = |store: usize| ReplicaEntry { store, health: Health::Ready };
         let voter_at = |store: usize| voters.iter().find(|voter| voter.store == store);
         let replicas = wanted.iter().map(|store| voter_at(*store).copied().unwrap_or(coming(*store))).collect();
@@ -300,12 +320,15 @@ impl Layout {
         let is_there = is_followed && members.len() == wanted.len() && missing.is_empty();
         let is_settled = is_current && !wanted.is_empty() && (is_there || self.is_forecast);
         self.shards.push(ShardEntry { id, bytes, replicas, is_settled });
+
         for store in &wanted {
             self.add_replica(at, *store);
         }
         if let Some(first) = wanted.first() {
             self.count_leader(at, *first, 1);
         }
+
+        // Only a current report shows which replicas are still on their way, and what holds them up.
         if !is_current {
             return;
         }
@@ -361,6 +384,7 @@ impl Layout {
     ) {
         let wanted: Vec<usize> = self.shards[shard].replicas.iter().map(|replica| replica.store).collect();
         let votes = |store: &usize| voters.iter().any(|voter| voter.store == *store);
+
         // If a shard only drops replicas, nothing was copied for it, so another choice costs nothing.
         let shrinks = wanted.len() < voters.len() && wanted.iter().all(votes);
         let timeout = if shrinks { ANSWER_MICROS_MAX } else { TARGET_UNREACHABLE_MICROS_MAX };
@@ -370,13 +394,15 @@ impl Layout {
         if can_change && !lost.is_empty() {
             return self.stuck.push(Stuck { shard, voters, lost });
         }
+
         let silent =
             awaited(&wanted, &voters, |store| self.silent_micros(members, store) > NODE_UNREACHABLE_MICROS_MAX);
         if !self.is_forecast {
             silent.into_iter().for_each(|store| self.note_waiting(shard, store, Problem::Waiting));
         }
+
         let full = wanted.iter().find(|store| !votes(store) && self.node_of(**store).is_disk_full);
-        if let Some(&store) = full.filter(|_| can_change) {
+        if can_change && let Some(&store) = full {
             self.blocked.push(Blocked { shard, voters, store });
         }
     }
@@ -395,7 +421,8 @@ impl Layout {
         if is_leaving { ANSWER_MICROS_MAX } else { self.dead_after_micros }
     }
 
-    /// How long a store that should get a replica may be unreachable. A dead node gets none, however short `dead-after` is.
+    /// How long a store that should get a replica may be unreachable. A dead node gets none, however short `dead-after`
+    /// is.
     fn target_unreachable_max(&self) -> u64 {
         TARGET_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros)
     }
@@ -424,7 +451,8 @@ impl Layout {
 
     /// Puts a shard into the list of a store.
     fn add_replica(&mut self, shard: usize, store: usize) {
-        let (bytes, weight) = (self.shards[shard].bytes, self.weight(shard));
+        let bytes = self.shards[shard].bytes;
+        let weight = self.weight(shard);
         let entry = &mut self.stores[store];
         entry.shards.push(shard);
         entry.bytes += bytes;
@@ -439,7 +467,8 @@ impl Layout {
     }
 
     fn remove_replica(&mut self, shard: usize, store: usize) {
-        let (bytes, weight) = (self.shards[shard].bytes, self.weight(shard));
+        let bytes = self.shards[shard].bytes;
+        let weight = self.weight(shard);
         let entry = &mut self.stores[store];
         entry.shards.retain(|other| *other != shard);
         entry.bytes -= bytes;
@@ -494,7 +523,8 @@ impl Layout {
 
     /// Replicas on unreachable and drained nodes stay there, so they are left out.
     fn mean_share(&self) -> f64 {
-        let (mut weight, mut capacity) = (0.0, 0.0);
+        let mut weight = 0.0;
+        let mut capacity = 0.0;
         for store in &self.stores {
             let node = &self.nodes[store.node];
             if node.is_usable {
@@ -516,8 +546,8 @@ impl Layout {
         store.bytes_max == 0 || sum < max || mutant!("placed-where-it-does-not-fit")
     }
 
-    /// How many bytes a store has above 85 % of its memory. Its replicas alone must have this many, because other memory
-    /// does not become free when they leave.
+    /// How many bytes a store has above 85 % of its memory. Its replicas alone must have this many, because other
+    /// memory does not become free when they leave.
     pub(super) fn excess_bytes(&self, store: usize) -> u64 {
         let store = &self.stores[store];
         let max = u128::from(store.bytes_max) * u128::from(FULL_PERCENT) / 100;
@@ -567,12 +597,15 @@ impl Layout {
     pub(super) fn target(&self, shard: usize, others: &[usize], is_urgent: bool) -> Result<usize, Obstacle> {
         let bytes = self.shards[shard].bytes;
         let step = self.step();
-        let (mut best, mut best_free): (Option<Candidate>, Option<Candidate>) = (None, None);
+
+        // Find the best of all stores, and the best of those that are not busy. A node has only one replica of a shard.
+        let mut best: Option<Candidate> = None;
+        let mut best_free: Option<Candidate> = None;
         let is_other = |node: usize| others.iter().any(|other| self.stores[*other].node == node);
         let mut obstacle = self.drained_without(shard).map_or(Obstacle::Nodes, Obstacle::Drained);
         for (at, node) in self.nodes.iter().enumerate().filter(|(at, node)| node.is_usable && !is_other(*at)) {
-            let others = others.iter().copied();
-            let (in_zone, strangers) = (self.in_zone(at, others.clone()), self.strangers(at, others));
+            let in_zone = self.in_zone(at, others.iter().copied());
+            let strangers = self.strangers(at, others.iter().copied());
             for store in node.stores.clone().filter(|store| self.may_receive(*store, shard)) {
                 if self.shards[shard].replicas.iter().any(|replica| replica.store == store) {
                     continue;
@@ -582,10 +615,12 @@ impl Layout {
                 if shard != 0 && !self.fits(store, bytes) {
                     continue;
                 }
+
                 let share = self.share(store) + self.share_of(shard, store);
                 let level = (share / step) as u64;
-                let (is_disk_full, share) = (node.is_disk_full, share.to_bits());
-                let candidate = Candidate { is_disk_full, in_zone, level, strangers, share, store };
+                let is_disk_full = node.is_disk_full;
+                let share_bits = share.to_bits();
+                let candidate = Candidate { is_disk_full, in_zone, level, strangers, share_bits, store };
                 if best.is_none_or(|best| candidate < best) {
                     best = Some(candidate);
                 }
@@ -594,10 +629,13 @@ impl Layout {
                 }
             }
         }
+
+        // Even an urgent replica waits, rather than go to a node without disk space while a busy store has some.
         let best = best.ok_or(obstacle)?;
         let free = best_free.filter(|free| free.is_disk_full == best.is_disk_full).ok_or(Obstacle::Busy)?;
         let slack = self.slack().max(self.share_of(shard, free.store));
-        let is_worse = free.in_zone != best.in_zone || f64::from_bits(free.share) > f64::from_bits(best.share) + slack;
+        let is_much_fuller = f64::from_bits(free.share_bits) > f64::from_bits(best.share_bits) + slack;
+        let is_worse = free.in_zone != best.in_zone || is_much_fuller;
         if is_worse && !is_urgent { Err(Obstacle::Busy) } else { Ok(free.store) }
     }
 
@@ -639,7 +677,7 @@ impl Layout {
 
     /// How many replicas a shard should have.
     pub(super) fn replication_factor_of(&self, shard: usize) -> usize {
-        self.copies[usize::from(shard != 0)]
+        if shard == 0 { self.meta_replication_factor } else { self.replication_factor }
     }
 
     /// Decides a new placement.
@@ -651,22 +689,25 @@ impl Layout {
                 self.remove_replica(shard, *store);
             }
         }
+
         for at in 0..self.shards[shard].replicas.len() {
             let store = self.shards[shard].replicas[at].store;
             if !is_in(&before, store) {
                 self.add_replica(shard, store);
                 self.receive(store, self.shards[shard].bytes);
                 self.stores[store].receives_next = true;
-                self.added.push((store, self.shards[shard].bytes));
+                self.added.push(AddedReplica { store, bytes: self.shards[shard].bytes });
                 if self.node_of(store).is_disk_full {
                     self.problems.add(Problem::DiskFull(self.node_of(store).number), self.shards[shard].id);
                 }
             }
         }
+
         if let Some(first) = before.first() {
             self.count_leader(shard, first.store, -1);
         }
         self.count_leader(shard, self.shards[shard].replicas[0].store, 1);
+
         self.shards[shard].is_settled = false;
         self.placed.push(shard);
     }

@@ -4,8 +4,8 @@
 //! each divided by the node's stores. A step between stores changes no node's weight, and lowers the sum of the squares
 //! of the stores' weights. So balancing ends, and no step undoes another one.
 //!
-//! Only preferred leaders count. While a node is sick or restarts, other nodes lead its shards, and no placement changes.
-//! The meta shard's leader stays: it is the controller, and a new one first has to collect reports.
+//! Only preferred leaders count. While a node is sick or restarts, other nodes lead its shards, and no placement
+//! changes. The meta shard's leader stays: it is the controller, and a new one first has to collect reports.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -127,7 +127,8 @@ impl Layout {
     /// Whether it is better if one leader of `node` moves to `other`. Compares the weights for each store, halfway
     /// through the move.
     fn has_more_leaders(&self, node: usize, other: usize) -> bool {
-        let (from, to) = (&self.nodes[node], &self.nodes[other]);
+        let from = &self.nodes[node];
+        let to = &self.nodes[other];
         let from_weight = from.leader_weight.saturating_sub(LEADER_WEIGHT / 2);
         let to_weight = to.leader_weight + LEADER_WEIGHT / 2;
         from.is_usable && from_weight * to.stores.len() as u64 > to_weight * from.stores.len() as u64

@@ -83,8 +83,11 @@ impl Problems {
     /// Notes a problem of a shard, unless it is about to end by itself.
     pub(super) fn add(&mut self, problem: Problem, shard: ShardId) {
         use Problem::{Awaited, Copies, Dead, Leaving};
-        if !matches!(problem, Dead(_, why) | Leaving(_, why) | Awaited(_, why) | Copies(_, why) if why == Obstacle::Busy)
-        {
+        let ends_by_itself = match problem {
+            Dead(_, why) | Leaving(_, why) | Awaited(_, why) | Copies(_, why) => why == Obstacle::Busy,
+            _ => false,
+        };
+        if !ends_by_itself {
             self.0.entry(problem).or_insert((shard, 0)).1 += 1;
         }
     }
@@ -97,7 +100,8 @@ impl Problems {
 
     /// A warning for each. The limit is for each kind, so that many problems of one kind hide no other.
     pub(super) fn warnings(&self) -> Vec<Warning> {
-        let (mut warnings, mut counts) = (Vec::new(), BTreeMap::<WarningKind, usize>::new());
+        let mut warnings = Vec::new();
+        let mut counts = BTreeMap::<WarningKind, usize>::new();
         for (problem, (first, shards)) in &self.0 {
             let count = counts.entry(problem.kind()).or_default();
             *count += 1;
@@ -121,15 +125,16 @@ impl fmt::Display for Problem {
             }
             Problem::Paused(nodes) => write!(
                 f,
-                "automatic repair is paused, because {nodes} nodes are unreachable: fix the network, start the nodes, or \
-                 decommission lost ones"
+                "automatic repair is paused, because {nodes} nodes are unreachable: fix the network, start the nodes, \
+                 or decommission lost ones"
             ),
             Problem::Dead(node, why) => write!(f, "cannot re-replicate the unreachable replicas of node {node}: {why}"),
             Problem::Leaving(node, why) => write!(f, "cannot move replicas off node {node}: {why}"),
             Problem::Awaited(node, why) => write!(f, "node {node} should get replicas and is unreachable: {why}"),
             Problem::Waiting(node) => write!(
                 f,
-                "a move waits for node {node}, which is unreachable: start it, or decommission or replace it if it is lost"
+                "a move waits for node {node}, which is unreachable: start it, or decommission or replace it if it \
+                 is lost"
             ),
             Problem::PortClosed(node, address) => write!(
                 f,
@@ -142,8 +147,8 @@ impl fmt::Display for Problem {
                 write!(f, "a move to node {node} has not finished for minutes: check its log, its disk and the network")
             }
             Problem::SlowSplit => f.write_str(
-                "a split has not finished, because it needs all replicas to keep up and to agree: see the other warnings, \
-                 and the log of the shard's leader",
+                "a split has not finished, because it needs all replicas to keep up and to agree: see the other \
+                 warnings, and the log of the shard's leader",
             ),
             Problem::Copies(1, why) => write!(f, "under-replicated with 1 replica: {why}"),
             Problem::Copies(count, why) => write!(f, "under-replicated with {count} replicas: {why}"),
@@ -154,14 +159,14 @@ impl fmt::Display for Problem {
             ),
             Problem::Full(node) => write!(
                 f,
-                "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node, or raise \
-                 --memory-max",
+                "a store of node {node} uses more than {} % of its memory, and no other store has room: add a node, \
+                 or raise --memory-max",
                 super::FULL_PERCENT
             ),
             Problem::Zone(zone) => write!(
                 f,
-                "the loss of zone {zone:?} would stop shards, because it has a majority of their replicas: add a node in \
-                 another zone; three zones are needed"
+                "the loss of zone {zone:?} would stop shards, because it has a majority of their replicas: add a node \
+                 in another zone; three zones are needed"
             ),
         }
     }

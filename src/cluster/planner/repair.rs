@@ -8,30 +8,52 @@ use super::problems::{Obstacle, Problem};
 use crate::mutant::mutant;
 use crate::types::cluster::NodeState;
 
+/// A replica, and the store that it could move to.
+#[derive(PartialEq, Eq)]
+struct Move {
+    shard: usize,
+    /// Which of the shard's replicas.
+    replica: usize,
+    to: usize,
+}
+
+/// The nodes of a zone or of the cluster.
+#[derive(Default)]
+struct NodeCount {
+    all: usize,
+    unreachable: usize,
+}
+
 impl Layout {
     /// Finds other stores for replicas that were to go to stores that do not answer. A shard that has enough replicas
-    /// without them stays where it is, and the next plan decides again. So does one that cannot go on because a voter is
-    /// down.
+    /// without them stays where it is, and the next plan decides again. So does a shard whose move cannot go on because
+    /// a voter is down.
     pub(super) fn give_up_targets(&mut self) {
         if mutant!("targets-never-given-up") {
             return;
         }
         for Stuck { shard, mut voters, lost } in std::mem::take(&mut self.stuck) {
             let mut replicas = self.shards[shard].replicas.clone();
+
+            // Going back makes the present voters the placement. That is only possible if none of their nodes is
+            // leaving.
             let is_active = |voter: &ReplicaEntry| self.node_of(voter.store).state == NodeState::Active;
             let is_lost = |voter: &ReplicaEntry| lost.contains(&voter.store);
             let has_enough = voters.len() >= replicas.len().min(self.replication_factor_of(shard));
             if (has_enough || voters.iter().any(is_lost)) && voters.iter().all(is_active) {
-                // In the middle of a change their number can be even.
+                // In the middle of a change, the number of voters can be even.
                 if voters.len().is_multiple_of(2)
-                    && let Some(lost) = voters.iter().position(is_lost)
+                    && let Some(at) = voters.iter().position(is_lost)
                 {
-                    voters.remove(lost);
+                    voters.remove(at);
                 }
+                // The first voter becomes the preferred leader: if possible, one that was to stay anyway.
                 voters.sort_by_key(|voter| replicas.iter().position(|one| one.store == voter.store).is_none());
                 self.place(shard, voters);
                 continue;
             }
+
+            // Otherwise the move goes on, with other stores in place of the lost ones.
             for store in lost {
                 let Some(at) = replicas.iter().position(|replica| replica.store == store) else { continue };
                 // A target is given up soon, but a voter only when it counts as dead.
@@ -47,6 +69,8 @@ impl Layout {
                     Err(why) => self.note_waiting(shard, store, |node| Problem::Awaited(node, why)),
                 }
             }
+
+            // An even number of voters tolerates no more failures than one voter less, so a new replica is left out.
             let is_coming = |replica: &ReplicaEntry| voters.iter().all(|voter| voter.store != replica.store);
             if replicas.len().is_multiple_of(2)
                 && let Some(last) = replicas.iter().rposition(is_coming)
@@ -59,8 +83,8 @@ impl Layout {
         }
     }
 
-    /// Finds other stores for replicas whose target has no disk space. That may be the store that a replica was to leave.
-    /// Without another store, the transfer is retried, so it succeeds as soon as there is space.
+    /// Finds other stores for replicas whose target has no disk space. That may be the store that a replica was to
+    /// leave. Without another store, the transfer is retried, so it succeeds as soon as there is space.
     pub(super) fn avoid_full_disks(&mut self) {
         for Blocked { shard, voters, store } in std::mem::take(&mut self.blocked) {
             let mut replicas = self.shards[shard].replicas.clone();
@@ -85,6 +109,8 @@ impl Layout {
         });
         let mut lacking: Vec<(usize, usize)> = lacking.collect();
         lacking.sort_unstable();
+
+        // Many unreachable nodes suggest a network partition. Then only the replicas of leaving nodes are replaced.
         let paused = if lacking.is_empty() { None } else { self.unreachable_nodes() };
         for (_, shard) in lacking {
             let replicas = self.shards[shard].replicas.iter().enumerate().filter(|(_, replica)| is_dead(replica));
@@ -93,8 +119,12 @@ impl Layout {
             let is_leaving = |node: &NodeEntry| node.state == NodeState::Leaving;
             let replaceable = replicas.filter(|(_, node)| is_leaving(node) || !node.is_drained);
             let Some((at, node)) = replaceable.max_by_key(|(_, node)| is_leaving(node)) else { continue };
-            let (number, id) = (node.number, self.shards[shard].id);
-            if let Some(silent) = paused.filter(|_| !is_leaving(node)) {
+
+            let number = node.number;
+            let id = self.shards[shard].id;
+            if let Some(silent) = paused
+                && !is_leaving(node)
+            {
                 self.problems.add(Problem::Paused(silent), id);
             } else if let Err(why) = self.replace(shard, at, true) {
                 self.problems.add(Problem::Dead(number, why), id);
@@ -114,17 +144,19 @@ impl Layout {
     /// neither do those that are leaving or drained.
     fn unreachable_nodes(&self) -> Option<usize> {
         let concerned = self.nodes.iter().filter(|node| node.has_replicas && node.state == NodeState::Active);
-        let (mut all, mut all_unreachable) = (0, 0);
-        let mut zones: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
+        let mut cluster = NodeCount::default();
+        let mut zones: BTreeMap<usize, NodeCount> = BTreeMap::new();
         for node in concerned {
-            let silent = usize::from(!node.is_drained && node.silent_micros > self.dead_after_micros);
-            let zone = zones.entry(node.zone).or_default();
-            *zone = (zone.0 + 1, zone.1 + silent);
-            (all, all_unreachable) = (all + 1, all_unreachable + silent);
+            let is_unreachable = !node.is_drained && node.silent_micros > self.dead_after_micros;
+            for count in [zones.entry(node.zone).or_default(), &mut cluster] {
+                count.all += 1;
+                count.unreachable += usize::from(is_unreachable);
+            }
         }
-        let is_zone_unreachable = zones.values().any(|(nodes, silent)| *nodes > 1 && nodes == silent);
-        let is_paused = is_zone_unreachable || all_unreachable > (all / 10).max(1);
-        (is_paused && !mutant!("replaced-whatever-is-silent")).then_some(all_unreachable)
+
+        let is_zone_unreachable = zones.values().any(|zone| zone.all > 1 && zone.all == zone.unreachable);
+        let is_paused = is_zone_unreachable || cluster.unreachable > (cluster.all / 10).max(1);
+        (is_paused && !mutant!("replaced-whatever-is-silent")).then_some(cluster.unreachable)
     }
 
     /// Moves replicas away from leaving nodes. The preferred leader goes last.
@@ -184,7 +216,8 @@ impl Layout {
         Ok(())
     }
 
-    /// The replicas stay that do best, on nodes that stay and are not drained, in different zones, and in the emptiest stores.
+    /// Removes the surplus replicas. It prefers to keep, in this order: healthy ones, those on nodes that are neither
+    /// leaving nor drained, those in different zones, and those in the emptiest stores.
     fn remove_replicas(&mut self, shard: usize) {
         let before = &self.shards[shard].replicas;
         let mut replicas = before.clone();
@@ -206,21 +239,26 @@ impl Layout {
         }
     }
 
-    /// Moves a replica out of the zone that has the most, if a zone with fewer has room. Reports shards that one zone can
-    /// stop, unless the whole cluster is in one zone.
+    /// Moves a replica out of the zone that has the most, if a zone with fewer has room. Reports shards that one zone
+    /// can stop, unless the whole cluster is in one zone.
     pub(super) fn spread_zones(&mut self) {
         let has_zones = self.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone);
         // One node stands for each zone.
         let mut zones: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_usable).collect();
         zones.sort_unstable_by_key(|node| self.nodes[*node].zone);
         zones.dedup_by_key(|node| self.nodes[*node].zone);
+
         for shard in 0..self.shards.len() {
             let replicas = &self.shards[shard].replicas;
             let neighbours = |at: usize| self.in_zone(self.stores[replicas[at].store].node, self.others(shard, at));
             // The fuller store gives its replica away.
             let crowded =
                 (0..replicas.len()).map(|at| (neighbours(at), self.share(replicas[at].store).to_bits(), at)).max();
-            let Some((neighbours @ 1.., _, at)) = crowded.filter(|_| self.is_open(shard)) else { continue };
+            let Some((neighbours @ 1.., _, at)) = crowded else { continue };
+            if !self.is_open(shard) {
+                continue;
+            }
+
             let others: Vec<usize> = self.others(shard, at).collect();
             let is_better = |node: usize| self.in_zone(node, others.iter().copied()) < neighbours;
             if self.is_healthy(shard) && zones.iter().copied().any(is_better) {
@@ -233,6 +271,9 @@ impl Layout {
                     Ok(_) | Err(_) => {}
                 }
             }
+
+            // The replica does not move now. If its zone has at least half of the replicas, the loss of that zone stops
+            // the shard.
             if has_zones && replicas.len() >= 3 && 2 * (neighbours + 1) >= replicas.len() {
                 let zone = self.node_of(replicas[at].store).zone_name.clone();
                 self.problems.add(Problem::Zone(zone), self.shards[shard].id);
@@ -249,6 +290,7 @@ impl Layout {
                 continue;
             }
             let number = node.number;
+
             let movable = |shard: &usize| *shard != 0 && self.is_open(*shard) && self.is_healthy(*shard);
             let mut shards: Vec<usize> = self.stores[store].shards.iter().copied().filter(movable).collect();
             // First the smallest shard whose move frees enough memory. If none does, the largest one.
@@ -256,28 +298,33 @@ impl Layout {
                 bytes if bytes >= excess => (0, bytes),
                 bytes => (1, u64::MAX - bytes),
             });
+
             let Some(smallest) = shards.iter().copied().min_by_key(|shard| self.shards[*shard].bytes) else { continue };
-            // If this one fits nowhere, the others do not either.
+            // If the smallest shard fits nowhere, the others do not either.
             let mut found = self.elsewhere(smallest, store);
             if found != Err(Obstacle::Memory) {
                 let places = shards.iter().map(|shard| self.elsewhere(*shard, store));
                 found = places.into_iter().find(|found| matches!(found, Ok(_) | Err(Obstacle::Busy))).unwrap_or(found);
             }
             match found {
-                Ok((shard, at, target)) => self.move_replica(shard, at, target),
+                Ok(Move { shard, replica, to }) => self.move_replica(shard, replica, to),
                 Err(Obstacle::Busy) => {}
                 Err(_) => self.problems.add(Problem::Full(number), self.shards[smallest].id),
             }
         }
     }
 
-    /// Where the replica in this store could go: the shard, the replica, and the other store.
-    fn elsewhere(&self, shard: usize, store: usize) -> Result<(usize, usize, usize), Obstacle> {
+    /// Where the shard's replica in this store could go.
+    fn elsewhere(&self, shard: usize, store: usize) -> Result<Move, Obstacle> {
         let at = self.shards[shard].replicas.iter().position(|replica| replica.store == store);
         let at = at.ok_or(Obstacle::Nodes)?;
         let others: Vec<usize> = self.others(shard, at).collect();
         let target = self.target(shard, &others, false)?;
-        if self.node_of(target).is_disk_full { Err(Obstacle::Nodes) } else { Ok((shard, at, target)) }
+        if self.node_of(target).is_disk_full {
+            Err(Obstacle::Nodes)
+        } else {
+            Ok(Move { shard, replica: at, to: target })
+        }
     }
 
     /// Moves a replica to the best store. Nothing is done while too few others answer.
