@@ -10,8 +10,8 @@
 //!   the replicas are already where they should be, this entry alone confirms the placement.
 //! - **Learners without a place leave before others are added.** The controller may give up one target after another,
 //!   and the group must not fill up with them.
-//! - **The voters that stay can go on alone.** One change replaces only so many voters that those that stay, and keep
-//!   up, are a majority of the new ones. If all new ones fail during the change, the group still works.
+//! - **The voters that stay can go on alone.** After each change, the voters that stay and keep up are a majority. So
+//!   the group still works if all added voters fail during the change.
 //! - **One voter becomes three at once.** With two, each failure would stop the group. For the same reason only the
 //!   first of two replicas votes.
 
@@ -36,6 +36,7 @@ pub fn next_membership_change(
     if *revision > configuration.placement() {
         return Some(Change::Follow(*revision));
     }
+
     let mut learners = configuration.members().iter().filter(|member| !member.incoming);
     if let Some(learner) = learners.find(|learner| !locations.contains(&learner.location)) {
         return Some(Change::Remove(learner.replica));
@@ -43,6 +44,7 @@ pub fn next_membership_change(
     if let Some(location) = locations.iter().find(|location| configuration.member_at(**location).is_none()) {
         return Some(Change::Add(*location));
     }
+
     let wanted = voting_locations(placement).iter().filter_map(|location| configuration.member_at(*location));
     let wanted: Vec<ReplicaId> = wanted.map(|member| member.replica).collect();
     let voters: Vec<ReplicaId> = configuration.incoming().collect();
@@ -82,11 +84,15 @@ fn next_voters(
     if joining.is_empty() && staying.len() == voters.len() {
         return None;
     }
+
+    // One voter becomes three at once, because with two voters each failure would stop the group.
     if voters.len() == 1 {
         let ready = staying.into_iter().chain(joining).filter(|one| keeps_up(*one));
         let next: Vec<ReplicaId> = ready.take(3).collect();
         return (next.len() == wanted.len().min(3)).then_some(next);
     }
+
+    // A single change is enough if the voters that stay and keep up are a majority of the wanted ones.
     let all_ready = joining.iter().all(|one| keeps_up(*one));
     let can_go_on_alone = |next: &[ReplicaId]| {
         let staying = next.iter().filter(|one| voters.contains(one) && keeps_up(**one));
@@ -95,9 +101,12 @@ fn next_voters(
     if all_ready && (can_go_on_alone(wanted) || mutant!("voters-replaced-all-at-once")) {
         return Some(wanted.to_vec());
     }
-    // One voter is replaced: that on the same node, or two would fail with it; else if possible one that is down. If one
-    // of only two voters left, the other could not go on alone. And three are no majority of seven. So first one more
-    // votes.
+
+    // Otherwise one replica joins, and one voter leaves. If a voter is on the same node, that voter leaves, because the
+    // two would fail together. Otherwise an unwanted voter leaves, if possible one that does not keep up.
+    //
+    // Sometimes no voter can leave: if one of two left, the other could not go on alone, and on the way from three to
+    // seven all of them stay. Then the replica joins as an additional voter.
     let step = |joins: ReplicaId| {
         let on_same_node = voters.iter().copied().find(|one| node_of(*one) == node_of(joins));
         let unwanted = voters.iter().copied().filter(|one| !wanted.contains(one));

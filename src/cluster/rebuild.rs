@@ -8,12 +8,13 @@
 //!
 //! - **The node returns as a new node**, which replaces the old one. With its old identity and less log, it could vote
 //!   twice in a term, or elect a leader that lacks an acknowledged entry.
-//! - **No file moves before the admission.** The cluster admits the successor only if every shard has a majority without
-//!   the old node. Otherwise two damaged nodes could each discard the only replicas of an entry.
+//! - **No file moves before the admission.** The cluster admits the successor only if every shard has a majority
+//!   without the old node. Otherwise two damaged nodes could each discard the only replicas of an entry.
 //! - **The old files stay until the old node is removed.** Until then a second failure can make them the best source
 //!   for `dkc-server salvage`.
 //!
-//! The runtime saves the [`Rebuild`] after each step, and each step can be repeated. So a rebuild continues after a crash.
+//! The runtime saves the [`Rebuild`] after each step, and each step can be repeated. So a rebuild continues after a
+//! crash.
 
 use super::state::ClusterState;
 use crate::mutant::mutant;
@@ -68,8 +69,8 @@ impl Rebuild {
         };
     }
 
-    /// Whether a start continues the rebuild. After a timeout it starts the old node instead, which the cluster may need
-    /// for a majority, unless the successor was admitted after all.
+    /// Whether a start continues the rebuild. After a timeout it starts the old node instead, which the cluster may
+    /// need for a majority, unless the successor was admitted after all.
     #[must_use]
     pub fn continues_at_start(&self, state: &ClusterState) -> bool {
         self.step != Step::Finished && (!self.is_given_up || state.find(self.successor).is_some())

@@ -1,7 +1,7 @@
 //! Shard numbers, and the map of the shards that exist now.
 //!
-//! A split ends one shard and begins two. With N founding shards, the children of shard n are N + 2n − 1 (the lower half
-//! of its hashes) and N + 2n (the upper half):
+//! A split ends one shard and begins two. With N founding shards, the children of shard n are N + 2n − 1 (the lower
+//! half of its hashes) and N + 2n (the upper half):
 //!
 //! ```text
 //! founding   │       1       │       2       │
@@ -67,8 +67,8 @@ impl FoundingMap {
         self.parent_of(shard).is_some() && (shard.0 - self.shards.len() as u32).is_multiple_of(2)
     }
 
-    /// The first and last hash of a shard, if a shard can have this number. It need not exist now. The meta shard owns no
-    /// keys; its range is only hash 0.
+    /// The first and last hash of a shard, if a shard can have this number. It need not exist now. The meta shard owns
+    /// no keys; its range is only hash 0.
     #[must_use]
     pub fn range_of(&self, shard: ShardId) -> Option<(KeyHash, KeyHash)> {
         if shard == ShardId::META {
