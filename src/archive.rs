@@ -114,8 +114,8 @@ pub const NO_DEADLINE: u64 = u64::MAX;
 
 /// A page with compressed keys, as it is in memory. From format level 7 on.
 ///
-/// Each image has its own copy of the symbols, about 1 KB. So a damaged envelope costs one page, and not all pages with the
-/// same symbols.
+/// Each image has its own copy of the symbols, about 1 KB. So a damaged envelope costs one page, and not all pages with
+/// the same symbols.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct PageImage {
     /// Hash prefix of the page.
@@ -137,8 +137,8 @@ pub struct PageImage {
 /// Sessions and session names of the meta shard.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct RegistryPiece {
-    /// Log time at which each session above `CheckpointHeader::mark` was opened, in the order of their ids, continuing the previous
-    /// piece.
+    /// Log time at which each session above `CheckpointHeader::mark` was opened, in the order of their ids, continuing
+    /// the previous piece.
     pub opened: Vec<u64>,
     /// By name, ascending: its length.
     pub name_lengths: Vec<u8>,
@@ -160,8 +160,8 @@ pub struct RegistryPiece {
     pub named_positions: Vec<u32>,
 }
 
-/// Ended sessions above `CheckpointHeader::mark`, from format level 1 on. In a counting shard, those that it refuses. In the meta
-/// shard, all that were issued and are not open; the column `opened` of [`RegistryPiece`] leaves them out.
+/// Ended sessions above `CheckpointHeader::mark`, from format level 1 on. In a counting shard, those that it refuses.
+/// In the meta shard, all that were issued and are not open; the column `opened` of [`RegistryPiece`] leaves them out.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndedPiece {
     /// The meta shard: the cluster's format level. Otherwise 0.
@@ -172,8 +172,8 @@ pub struct EndedPiece {
     pub lasts: Vec<u64>,
 }
 
-/// What the meta shard remembers from format level 1 on: the inputs of named sessions that track their input, and former
-/// openings.
+/// What the meta shard remembers from format level 1 on: the inputs of named sessions that track their input, and
+/// former openings.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct InputsPiece {
     /// The position of the session's name among all names, ascending.
@@ -244,7 +244,8 @@ pub struct VerdictsPiece {
     pub codes: Vec<u8>,
 }
 
-/// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are there.
+/// The pages that follow belong to this table, until the next one. All tables of namespaces that existed at A are
+/// there.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct TablePiece {
     /// The namespace.

@@ -12,8 +12,8 @@
 //! disk can write while the store applies entries.
 //!
 //! A turn has one budget for applying entries, long reads and background jobs ([`crate::store::budget`]). The rest
-//! waits for the next turn. While there are light clients, turns are *short*: they have a smaller budget, and send what is
-//! ready before they spend it.
+//! waits for the next turn. While there are light clients, turns are *short*: they have a smaller budget, and send what
+//! is ready before they spend it.
 
 use crate::gateway::{Gateway, GatewayMessage, GatewayOutput, GatewayTiming};
 use crate::mutant::mutant;
@@ -198,7 +198,7 @@ impl Core {
         let mut has_read = false;
         loop {
             let mut front = self.gateway.take_output();
-            self.gateway_deadline = front.deadline.filter(|_| !mutant!("gateway-never-woken"));
+            self.gateway_deadline = if mutant!("gateway-never-woken") { None } else { front.deadline };
             let is_idle = front.parts.is_empty() && front.frames.is_empty() && front.audit.is_empty();
             if !front.messages.is_empty() {
                 front.messages.drain(..).for_each(|(to, message)| host.send_to_gateway(to, message));
@@ -248,7 +248,8 @@ impl Core {
         self.store.has_backlog() || self.store.has_reads_waiting()
     }
 
-    /// Whether a light request may have waited for the jobs of the last turn. It need not wait for those of this turn too.
+    /// Whether a light request may have waited for the jobs of the last turn. It need not wait for those of this turn
+    /// too.
     #[must_use]
     pub fn should_answer_first(&self, now: Micros) -> bool {
         self.has_jobs_waiting() && self.gateway.has_light_clients(now)
