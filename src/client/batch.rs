@@ -12,8 +12,8 @@ use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use thiserror::Error;
 
-/// Increments that fit in one request, or keys to delete. To avoid allocations, [`clear`](Batch::clear) a batch and fill
-/// it again.
+/// Increments that fit in one request, or keys to delete. To avoid allocations, [`clear`](Batch::clear) a batch and
+/// fill it again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     update: Update,
@@ -59,8 +59,8 @@ impl Batch {
     }
 
     /// An empty batch that does something else to its keys than to add the deltas. Such a request has to ask for new
-    /// counts (`want_values`), and needs a cluster of format level 2. Only [`Update::AddWithin`] [`Bounds::NONE`] can track
-    /// its input: it restores counts even if the namespace does not allow them.
+    /// counts (`want_values`), and needs a cluster of format level 2. Only [`Update::AddWithin`] [`Bounds::NONE`] can
+    /// track its input: it restores counts even if the namespace does not allow them.
     #[must_use]
     pub fn of(update: Update) -> Batch {
         Batch { update, ..Batch::default() }
@@ -131,8 +131,8 @@ impl Batch {
     }
 
     /// Adds a conditional operation. The batch then needs a cluster of format level 6, and its reply has
-    /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the namespace
-    /// apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`].
+    /// [`operations`](crate::wire::client::IncrementReply::operations) instead of new counts. The bounds of the
+    /// namespace apply, unless the batch is of [`Update::AddWithin`] [`Bounds::NONE`].
     ///
     /// # Errors
     /// As for [`Batch::push`].
@@ -143,8 +143,8 @@ impl Batch {
         self.push_any(key, 0, Operation::Cases(cases))
     }
 
-    /// Adds a throttle. It is an operation, and [`Throttle::decision`] reads its outcome. The batch then needs a cluster
-    /// of format level 9, and is not retried while memory or a disk is full.
+    /// Adds a throttle. It is an operation, and [`Throttle::decision`] reads its outcome. The batch then needs a
+    /// cluster of format level 9, and is not retried while memory or a disk is full.
     ///
     /// # Errors
     /// As for [`Batch::push`].
@@ -164,11 +164,14 @@ impl Batch {
             "operations have their own bounds"
         );
         check_key(&self.keys, key)?;
+
+        // The first operation converts the earlier increments, which then count with their size as operations.
         let converted = self.keys.bytes.len() + self.len() * Operations::bytes_of(0, 1);
         let bytes = self.operations().map_or(converted, Operations::bytes);
         if bytes + Operations::bytes_of(key.len(), cases) > OPERATIONS_BYTES_MAX {
             return Err(BatchError::Full);
         }
+
         let operations = self.operations.get_or_insert_with(|| {
             let mut earlier = Box::<Operations>::default();
             self.keys.iter().zip(&self.deltas).for_each(|(key, delta)| earlier.push(key, &[addition(*delta)]));
@@ -214,7 +217,8 @@ impl Batch {
         self.keys.bytes.clear();
         self.keys.ends.clear();
         self.deltas.clear();
-        (self.operations, self.events) = (None, None);
+        self.operations = None;
+        self.events = None;
     }
 
     /// The keys, one for each increment.

@@ -54,10 +54,13 @@ impl Batcher {
             self.shards.resize_with(shard + 1, ShardBatch::default);
             self.share = BUFFERED_KEYS_MAX / self.shards.len();
         }
+
         let shard_batch = &mut self.shards[shard];
         if self.merging && shard_batch.merge(key, delta) {
             return Ok(None);
         }
+
+        // If the request has no room for the key, the batch is returned, and the key begins the next one.
         let full = match shard_batch.batch.push(key, delta) {
             Ok(()) => None,
             Err(BatchError::Full) => {
@@ -70,6 +73,7 @@ impl Batcher {
         if self.merging {
             shard_batch.remember_position(key);
         }
+
         let complete = full.is_none() && shard_batch.batch.len() >= self.keys_max.min(self.share);
         Ok(if complete { Some(shard_batch.take()) } else { full })
     }

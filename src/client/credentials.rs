@@ -87,9 +87,11 @@ impl Credentials {
     /// # Errors
     /// It cannot be read, or is no credentials file.
     pub fn read(path: impl AsRef<Path>) -> Result<Credentials, CredentialsError> {
-        let (path, mut bytes) = (path.as_ref(), Vec::new());
+        let path = path.as_ref();
+        let mut bytes = Vec::new();
         let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
         read.map_err(|error| CredentialsError::Unreadable { path: path.to_owned(), error })?;
+
         let credentials = match bytes.len() as u64 {
             0..=FILE_BYTES_MAX => parse(&String::from_utf8_lossy(&bytes)),
             _ => Err("it is too large".to_owned()),
@@ -133,11 +135,13 @@ fn parse(text: &str) -> Result<Credentials, String> {
     if text.trim_start().starts_with(CERTIFICATE_BEGINS) {
         return Ok(Credentials::new(text));
     }
-    // The parser's own message quotes the line.
+
+    // The parser's own message is dropped, because it quotes the line, which may hold the token.
     let table: Table = text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         format!("line {} is not TOML", before.matches('\n').count() + 1)
     })?;
+
     let string = |name: &str| match table.get(name) {
         Some(Value::String(value)) => Ok(Some(value.clone())),
         Some(_) => Err(format!("`{name}` is not a string")),

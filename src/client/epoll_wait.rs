@@ -1,7 +1,7 @@
 //! Waits in epoll with a timeout finer than a millisecond, on every kernel. The server and `dkc-bench` share it.
 //!
-//! That takes one call of `epoll_pwait2`. Linux before 5.11 lacks it, and old seccomp profiles refuse it. There, `ppoll`
-//! waits for the epoll instance, and `epoll_wait` fetches the events.
+//! That takes one call of `epoll_pwait2`. Linux before 5.11 lacks it, and old seccomp profiles refuse it. There,
+//! `ppoll` waits for the epoll instance, and `epoll_wait` fetches the events.
 
 use std::ffi::c_int;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};

@@ -50,6 +50,7 @@ impl ExpiringIncrement {
         if bounds.contains(delta) {
             cases.push(case(Guard::Missing, deadline_after(Some(ttl))));
         }
+
         // The counts from which the step ends within the bounds. Without bounds, the shard reports an overflow.
         let lowest = i64::try_from((i128::from(bounds.minimum) - i128::from(delta)).max(i64::MIN.into()));
         let highest = i64::try_from((i128::from(bounds.maximum) - i128::from(delta)).min(i64::MAX.into()));
@@ -62,7 +63,8 @@ impl ExpiringIncrement {
         ExpiringIncrement { cases, has_bounds }
     }
 
-    /// The cases, for [`Batch::push_operation`]. With bounds, the batch has to be of [`Update::AddWithin`] [`Bounds::NONE`].
+    /// The cases, for [`Batch::push_operation`]. With bounds, the batch has to be of [`Update::AddWithin`]
+    /// [`Bounds::NONE`].
     #[must_use]
     pub fn cases(&self) -> &[Case] {
         &self.cases

@@ -67,8 +67,8 @@ impl IncrementOptions {
         }
     }
 
-    /// Fills in the bounds that a step of `delta` would inherit. The result works below format level 7, but does not follow
-    /// later changes of the namespace.
+    /// Fills in the bounds that a step of `delta` would inherit. The result works below format level 7, but does not
+    /// follow later changes of the namespace.
     #[must_use]
     pub fn filled_in(self, namespace: Bounds, delta: i64) -> IncrementOptions {
         let Some(own) = self.update().own_bound() else { return self };
@@ -85,14 +85,17 @@ impl IncrementOptions {
         if let Some((minimum, maximum)) = self.minimum.zip(self.maximum).filter(|(low, high)| low > high) {
             return refused(ErrorCode::Malformed, &format!("the minimum {minimum} is above the maximum {maximum}"));
         }
-        let is_bounded = match (self.update(), self.ttl) {
+
+        // `inherits` says whether the shard has to apply the bounds of the namespace to the cases of a TTL.
+        let inherits = match (self.update(), self.ttl) {
             // A reply has the bounds of only one shard, and a capped count is read from them.
             (Update::SaturateInheriting(_), None) if deltas.len() > 1 => {
                 return refused(ErrorCode::Unsupported, "to cap several keys in one request, give both bounds");
             }
             (update, None) => return Ok(Batch::of(update)),
             _ if self.saturates => return refused(ErrorCode::Malformed, "a capped increment cannot have a TTL"),
-            // The cases check the own bound. Of the namespace's bounds, a shard checks the one that a step moves towards.
+            // The cases check the own bound. Of the namespace's bounds, a shard checks the one that a step moves
+            // towards.
             (Update::AddInheriting(_), _) => {
                 let sign = deltas.next().map_or(0, i64::signum);
                 if sign == 0 || deltas.any(|delta| delta.signum() != sign) {
@@ -103,7 +106,7 @@ impl IncrementOptions {
             }
             (update, _) => update == Update::Add,
         };
-        Ok(Batch::of(if is_bounded { Update::Add } else { Update::AddWithin(Bounds::NONE) }))
+        Ok(Batch::of(if inherits { Update::Add } else { Update::AddWithin(Bounds::NONE) }))
     }
 
     /// The limit that has applied, given the one in the reply.
@@ -133,9 +136,11 @@ impl IncrementOptions {
         let limit = self.limit(reply.limit);
         if self.saturates {
             let capped = saturated_count(reply, delta, limit.bounds)?;
-            let (count, limit) = (BoundedCount::Applied(capped.count), (capped.added != delta).then_some(limit));
+            let count = BoundedCount::Applied(capped.count);
+            let limit = (capped.added != delta).then_some(limit);
             return Ok(Incremented { count, added: capped.added, time_left: None, limit });
         }
+
         let ExpiringCount { count, time_left } = match self.expiring(delta) {
             Some(increment) => increment.result(reply)?,
             None => ExpiringCount { count: bounded_count(reply)?, time_left: None },

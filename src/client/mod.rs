@@ -9,7 +9,7 @@
 //! | [`Options`] | a builder for the options of all clients |
 //! | `Credentials` | the CA and the token for a secure cluster (feature `tls`) |
 //! | [`batch`] | many increments in one request |
-//! | [`EventOptions`], [`EventBatch`] | increments with ids, which count once even if another process sends them again |
+//! | [`EventOptions`], [`EventBatch`] | increments with ids, which count once even if another process repeats them |
 //! | [`report`] | series, the top of several periods, ranks and listings |
 //! | [`request_id`], [`resolved`] | the id of a request, and its outcome, which can be looked up later |
 //! | [`blocking::Connection`] | one low-level connection without a session, for tests and measurements |
@@ -151,8 +151,8 @@ pub enum ClientError {
         /// The rule that was broken.
         reason: String,
     },
-    /// The client has credentials, and the server does not speak TLS or has no certificate of their CA. Nothing was sent to
-    /// it, and no increment was applied.
+    /// The client has credentials, and the server does not speak TLS or has no certificate of their CA. Nothing was
+    /// sent to it, and no increment was applied.
     #[error("no secure connection: {reason}")]
     Tls {
         /// What is wrong, and what to do.

@@ -101,7 +101,8 @@ impl Options {
     }
 
     /// Sets whether the reply to a TopK lists the index at which each shard was read, as it does by default. The list
-    /// grows with the cluster: with 384 shards it makes a top ten 15 times as large. Servers before 0.3.0 always send it.
+    /// grows with the cluster: with 384 shards it makes a top ten 15 times as large. Servers before 0.3.0 always send
+    /// it.
     #[must_use]
     pub fn top_parts(mut self, wants_parts: bool) -> Options {
         self.top_parts = wants_parts;
@@ -178,6 +179,7 @@ pub fn parse_endpoint(text: &str) -> Result<String, String> {
     let has_port = text.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
     let text = if has_port { text.to_owned() } else { format!("{text}:{CLIENT_PORT_DEFAULT}") };
     let (host, port) = text.rsplit_once(':').ok_or(EXPECTED)?;
+
     let is_port = port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0);
     let inside = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_host = match inside {

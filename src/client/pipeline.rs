@@ -123,7 +123,8 @@ impl Pipeline {
         }
     }
 
-    /// Introduces the client, logs in, and requests the shard map. A server of another cluster than `cluster_id` refuses.
+    /// Introduces the client, logs in, and requests the shard map. A server of another cluster than `cluster_id`
+    /// refuses.
     pub(super) fn hello(&mut self, options: &Options, cluster_id: Option<ClusterId>) -> u64 {
         self.encoder.set_top_parts(options.top_parts);
         let client_name = &options.config.client_name;
@@ -134,7 +135,8 @@ impl Pipeline {
     /// Sends a batch as conditional operations. `None` if it has none.
     pub(super) fn operate(&mut self, batch: &Batch, stamp: Option<&SessionStamp>, input_digest: u64) -> Option<u64> {
         let operations = batch.operations()?;
-        let (input_digest, unbounded) = (NonZero::new(input_digest), batch.update() != Update::Add);
+        let input_digest = NonZero::new(input_digest);
+        let unbounded = batch.update() != Update::Add;
         let options = OperateOptions { stamp: stamp.copied(), input_digest, unbounded };
         let expected = Expected::Operations { count: operations.len() };
         Some(self.request(expected, |encoder, out, id| encoder.operate(out, id, operations, options)))
@@ -149,6 +151,7 @@ impl Pipeline {
         if let Some(id) = self.operate(batch, stamp, 0) {
             return id;
         }
+
         // The reply to an update always has counts.
         let expected =
             Expected::Increments { count: batch.len(), values: want_values || batch.update() != Update::Add };
@@ -235,10 +238,13 @@ impl Pipeline {
                 }
             };
             self.has_received_frame = true;
+
+            // The server sends this by itself: it answers no request.
             if frame.kind == FrameKind::MapChanged as u8 {
                 self.map_changed = true;
                 continue;
             }
+
             let reply = decode_reply(frame.kind, frame.payload).map_err(|error| violation(error.text))?;
             let Some(waiting) = self.waiting.get(&frame.request_id) else {
                 return Err(match reply {
@@ -255,6 +261,7 @@ impl Pipeline {
             if !waiting.expected.fits(&reply) {
                 return Err(violation(format!("the reply to request {} does not fit the request", frame.request_id)));
             }
+
             if matches!(reply, Reply::Status(_)) {
                 self.disk_io = decode_disk_io(frame.payload);
             }

@@ -91,8 +91,8 @@ fn wiped_page() -> Option<&'static AtomicU64> {
     unsafe { PAGE.load(Ordering::Acquire).as_ref() }
 }
 
-/// Asks for a page to be cleared in children, and returns whether it will be. `advise` returns whether `madvise` succeeds.
-/// Old versions of qemu-user accept any advice, and ignore it.
+/// Asks for a page to be cleared in children, and returns whether it will be. `advise` returns whether `madvise`
+/// succeeds. Old versions of qemu-user accept any advice, and ignore it.
 fn wipe_on_fork(advise: impl Fn(c_int) -> bool) -> bool {
     !advise(INVALID_ADVICE) && advise(Advice::LinuxWipeOnFork as c_int)
 }

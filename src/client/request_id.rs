@@ -30,7 +30,8 @@ pub struct RequestIdError;
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Credentials { session, epoch, token } = self.credentials;
-        let (sequence, increments) = (self.sequence.0, self.increments);
+        let sequence = self.sequence.0;
+        let increments = self.increments;
         write!(f, "{:x}_{:x}_{sequence:x}_{increments:x}_{:032x}", session.0, epoch.0, token.0)
     }
 }
@@ -46,6 +47,7 @@ impl FromStr for RequestId {
             }
             u128::from_str_radix(word, 16).map_err(|_| RequestIdError)
         };
+
         let mut words = text.split('_');
         let session = SessionId(number(words.next(), 16)? as u64);
         let epoch = SessionEpoch(number(words.next(), 8)? as u32);

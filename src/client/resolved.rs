@@ -41,7 +41,9 @@ impl Resolved {
         let applied = || parts.iter().filter(|part| part.resolution == Resolution::Applied);
         let sum =
             |number: fn(&ResolvedPart) -> u32| applied().fold(0_u32, |sum, part| sum.saturating_add(number(part)));
-        let (increments, overflowed) = (sum(|part| part.increments), sum(|part| part.overflowed));
+        let increments = sum(|part| part.increments);
+        let overflowed = sum(|part| part.overflowed);
+
         let fate = if parts.is_empty() || parts.iter().any(|part| part.resolution == Resolution::Forgotten) {
             Fate::Forgotten
         } else if applied().next().is_none() {

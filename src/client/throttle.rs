@@ -19,15 +19,16 @@ pub struct Decision {
     pub allowed: bool,
     /// The whole tokens that are left.
     pub remaining: u64,
-    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the burst.
+    /// The time until the bucket has the tokens; zero if they were taken. `None`: never, because the cost is above the
+    /// burst.
     pub retry_after: Option<Duration>,
     /// The time until the bucket is full.
     pub reset_after: Duration,
 }
 
 impl Throttle {
-    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The period
-    /// is rounded up to milliseconds.
+    /// Takes one token from a bucket that holds `burst` tokens, and gains `rate` tokens in each `period`, evenly. The
+    /// period is rounded up to milliseconds.
     ///
     /// # Errors
     /// A number is 0 or too large.

@@ -128,7 +128,7 @@ impl Client {
             process,
             origin: Instant::now(),
             commands: receiver,
-            refused: None,
+            waiting: None,
             closed: false,
             replies: BTreeMap::new(),
             dialling: BTreeMap::new(),
@@ -168,8 +168,8 @@ impl Client {
         self.update(super::batch_of(increments)?).await
     }
 
-    /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist counts as
-    /// 0. Needs a cluster of format level 2.
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist
+    /// counts as 0. Needs a cluster of format level 2.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -183,7 +183,8 @@ impl Client {
         super::bounded_count(&self.update(batch).await?)
     }
 
-    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format level 2.
+    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
+    /// level 2.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -198,8 +199,8 @@ impl Client {
         super::saturated_count(&self.update(batch).await?, delta, bounds)
     }
 
-    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is the
-    /// namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is
+    /// the namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -222,9 +223,10 @@ impl Client {
         super::deleted_counts(&self.update(super::deletion_of(keys)?).await?)
     }
 
-    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it then
-    /// expires after `ttl`. See [`blocking::Client::increment_expiring`](super::blocking::Client::increment_expiring). This
-    /// and the next four calls need a cluster of format level 6.
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it
+    /// then expires after `ttl`. See
+    /// [`blocking::Client::increment_expiring`](super::blocking::Client::increment_expiring). This and the next four
+    /// calls need a cluster of format level 6.
     ///
     /// # Errors
     /// As for [`Client::increment`]. Namespaces with periods refuse a TTL.
@@ -296,8 +298,8 @@ impl Client {
         expiry::single_outcome(&self.update(batch).await?)
     }
 
-    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no error.
-    /// Needs a cluster of format level 9.
+    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no
+    /// error. Needs a cluster of format level 9.
     ///
     /// ```
     /// # use dkc::client::Throttle;
@@ -342,9 +344,9 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its count, and
-    /// [`TopKReply::window`] has the error bounds. The window begins
-    /// with a whole minute, hour or day, depending on its length, which is 30 days at most.
+    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its
+    /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
+    /// depending on its length, which is 30 days at most.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -406,9 +408,9 @@ impl Client {
         super::find_namespace(all, &name)
     }
 
-    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
-    /// them. Call this when an application starts: an operator may have changed the settings. It needs the right `manage`
-    /// only if the namespace is missing.
+    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and
+    /// keeps them. Call this when an application starts: an operator may have changed the settings. It needs the right
+    /// `manage` only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
@@ -422,8 +424,8 @@ impl Client {
         }
     }
 
-    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the
-    /// new settings. Needs a cluster of format level 4.
+    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies
+    /// the new settings. Needs a cluster of format level 4.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.
@@ -469,8 +471,8 @@ impl Client {
         self.call(Op::Cluster(Box::new(ClusterOp::Status))).await?.into_cluster_status()
     }
 
-    /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about; 0:
-    /// none. For a new node see [`Client::join_cluster`].
+    /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about;
+    /// 0: none. For a new node see [`Client::join_cluster`].
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
@@ -488,8 +490,8 @@ impl Client {
         leaving: &[NodeNumber],
         joining: &[PlannedNode],
     ) -> Result<ClusterPlan, ClientError> {
-        let (leaving, joining) = (leaving.to_vec(), joining.to_vec());
-        self.call(Op::Cluster(Box::new(ClusterOp::Plan { leaving, joining }))).await?.into_plan()
+        let plan = ClusterOp::Plan { leaving: leaving.to_vec(), joining: joining.to_vec() };
+        self.call(Op::Cluster(Box::new(plan))).await?.into_plan()
     }
 
     /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
@@ -506,8 +508,8 @@ impl Client {
     }
 
     /// Finds out what happened to a request whose outcome is unknown, and cancels it: if it was not applied yet, it
-    /// never will be. If `keys` has the request's keys, only their shards are asked; if it is empty, all shards are. For a
-    /// request in a namespace, pass no keys.
+    /// never will be. If `keys` has the request's keys, only their shards are asked; if it is empty, all shards are.
+    /// For a request in a namespace, pass no keys.
     ///
     /// # Errors
     /// See [`ClientError`]; [`ErrorCode::SessionExpired`] means that the outcome can no longer be found out.
@@ -532,8 +534,8 @@ impl Client {
         self.call(Op::Close).await.map(|_| ())
     }
 
-    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result. Waits while too many are in flight.
-    /// Calls can run concurrently, from one task or several.
+    /// Runs an [`Op`] or a [`Call`](crate::wire::calls::Call), and returns its result. Waits while too many are in
+    /// flight. Calls can run concurrently, from one task or several.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -559,9 +561,12 @@ impl Client {
                 "the process was forked, and this client works only in the parent: create a new one".to_owned();
             return Err(ClientError::Unreachable { reason });
         }
+
         let (sender, outcome) = oneshot::channel();
         let reply = Reply { outcome: sender, shards };
         let command = Command { op, scope: self.scope, deadline: Instant::now() + self.timeout, reply };
+
+        // If the task ends after it has got the command, it may have sent the increments.
         let gone = || "the client's task has ended with its runtime".to_owned();
         if self.commands.send(command).await.is_err() {
             return Err(ClientError::Unreachable { reason: gone() });
@@ -577,7 +582,7 @@ struct Driver {
     origin: Instant,
     commands: mpsc::Receiver<Command>,
     /// A command that the core has no room for yet.
-    refused: Option<Command>,
+    waiting: Option<Command>,
     closed: bool,
     replies: BTreeMap<OpId, Reply>,
     dialling: BTreeMap<LinkId, Dialling>,
@@ -595,6 +600,7 @@ impl Driver {
             std::mem::forget((std::mem::take(&mut self.sockets), std::mem::take(&mut self.dialling)));
             return Poll::Ready(());
         }
+
         loop {
             let mut busy = self.take_commands(context);
             busy |= self.take_output();
@@ -604,7 +610,8 @@ impl Driver {
                 busy |= self.send(context, link) | self.receive(context, link);
             }
             busy |= self.tick(context);
-            if self.closed && self.replies.is_empty() && self.refused.is_none() {
+
+            if self.closed && self.replies.is_empty() && self.waiting.is_none() {
                 // Closes the session. Nobody waits for the answer: without it, the session expires.
                 self.core.leave(self.now());
                 for link in links {
@@ -626,7 +633,8 @@ impl Driver {
     fn take_commands(&mut self, context: &mut Context<'_>) -> bool {
         let mut busy = false;
         loop {
-            let command = match self.refused.take() {
+            // A command that has found no room comes first. Meanwhile the others stay in the channel (backpressure).
+            let command = match self.waiting.take() {
                 Some(command) => command,
                 None if self.closed => return busy,
                 None => match self.commands.poll_recv(context) {
@@ -638,6 +646,7 @@ impl Driver {
                     Poll::Pending => return busy,
                 },
             };
+
             let Command { op, scope, deadline, reply } = command;
             self.core.select(scope);
             let until = Micros(1 + deadline.duration_since(self.origin).as_micros() as u64);
@@ -652,7 +661,7 @@ impl Driver {
                     drop(reply.outcome.send(Err(self.core.any_not_sent(&op, NO_ROOM))));
                 }
                 Err(Rejected::Full(op)) => {
-                    self.refused = Some(Command { op, scope, deadline, reply });
+                    self.waiting = Some(Command { op, scope, deadline, reply });
                     return busy;
                 }
             }
@@ -664,6 +673,7 @@ impl Driver {
         let output = self.core.take_output();
         self.deadline = output.deadline;
         let busy = !(output.dials.is_empty() && output.closes.is_empty() && output.done.is_empty());
+
         for (link, address) in output.dials {
             self.core.lookup_started(self.now(), link);
             self.dialling.insert(link, Box::pin(look_up(address, link.0 - 1)));
@@ -672,6 +682,7 @@ impl Driver {
             self.dialling.remove(&link);
             self.sockets.remove(&link);
         }
+
         for (id, outcome) in output.done {
             if let Some(reply) = self.replies.remove(&id) {
                 // The caller has dropped its future if this fails.
@@ -691,6 +702,7 @@ impl Driver {
                 ended.push((link, result));
             }
         }
+
         let busy = !ended.is_empty();
         for (link, result) in ended {
             self.dialling.remove(&link);

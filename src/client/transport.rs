@@ -18,8 +18,9 @@ use super::{ClientError, Options};
 /// Maximum number of bytes that a client reads from its socket at a time.
 const READ_BYTES: usize = 64 << 10;
 
-/// The buffers of a connection. The caller appends requests to [`queue`](Self::queue), calls [`seal`](Self::seal), sends
-/// [`unsent`](Self::unsent), reads into [`space`](Self::space), and takes replies from [`received`](Self::received).
+/// The buffers of a connection. The caller appends requests to [`queue`](Self::queue), calls [`seal`](Self::seal),
+/// sends [`unsent`](Self::unsent), reads into [`space`](Self::space), and takes replies from
+/// [`received`](Self::received).
 pub struct Transport {
     /// Bytes for the socket; `wire[..wire_sent]` are sent.
     wire: Vec<u8>,
@@ -213,13 +214,13 @@ fn explain(error: &TlsError) -> ClientError {
         // Bytes were damaged on their way. Another connection may work.
         TlsError::Protocol(_) => return ClientError::Unreachable { reason: error.to_string() },
         TlsError::NotTls => {
-            "the server does not speak TLS, and a client with credentials never uses plain text; check \
-                             the address, or upgrade the server"
+            "the server does not speak TLS, and a client with credentials never uses plain text; check the address, or \
+             upgrade the server"
                 .to_owned()
         }
         TlsError::UntrustedCertificate(_) => {
-            "the server's certificate is not signed by the CA in the credentials; check \
-                                              the address, or get the cluster's CA with `dkc-server ca`"
+            "the server's certificate is not signed by the CA in the credentials; check the address, or get the \
+             cluster's CA with `dkc-server ca`"
                 .to_owned()
         }
         TlsError::CertificateRefused => "the server wants a client certificate, as the port for other nodes does; use \

@@ -68,7 +68,8 @@ impl Connection {
     /// # Errors
     /// As for [`Connection::connect`].
     pub fn open(options: &Options) -> Result<Connection, ClientError> {
-        let (endpoints, deadline) = (options.endpoints(), Instant::now() + options.timeout);
+        let endpoints = options.endpoints();
+        let deadline = Instant::now() + options.timeout;
         let mut reasons = Vec::new();
         let mut answer = None;
         for (attempt, endpoint) in endpoints.iter().enumerate() {
@@ -81,6 +82,7 @@ impl Connection {
                 Err(error) => answer = Some(error),
             }
         }
+
         if reasons.is_empty() {
             reasons.push("no endpoint is given".to_owned());
         }
@@ -100,6 +102,7 @@ impl Connection {
             failure: None,
             send_failure: None,
         };
+
         let request_id = connection.pipeline.hello(options, options.cluster);
         match connection.receive_until(Some(request_id), deadline)?.1 {
             Reply::Welcome(welcome) if welcome.protocol == PROTOCOL_VERSION => {

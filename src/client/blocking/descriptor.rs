@@ -68,7 +68,9 @@ impl Descriptor {
         if is_set {
             return;
         }
-        // A time of zero stops the timer. Setting the timer also clears an earlier expiry.
+
+        // A time of zero stops the timer, so a deadline that has passed gets 1 ns. Setting the timer also clears an
+        // earlier expiry.
         let left = deadline.map(|at| at.saturating_duration_since(now).max(Duration::from_nanos(1)));
         let it_value = left.and_then(|left| Timespec::try_from(left).ok()).unwrap_or_default();
         let time = Itimerspec { it_interval: Timespec::default(), it_value };

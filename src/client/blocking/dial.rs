@@ -36,9 +36,9 @@ pub(super) struct Dialling {
 impl Dialling {
     /// Starts to look up the host name, or to connect if the endpoint is an IP address. Never blocks.
     pub(super) fn new(address: &str, attempt: u64, resolver: Resolver) -> Dialling {
-        let (reason, is_misdirected) = ("the name has no address".to_owned(), false);
+        let reason = "the name has no address".to_owned();
         let mut dialling =
-            Dialling { lookup: None, attempt, stream: None, rest: VecDeque::new(), reason, is_misdirected };
+            Dialling { lookup: None, attempt, stream: None, rest: VecDeque::new(), reason, is_misdirected: false };
         match address.parse() {
             Ok(address) => dialling.connect_to(vec![address]),
             Err(_) => match Lookup::start(address, resolver) {
@@ -117,7 +117,8 @@ impl Dialling {
             match poll(&mut [event], Timespec::try_from(share).ok().as_ref()) {
                 Ok(0) if self.is_looking_up() => return Err("the name server did not reply in time".to_owned()),
                 Ok(0) => {
-                    (self.stream, self.reason) = (None, TOO_LATE.to_owned());
+                    self.stream = None;
+                    self.reason = TOO_LATE.to_owned();
                     self.go_on();
                 }
                 Ok(_) if self.is_looking_up() => self.end_lookup(),

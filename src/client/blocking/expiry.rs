@@ -1,4 +1,5 @@
-//! The calls of the blocking client for keys that expire. They need a cluster of format level 6, and token buckets level 9.
+//! The calls of the blocking client for keys that expire. They need a cluster of format level 6, and token buckets
+//! level 9.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::types::throttle::Throttle;
 use crate::types::update::Bounds;
 
 impl Client {
-    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it then
-    /// expires after `ttl`. With [`Bounds::NONE`], the bounds of the namespace apply.
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. If the key has no deadline, it
+    /// then expires after `ttl`. With [`Bounds::NONE`], the bounds of the namespace apply.
     ///
     /// ```
     /// # use dkc::client::{BoundedCount, blocking::Client};
@@ -43,8 +44,8 @@ impl Client {
         increment.result(&self.update(increment.batch(key.as_ref())?)?)
     }
 
-    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no error.
-    /// Needs a cluster of format level 9.
+    /// Takes tokens from the bucket of a key, exactly once, if it has them by the cluster's clock. A refusal is no
+    /// error. Needs a cluster of format level 9.
     ///
     /// ```
     /// # use dkc::client::{Throttle, blocking::Client};

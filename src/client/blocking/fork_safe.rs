@@ -1,8 +1,8 @@
 //! Descriptors that a forked child can drop.
 //!
-//! A daemon closes all inherited descriptors, and its next files get the same numbers. So a child closes a number only if
-//! it still names the same socket. Epoll sets and timers have no inode of their own to compare: they stay open until the
-//! child ends or runs another program.
+//! A daemon closes all inherited descriptors, and its next files get the same numbers. So a child closes a number only
+//! if it still names the same socket. Epoll sets and timers have no inode of their own to compare: they stay open until
+//! the child ends or runs another program.
 
 use crate::client::process::Process;
 use rustix::fs::{FileType, Stat, fstat};

@@ -13,15 +13,22 @@ const STOP_EVERY: Duration = Duration::from_millis(100);
 /// Callback that is given the reason why a call has to wait.
 type OutageCallback = Box<dyn FnMut(&str) + Send>;
 
+/// The time that a call has waited for one reason.
+#[derive(Clone, Copy, Debug)]
+struct Waiting {
+    since: Instant,
+    is_reported: bool,
+}
+
 /// Callbacks of an interactive program: one reports an outage, one cancels calls.
 #[derive(Default)]
 pub(super) struct Interactive {
     on_outage: Option<OutageCallback>,
     on_refusal: Option<OutageCallback>,
-    /// Since when a call has waited for a connection to a server, and whether that was reported.
-    outage: Option<(Instant, bool)>,
-    /// The same for increments that are refused for the moment.
-    refusal: Option<(Instant, bool)>,
+    /// Set while a call waits for a connection to a server.
+    outage: Option<Waiting>,
+    /// Set while increments are refused for the moment.
+    refusal: Option<Waiting>,
     stop: Option<Box<dyn Fn() -> bool + Send>>,
 }
 
@@ -38,35 +45,31 @@ impl Interactive {
 
     /// How long to sleep at most, so that outages are reported in time, and cancelled calls end soon.
     pub(super) fn sleep_max(&self) -> Option<Duration> {
-        let due = |waits: Option<(Instant, bool)>, callback: &Option<OutageCallback>| {
-            let (since, _) = waits.filter(|(_, told)| !told && callback.is_some())?;
-            OUTAGE_AFTER.checked_sub(since.elapsed())
+        let due = |waiting: Option<Waiting>, callback: &Option<OutageCallback>| {
+            let waiting = waiting.filter(|waiting| !waiting.is_reported && callback.is_some())?;
+            OUTAGE_AFTER.checked_sub(waiting.since.elapsed())
         };
-        let told = [due(self.outage, &self.on_outage), due(self.refusal, &self.on_refusal)];
-        told.into_iter().flatten().chain(self.stop.as_ref().map(|_| STOP_EVERY)).min()
+        let reports = [due(self.outage, &self.on_outage), due(self.refusal, &self.on_refusal)];
+        reports.into_iter().flatten().chain(self.stop.as_ref().map(|_| STOP_EVERY)).min()
     }
 
     /// A call begins. The time between calls does not count as an outage.
     pub(super) fn resume(&mut self) {
-        self.outage = self.outage.filter(|(_, told)| *told);
-        self.refusal = self.refusal.filter(|(_, told)| *told);
+        self.outage = self.outage.filter(|waiting| waiting.is_reported);
+        self.refusal = self.refusal.filter(|waiting| waiting.is_reported);
     }
 }
 
 /// Reports once that a call waits, after half a second. `reason` is `None` if there is nothing to say yet.
-fn report(
-    waits: &mut Option<(Instant, bool)>,
-    callback: &mut Option<OutageCallback>,
-    reason: impl Fn() -> Option<String>,
-) {
-    let (since, told) = *waits.get_or_insert_with(|| (Instant::now(), false));
-    if !told
-        && since.elapsed() >= OUTAGE_AFTER
+fn report(waiting: &mut Option<Waiting>, callback: &mut Option<OutageCallback>, reason: impl Fn() -> Option<String>) {
+    let waiting = waiting.get_or_insert_with(|| Waiting { since: Instant::now(), is_reported: false });
+    if !waiting.is_reported
+        && waiting.since.elapsed() >= OUTAGE_AFTER
         && let Some(callback) = callback
         && let Some(reason) = reason()
     {
         callback(&reason);
-        *waits = Some((since, true));
+        waiting.is_reported = true;
     }
 }
 
@@ -80,14 +83,14 @@ impl Client {
         self.interactive.on_outage = Some(Box::new(on_outage));
     }
 
-    /// Sets a callback that is told why increments are refused for the moment, such as full memory, once a call has waited
-    /// for half a second. The call itself continues until its timeout, since keys may be deleted.
+    /// Sets a callback that is told why increments are refused for the moment, such as full memory, once a call has
+    /// waited for half a second. The call itself continues until its timeout, since keys may be deleted.
     pub fn tell_refusals(&mut self, on_refusal: impl FnMut(&str) + Send + 'static) {
         self.interactive.on_refusal = Some(Box::new(on_refusal));
     }
 
-    /// Sets a condition that cancels calls. Soon after `stop` returns true, and for as long as it does, calls end with an
-    /// error that says so. Increments that were sent and not answered are then unknown.
+    /// Sets a condition that cancels calls. Soon after `stop` returns true, and for as long as it does, calls end with
+    /// an error that says so. Increments that were sent and not answered are then unknown.
     pub fn stop_when(&mut self, stop: impl Fn() -> bool + Send + 'static) {
         self.interactive.stop = Some(Box::new(stop));
     }
@@ -101,11 +104,13 @@ impl Client {
         if is_hopeless {
             return self.core.end_all();
         }
+
         let Interactive { on_outage, on_refusal, outage, refusal, .. } = &mut self.interactive;
         match self.core.hindrance() {
             Some(code) => report(refusal, on_refusal, || Some(code.cause().to_owned())),
             None => *refusal = None,
         }
+
         // Without operations in flight, nobody waits for a server.
         if self.core.is_connected() || self.core.in_flight() == 0 {
             *outage = None;

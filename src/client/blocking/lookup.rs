@@ -31,8 +31,11 @@ impl Lookup {
     /// # Errors
     /// The process has too many threads or open files.
     pub(super) fn start(endpoint: &str, resolver: Resolver) -> io::Result<Lookup> {
-        let (result, (ended, signal)) = (Arc::new(Mutex::new(None)), UnixStream::pair()?);
-        let (endpoint, shared) = (endpoint.to_owned(), Arc::clone(&result));
+        let result = Arc::new(Mutex::new(None));
+        let (ended, signal) = UnixStream::pair()?;
+
+        let endpoint = endpoint.to_owned();
+        let shared = Arc::clone(&result);
         std::thread::Builder::new().name("dkc-resolver".into()).spawn(move || {
             let addresses = resolver(&endpoint);
             *shared.lock().unwrap_or_else(PoisonError::into_inner) = Some(addresses);
@@ -55,7 +58,8 @@ impl Lookup {
 }
 
 /// Whether a lookup failed because the name does not exist, and not because no name server could be reached. The
-/// standard library hides the code of `getaddrinfo`, so this has to read the message. These are those of glibc and musl.
+/// standard library hides the code of `getaddrinfo`, so this has to read the message. These are those of glibc and
+/// musl.
 pub(super) fn is_unknown_name(error: &io::Error) -> bool {
     const MESSAGES: [&str; 4] = [
         "Name or service not known",

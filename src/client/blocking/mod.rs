@@ -214,8 +214,8 @@ impl Client {
         self.update(batch_of(increments)?)
     }
 
-    /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist counts as
-    /// 0. Needs a cluster of format level 2.
+    /// Adds to the count of a key, exactly once, if the new count is within the bounds. A key that does not exist
+    /// counts as 0. Needs a cluster of format level 2.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -228,7 +228,8 @@ impl Client {
         bounded_count(&self.update(single(Update::AddWithin(bounds.into()), key.as_ref(), delta)?)?)
     }
 
-    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format level 2.
+    /// Adds to the count of a key, exactly once, and caps the new count at the bounds. Needs a cluster of format
+    /// level 2.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -243,8 +244,8 @@ impl Client {
         saturated_count(&self.update(batch)?, delta, bounds)
     }
 
-    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is the
-    /// namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
+    /// Adds to the count of a key, exactly once. Unlike in [`Client::increment_within`], a bound that is not given is
+    /// the namespace's. To inherit one bound, or to cap at the namespace's bounds, needs a cluster of format level 7.
     ///
     /// # Errors
     /// As for [`Client::increment`].
@@ -289,9 +290,9 @@ impl Client {
     }
 
     /// Reads the TopK of a time window: the `k` keys whose counts increased most in it, from 1 to
-    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its count, and
-    /// [`TopKReply::window`] has the error bounds. The window begins
-    /// with a whole minute, hour or day, depending on its length, which is 30 days at most.
+    /// [`TOP_KEYS_MAX`](crate::types::limits::TOP_KEYS_MAX). The answer has the increase of each key instead of its
+    /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
+    /// depending on its length, which is 30 days at most.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -373,9 +374,9 @@ impl Client {
         find_namespace(self.call(Op::Namespaces(NamespacesRequest::Create(namespace)))?.into_namespaces()?, &name)
     }
 
-    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and keeps
-    /// them. Call this when an application starts: an operator may have changed the settings. It needs the right `manage`
-    /// only if the namespace is missing.
+    /// Like [`Client::create_namespace`], but an existing namespace may have other bounds and another retention, and
+    /// keeps them. Call this when an application starts: an operator may have changed the settings. It needs the right
+    /// `manage` only if the namespace is missing.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: it exists with periods of another length, or a limit was reached.
@@ -390,8 +391,8 @@ impl Client {
         }
     }
 
-    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies the
-    /// new settings. Needs a cluster of format level 4.
+    /// Changes the bounds or the retention of a namespace, and keeps its counts. When this returns, every shard applies
+    /// the new settings. Needs a cluster of format level 4.
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the settings are not possible, or the namespace was dropped.
@@ -433,8 +434,8 @@ impl Client {
         self.call(Op::Cluster(Box::new(ClusterOp::Status)))?.into_cluster_status()
     }
 
-    /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about; 0:
-    /// none. For a new node see [`Client::join_cluster`].
+    /// Changes the nodes or the settings of the cluster, and returns the number of the node that the change is about;
+    /// 0: none. For a new node see [`Client::join_cluster`].
     ///
     /// # Errors
     /// [`ErrorCode::Refused`]: the change is not possible, or the key is wrong. [`ClientError::InDoubt`]: it may have
@@ -452,8 +453,8 @@ impl Client {
         leaving: &[NodeNumber],
         joining: &[PlannedNode],
     ) -> Result<ClusterPlan, ClientError> {
-        let (leaving, joining) = (leaving.to_vec(), joining.to_vec());
-        self.call(Op::Cluster(Box::new(ClusterOp::Plan { leaving, joining })))?.into_plan()
+        let plan = ClusterOp::Plan { leaving: leaving.to_vec(), joining: joining.to_vec() };
+        self.call(Op::Cluster(Box::new(plan)))?.into_plan()
     }
 
     /// Joins the cluster as a new node. Returns its number, and the cluster state as it is encoded in the log. This is
@@ -470,8 +471,8 @@ impl Client {
     }
 
     /// Finds out what happened to a request whose outcome is unknown, and cancels it: if it was not applied yet, it
-    /// never will be. If `keys` has the request's keys, only their shards are asked; if it is empty, all shards are. For a
-    /// request in a namespace, pass no keys.
+    /// never will be. If `keys` has the request's keys, only their shards are asked; if it is empty, all shards are.
+    /// For a request in a namespace, pass no keys.
     ///
     /// # Errors
     /// See [`ClientError`]; [`ErrorCode::SessionExpired`] means that the outcome can no longer be found out.
@@ -582,11 +583,15 @@ impl Client {
     pub fn submit_any(&mut self, op: AnyOp) -> Result<OpId, ClientError> {
         self.resume();
         self.drop_closed_links();
+
         let timeout_micros = self.timeout().as_micros() as u64;
-        // On a slow network, a bulk load would otherwise use up its timeouts in the client's own queue.
+        // The timeout starts after this wait. On a slow network, a bulk load would otherwise use up its timeouts in the
+        // client's own queue.
         while self.core.should_wait(self.now(), &op, timeout_micros) && !self.interactive.is_stopped() {
             self.turn();
         }
+
+        // If the core is full, each turn may end an operation and make room.
         let deadline = self.now().plus(timeout_micros);
         let mut op = op;
         loop {
@@ -671,8 +676,8 @@ impl Client {
         self.interactive.resume();
     }
 
-    /// Finds the connections that servers have closed during a pause. A write that was sent on one would have an unknown
-    /// outcome, although nobody could receive it.
+    /// Finds the connections that servers have closed during a pause. A write that was sent on one would have an
+    /// unknown outcome, although nobody could receive it.
     fn drop_closed_links(&mut self) {
         if self.called.saturating_duration_since(self.polled) <= UNPOLLED_MAX {
             return;
@@ -714,11 +719,14 @@ impl Client {
         let done = self.done.len();
         self.take_output();
         self.send();
-        // Also if a result is there already: answers that have arrived must be read before anything times out.
+
+        // The sockets are polled even if a result is there already: answers that have arrived must be read before the
+        // tick lets anything time out.
         let wakeup = self.wait(self.done.len() == done, files, until);
         let now = self.now();
         self.core.step(now, Event::Tick);
         self.check_callbacks();
+
         self.take_output();
         self.send();
         self.called = Instant::now();

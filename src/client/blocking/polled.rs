@@ -10,8 +10,8 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-/// How late a caller may be before the client's clock stops. Servers must not be blamed for a busy caller. But some time
-/// has to pass, or a caller that polls now and then would never see a retry or a timeout.
+/// How late a caller may be before the client's clock stops. Servers must not be blamed for a busy caller. But some
+/// time has to pass, or a caller that polls now and then would never see a retry or a timeout.
 const LATE_MAX: Duration = Duration::from_millis(250);
 
 /// A client that waits only in [`turn`](Polled::turn), and has one descriptor for any event loop.
@@ -28,13 +28,16 @@ impl Polled {
         Polled(Client::with_options(options))
     }
 
-    /// Begins a round of calls. Returns true if the process was forked since the last one: the client has then dropped its
-    /// connections and its descriptor, and has ended all operations.
+    /// Begins a round of calls. Returns true if the process was forked since the last one: the client has then dropped
+    /// its connections and its descriptor, and has ended all operations.
     pub fn resume(&mut self) -> bool {
         let is_forked = !self.0.process.is_current();
         if is_forked {
             self.0.begin_anew();
         }
+
+        // A caller with a descriptor is expected back at the next timer, and any other at once. If it is later than
+        // that by more than `LATE_MAX`, the client's clock stops for the excess.
         let now = Instant::now();
         let expected = self.0.descriptor.as_ref().and_then(|_| self.next_timer()).unwrap_or(self.0.called);
         let pause = now.saturating_duration_since(expected.max(self.0.called) + LATE_MAX);
@@ -114,8 +117,8 @@ impl Polled {
         self.0.shard_starts()
     }
 
-    /// A descriptor that is readable between rounds when the client needs a [`turn`](Polled::turn). The first call creates
-    /// it. An edge-triggered poller gets a new event only after a turn that has returned [`Wakeup::Timeout`].
+    /// A descriptor that is readable between rounds when the client needs a [`turn`](Polled::turn). The first call
+    /// creates it. An edge-triggered poller gets a new event only after a turn that has returned [`Wakeup::Timeout`].
     ///
     /// # Errors
     /// The process has too many open files.
@@ -170,7 +173,9 @@ impl Polled {
         let connecting = dialling.iter().map(|(link, dialling)| {
             (*link, dialling.file(), if dialling.is_looking_up() { EventFlags::IN } else { EventFlags::OUT })
         });
-        let (mut is_complete, mut failed) = (true, Vec::new());
+
+        let mut is_complete = true;
+        let mut failed = Vec::new();
         for (link, file, events) in connected.chain(connecting) {
             match file.map(|file| descriptor.watch(link, file, events)) {
                 Some(Ok(())) => {}
@@ -178,6 +183,7 @@ impl Polled {
                 None => is_complete = false,
             }
         }
+
         is_complete &= failed.is_empty();
         failed.into_iter().for_each(|(link, reason)| self.0.broken(link, reason));
         is_complete

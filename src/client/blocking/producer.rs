@@ -97,7 +97,8 @@ impl<F> Drop for Unsent<F> {
 
 impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
     pub(super) fn new(client: &'a mut Client, on_failure: F) -> Producer<'a, F> {
-        let (process, batcher) = (Process::current(), Batcher::new());
+        let process = Process::current();
+        let batcher = Batcher::new();
         let unsent = Unsent { process, batcher, on_failure, report: |on_failure, failed| on_failure(failed) };
         Producer {
             client,
@@ -138,7 +139,8 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
     #[must_use]
     pub fn limits(mut self, request_keys_max: usize, requests_max: usize) -> Self {
         self.unsent.batcher.set_keys_max(request_keys_max);
-        (self.requests_max, self.keys_in_flight_max) = (requests_max.max(1), usize::MAX);
+        self.requests_max = requests_max.max(1);
+        self.keys_in_flight_max = usize::MAX;
         self
     }
 
@@ -174,12 +176,12 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
         loop {
             let now = Instant::now();
             if now >= self.next_check {
-                // Twice per `linger`, because a batch that was begun after one look is sent at the second look after
-                // it.
+                // A batch is sent at the second check after it was begun. So there are two checks in each `linger`.
                 self.next_check = now + linger / 2;
                 let batches: Vec<Batch> = self.unsent.batcher.drain_waiting().collect();
                 batches.into_iter().for_each(|batch| self.send(batch));
             }
+
             let until = (self.unsent.batcher.len() > 0).then_some(self.next_check);
             let is_readable = self.client.wait_readable(files, until);
             let mut answered = false;
@@ -248,7 +250,8 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
             // Never happens: the client keeps each result until it is taken.
             None => {
                 for batch in std::mem::take(&mut self.in_flight).into_values() {
-                    let (reason, increments) = ("the result was lost".to_owned(), batch.len() as u64);
+                    let reason = "the result was lost".to_owned();
+                    let increments = batch.len() as u64;
                     self.note(&batch, &Err(ClientError::Unknown { increments, reason, last: None, id: None }));
                 }
             }
@@ -278,9 +281,11 @@ impl<'a, F: FnMut(Failed<'_>)> Producer<'a, F> {
             }
             Ok(_) => {}
             Err(error) => {
-                let unknown = matches!(error, ClientError::Unknown { .. });
                 let count = batch.len() as u64;
-                *(if unknown { &mut self.tally.unknown } else { &mut self.tally.refused }) += count;
+                match error {
+                    ClientError::Unknown { .. } => self.tally.unknown += count,
+                    _ => self.tally.refused += count,
+                }
                 increments().for_each(|(key, &delta)| (self.unsent.on_failure)(Failed { key, delta, error }));
             }
         }

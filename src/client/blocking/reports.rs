@@ -10,8 +10,8 @@ impl Client {
     /// Reads a key's count in each of `periods` periods. The last of them is the [selected](Client::select) period.
     ///
     /// # Errors
-    /// [`ErrorCode::NoPeriod`]: a period has expired. [`ErrorCode::Malformed`]: the namespace has no periods, or `periods`
-    /// is not from 1 to [`limits::NAMESPACE_PERIODS_MAX`].
+    /// [`ErrorCode::NoPeriod`]: a period has expired. [`ErrorCode::Malformed`]: the namespace has no periods, or
+    /// `periods` is not from 1 to [`limits::NAMESPACE_PERIODS_MAX`].
     pub fn series(&mut self, key: impl AsRef<[u8]>, periods: u32) -> Result<Series, ClientError> {
         self.report(SeriesReport::new(self.scope(), key.as_ref(), periods)?)
     }

@@ -18,8 +18,8 @@ impl Client {
         self.core.shard_of(key)
     }
 
-    /// The shards in the order of their ranges, each with its first hash. A shard that was split is replaced by those that
-    /// begin within its range. After `ScanLost` the client fetches the map again.
+    /// The shards in the order of their ranges, each with its first hash. A shard that was split is replaced by those
+    /// that begin within its range. After `ScanLost` the client fetches the map again.
     #[must_use]
     pub fn shard_starts(&self) -> Vec<(ShardId, KeyHash)> {
         self.core.shard_starts()

@@ -81,6 +81,8 @@ impl Client {
         let left = [left, until, self.interactive.sleep_max()].into_iter().flatten().min();
         // A timeout that the kernel cannot express is as good as none.
         let left = left.and_then(|left| Timespec::try_from(left).ok());
+
+        // `links` names the first entries of `fds`. The caller's files come after them.
         let mut links = Vec::with_capacity(self.sockets.len() + self.dialling.len());
         let mut fds = Vec::with_capacity(links.capacity());
         for (link, socket) in &self.sockets {
@@ -99,6 +101,8 @@ impl Client {
             }
         }
         fds.extend(files.iter().map(|file| PollFd::from_borrowed_fd(*file, PollFlags::IN)));
+
+        // A dial without any address left causes no event, so it is reported at once, without a poll.
         let wakeup = match failed.is_empty().then(|| poll(&mut fds, left.as_ref())) {
             Some(Err(rustix::io::Errno::INTR)) => return Wakeup::Signal,
             Some(Ok(0) | Err(_)) => return Wakeup::Timeout,
@@ -106,6 +110,7 @@ impl Client {
             _ => Wakeup::Connection,
         };
         let ready: Vec<(LinkId, PollFlags)> = links.into_iter().zip(fds.iter().map(PollFd::revents)).collect();
+
         for (link, reason, is_misdirected) in failed {
             if is_misdirected {
                 self.core.note_misdirection(link);
@@ -142,11 +147,16 @@ impl Client {
     fn receive(&mut self, link: LinkId, flags: PollFlags) {
         let Some(socket) = self.sockets.get_mut(&link) else { return };
         socket.full &= !flags.contains(PollFlags::OUT);
+
         for _ in 0..READS_MAX {
-            let (Some(socket), space) = (self.sockets.get_mut(&link), self.core.space(link)) else { return };
+            // The last read may have closed the link.
+            let socket = self.sockets.get_mut(&link);
+            let space = self.core.space(link);
+            let Some(socket) = socket else { return };
             if space.is_empty() {
                 return;
             }
+
             let offered = space.len();
             match socket.stream.read(space) {
                 Ok(0) => return self.broken(link, "the server closed the connection".to_owned()),

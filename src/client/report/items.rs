@@ -1,8 +1,8 @@
 //! Lists keys in *pages*.
 //!
-//! A server ends a scan whose client pauses, and so do a split and a new leader. So a page has a whole shard, unless that
-//! is too large. Then no scan is open while the caller works, and a lost scan can start again. If an earlier page has
-//! rows of the lost scan, the listing fails: it never returns a key twice.
+//! A server ends a scan whose client pauses, and so do a split and a new leader. So a page has a whole shard, unless
+//! that is too large. Then no scan is open while the caller works, and a lost scan can start again. If an earlier page
+//! has rows of the lost scan, the listing fails: it never returns a key twice.
 
 use super::{Report, Scan, ShardStarts, get, refused};
 use crate::client::core::{Answer, AnyOp};
@@ -47,7 +47,8 @@ impl FromStr for Cursor {
             let (namespace, rest) = text.split_once('.')?;
             let numbers: Vec<u64> = rest.split('.').map(|number| number.parse().ok()).collect::<Option<_>>()?;
             let (&at, scan) = numbers.split_first()?;
-            let (namespace, at) = (NamespaceId(namespace.parse().ok()?), (at != u64::MAX).then_some(UnixSeconds(at)));
+            let namespace = NamespaceId(namespace.parse().ok()?);
+            let at = (at != u64::MAX).then_some(UnixSeconds(at));
             Some(Cursor { scope: Scope { namespace, at }, scan: Scan::of_numbers(scan)? })
         };
         parse().ok_or_else(|| refused(ErrorCode::Malformed, "the cursor is not from a listing"))
@@ -100,16 +101,22 @@ impl Report for PageReport {
             self.scan = Some(Scan::new(shards, self.seed)?);
             return Ok(None);
         };
+
+        // A lost scan can start again only if no earlier page has rows of its shard.
         if !self.continues_shard && result.as_ref().is_err_and(|error| scan.retry(error, shards)) {
             self.page = Page::default();
             return Ok(None);
         }
-        let (piece, page) = (scan.advance(result?)?, &mut self.page);
+
+        let piece = scan.advance(result?)?;
+        let page = &mut self.page;
         self.continues_shard &= !piece.last;
         for (key, state) in Scan::rows(&piece, &self.prefix) {
             page.keys.push(key);
             page.counts.push(state.count);
         }
+
+        // A page ends after the last shard, when it is full, or at the end of a shard unless it is still empty.
         if scan.current().is_none() {
             return Ok(Some(std::mem::take(page)));
         }
@@ -147,12 +154,14 @@ impl Listing {
 
     /// Takes the result of that report. An error ends the listing.
     pub(in crate::client) fn turn_page(&mut self, result: Result<Page, ClientError>) -> Result<(), ClientError> {
-        (self.page, self.returned) = (Some(Page::default()), 0);
+        self.page = Some(Page::default());
+        self.returned = 0;
         result.map(|page| self.page = Some(page))
     }
 
     pub(in crate::client) fn next_row(&mut self) -> Option<(Vec<u8>, i64)> {
-        let (page, position) = (self.page.as_ref()?, self.returned);
+        let page = self.page.as_ref()?;
+        let position = self.returned;
         let count = *page.counts.get(position)?;
         self.returned += 1;
         Some((page.keys.key(position).to_vec(), count))

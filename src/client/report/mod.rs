@@ -9,7 +9,8 @@
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
 //!
 //! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each request is
-//! linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its requests.
+//! linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its
+//! requests.
 
 mod items;
 mod namespaces;

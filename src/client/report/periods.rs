@@ -1,7 +1,8 @@
 //! Chooses the periods of a report.
 //!
 //! Each reply names the start of its period, and the second before that start is in the previous period. So the client
-//! needs neither a clock nor the length of a period. The first reply fixes all periods, even if a new one begins meanwhile.
+//! needs neither a clock nor the length of a period. The first reply fixes all periods, even if a new one begins
+//! meanwhile.
 
 use super::refused;
 use crate::client::{ClientError, Scope, unexpected_reply};
@@ -66,7 +67,8 @@ impl PeriodWalk {
 
     /// If the next period has expired, the error says how many can be read.
     pub(super) fn explain(&self, error: ClientError) -> ClientError {
-        let (read, wanted) = (self.starts.len(), self.wanted);
+        let read = self.starts.len();
+        let wanted = self.wanted;
         if error.code() != Some(ErrorCode::NoPeriod) || read == 0 {
             return error;
         }

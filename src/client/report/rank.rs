@@ -54,11 +54,13 @@ impl Report for RankReport {
             let is_missing = result?.into_counts()?.to_vec() == [None];
             return Ok(is_missing.then_some(None));
         };
+
         let top = result?.into_top()?;
         let row = (1..).zip(top.keys.iter().zip(&top.counts)).find(|(_, (key, _))| *key == self.key.key(0));
         if row.is_some() || depth.covers(&top) {
             return Ok(Some(row.map(|(position, (_, &count))| Rank { position, count })));
         }
+
         let beyond = || format!("the key is not among the {TOP_KEYS_MAX} highest counts, and only these have a rank");
         self.depth = Some(depth.deeper().ok_or_else(|| refused(ErrorCode::TooLarge, beyond()))?);
         Ok(None)

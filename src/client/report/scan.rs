@@ -71,7 +71,8 @@ impl Scan {
     /// Takes the reply to [`Scan::request`]. After a shard's last piece, the next shard is current.
     pub fn advance(&mut self, answer: Answer) -> Result<ScanReply, ClientError> {
         let Answer::Scanned(reply) = answer else { return Err(unexpected_reply()) };
-        (self.piece, self.cursor) = (self.piece.saturating_add(1), reply.cursor);
+        self.piece = self.piece.saturating_add(1);
+        self.cursor = reply.cursor;
         if reply.last {
             self.end_shard();
         }
@@ -89,7 +90,9 @@ impl Scan {
     ///
     /// The client has requested the map only now. So the first retry after a split may fail too, which it does at once.
     pub fn retry(&mut self, error: &ClientError, shards: &ShardStarts) -> bool {
-        (self.id, self.piece, self.lost) = (Prng::new(self.id).bits(), 0, self.lost + 1);
+        self.id = Prng::new(self.id).bits();
+        self.piece = 0;
+        self.lost += 1;
         self.follow_split(shards);
         error.code() == Some(ErrorCode::ScanLost) && self.lost < SCANS_PER_SHARD_MAX
     }
@@ -110,7 +113,9 @@ impl Scan {
 
     fn end_shard(&mut self) {
         self.remaining.pop_front();
-        (self.id, self.piece, self.lost) = (Prng::new(self.id).bits(), 0, 0);
+        self.id = Prng::new(self.id).bits();
+        self.piece = 0;
+        self.lost = 0;
     }
 
     /// Replaces the current shard by its descendants, if a map has any. The map may be of a server that knows of fewer

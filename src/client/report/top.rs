@@ -1,12 +1,13 @@
 //! The keys with the highest sums over several periods, by the threshold algorithm (Fagin, Lotem and Naor, "Optimal
 //! Aggregation Algorithms for Middleware").
 //!
-//! A *round* reads the TopK of each period. Their keys are the *candidates*. It then reads all candidates in each period
-//! whose TopK was truncated, and adds. The last rows of the truncated lists limit the sum of any other key: that is the
-//! *threshold*. If the k-th candidate reaches it, the result is exact. Otherwise the next round reads longer lists.
+//! A *round* reads the TopK of each period. Their keys are the *candidates*. It then reads all candidates in each
+//! period whose TopK was truncated, and adds. The last rows of the truncated lists limit the sum of any other key: that
+//! is the *threshold*. If the k-th candidate reaches it, the result is exact. Otherwise the next round reads longer
+//! lists.
 //!
-//! Evenly spread counts never reach the threshold. So once another round is impossible or would cost more, the report lists
-//! all periods, and adds. If these sums do not fit into memory, the remaining rounds may still prove a result.
+//! Evenly spread counts never reach the threshold. So once another round is impossible or would cost more, the report
+//! lists all periods, and adds. If these sums do not fit into memory, the remaining rounds may still prove a result.
 
 use super::periods::PeriodWalk;
 use super::sums::{Row, SUM_BYTES, SUMS_BYTES_MAX, Sums, SumsReport};
@@ -153,7 +154,8 @@ impl TopReport {
     /// The last period is that of `scope`. Fails if an argument breaks a limit.
     pub fn new(scope: Scope, k: u32, periods: u32) -> Result<TopReport, ClientError> {
         check_top_k(k)?;
-        let (depth, walk) = (Depth::new(k * FIRST_DEPTH_FACTOR), PeriodWalk::new(scope, periods)?);
+        let depth = Depth::new(k * FIRST_DEPTH_FACTOR);
+        let walk = PeriodWalk::new(scope, periods)?;
         Ok(TopReport {
             k: k as usize,
             depth,
@@ -253,6 +255,7 @@ impl Report for TopReport {
 }
 
 fn too_many_candidates() -> ClientError {
-    let text = "too many keys could be in the top of these periods; ask for fewer keys or periods, or list each period and add";
+    let text = "too many keys could be in the top of these periods; ask for fewer keys or periods, or list each \
+        period and add";
     refused(ErrorCode::TooLarge, text)
 }

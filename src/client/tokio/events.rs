@@ -6,8 +6,8 @@ use crate::client::blocking;
 use crate::client::{ClientError, EventBatch, EventOptions, EventOutcome};
 
 impl Client {
-    /// Adds to the count of a key, unless the key has had an event with this id. In a namespace with periods, give the time
-    /// of the event to [`Client::within`].
+    /// Adds to the count of a key, unless the key has had an event with this id. In a namespace with periods, give the
+    /// time of the event to [`Client::within`].
     ///
     /// # Errors
     /// As for [`blocking::Client::increment_once`].

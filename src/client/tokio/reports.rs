@@ -39,7 +39,8 @@ impl Client {
 
     pub(super) async fn report<R: Report>(&self, mut report: R) -> Result<R::Output, ClientError> {
         loop {
-            let ((scope, op), (sender, shards)) = (report.request(), oneshot::channel());
+            let (scope, op) = report.request();
+            let (sender, shards) = oneshot::channel();
             let result = self.within(scope).run(op, Some(sender)).await;
             let shards = shards.await.unwrap_or_default();
             if let Some(output) = report.step(result, &shards)? {
