@@ -31,6 +31,8 @@ impl Settings<'_> {
         let variable = |name| environment(name).filter(|value| !value.is_empty());
         let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
         let credentials = self.read_credentials(variable("DKC_CREDENTIALS"))?;
+
+        // The argument comes first, then the variable, then the credentials file.
         let endpoints = (self.endpoints.map(str::to_owned).or_else(|| text("DKC_ENDPOINTS")))
             .or_else(|| credentials.as_ref().map(|file| file.endpoints.join(",")).filter(|list| !list.is_empty()))
             .unwrap_or_else(|| format!("127.0.0.1:{CLIENT_PORT_DEFAULT}"));
@@ -42,6 +44,7 @@ impl Settings<'_> {
             request_bytes_max: usize::MAX,
         })
         .top_parts(false);
+
         if let Some(credentials) = &credentials {
             options = options.credentials(credentials)?;
         }
@@ -49,6 +52,7 @@ impl Settings<'_> {
             let token = token.trim().parse().map_err(|_| Failure::usage("the token is incomplete or misspelled"))?;
             options = options.token(token);
         }
+
         Ok(match (self.timeout, text("DKC_TIMEOUT")) {
             (Some(timeout), _) => options.timeout(timeout),
             (None, Some(text)) => options.timeout(parse_timeout(&text)?),

@@ -217,6 +217,7 @@ impl Outcome {
             Ok(_) => Outcome::default(),
             Err(error) => Failure::from(error).into(),
         };
+
         if outcome.is_consistent() {
             return outcome;
         }
@@ -278,7 +279,7 @@ impl Outcome {
         self.count <= BATCH_KEYS_MAX && lengths.iter().all(|length| [0, self.count].contains(length))
     }
 
-    /// It can have more rows than `ALL_OK`.
+    /// An outcome with a row for each count. It has codes of its own, because it can have more rows than `ALL_OK`.
     fn of_rows(counts: Vec<i64>) -> Outcome {
         Outcome { count: counts.len(), codes: vec![OK; counts.len()], counts, ..Outcome::default() }
     }
@@ -329,6 +330,7 @@ impl Outcome {
         let count = reply.len();
         let IncrementReply { values: counts, outcomes: codes, limit, operations, .. } = reply;
         let mut outcome = Outcome { count, counts, codes, ..Outcome::default() };
+
         let limit = match kind {
             Kind::Plain { options } => options.limit(limit),
             Kind::Saturating { options, deltas } => {
@@ -353,12 +355,14 @@ impl Outcome {
                 IncrementOptions::default().limit(limit)
             }
         };
+
         outcome.summarize(limit, |_, code| code);
         outcome
     }
 
     fn of_events(options: EventOptions, reply: &IncrementReply) -> Outcome {
-        let (mut outcome, mut limit) = (Outcome { count: reply.len(), ..Outcome::default() }, None);
+        let mut outcome = Outcome { count: reply.len(), ..Outcome::default() };
+        let mut limit = None;
         for position in 0..reply.len() {
             let event = options.outcome(reply, position);
             let (code, count) = match event.as_ref().map(|event| event.count) {
@@ -376,7 +380,7 @@ impl Outcome {
         outcome
     }
 
-    /// A key with an error waits for ever. So a caller that reads only the waits lets nothing pass.
+    /// A key with an error gets an endless wait. So a caller that reads only the waits allows no request by mistake.
     fn of_throttles(throttle: Throttle, costs: &[i64], reply: &IncrementReply) -> Outcome {
         let mut outcome = Outcome { count: costs.len(), ..Outcome::default() };
         for (position, cost) in costs.iter().enumerate() {
@@ -400,7 +404,10 @@ impl Outcome {
         self.added = deltas.to_vec();
         for ((code, count), added) in self.codes.iter_mut().zip(&mut self.counts).zip(&mut self.added) {
             if *code == ErrorCode::OutOfBounds as u8 {
-                (*code, *count, *added) = (OK, bounds.reached(*added, *count), *count);
+                let delta = *added;
+                *code = OK;
+                *added = *count;
+                *count = bounds.reached(delta, *added);
             } else if *code != OK {
                 *added = 0;
             }
@@ -418,7 +425,8 @@ impl Outcome {
         for (position, operation) in operations.iter().enumerate().take(self.count) {
             let Some(operation) = operation else { continue };
             let KeyResult { code, count, ttl_ms } = read(position, *operation);
-            (self.codes[position], self.counts[position]) = (code as u8, count);
+            self.codes[position] = code as u8;
+            self.counts[position] = count;
             if let Some(column) = self.ttls_ms.get_mut(position) {
                 *column = ttl_ms;
             }
@@ -435,6 +443,7 @@ impl Outcome {
         if self.codes.contains(&(ErrorCode::OutOfBounds as u8)) {
             self.limit = Some(limit).filter(|limit| limit.bounds != Bounds::NONE);
         }
+
         let reason = match (cause(first, ErrorCode::from_u8(self.code).unwrap_or(ErrorCode::Refused)), self.limit) {
             (ErrorCode::OutOfBounds, Some(limit)) if let Some(count) = self.counts.get(first) => limit.explain(*count),
             (ErrorCode::Refused, _) if !self.waits_ms.is_empty() => ThrottleError::NotABucket.to_string(),

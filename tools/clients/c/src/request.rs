@@ -103,6 +103,7 @@ impl<'a> Parameters<'a> {
             Some(increment) => batch.push_operation(key, increment.cases()),
             None => batch.push(key, columns.delta(position)),
         })?;
+
         let kind = match self.ttl {
             Some(_) => Kind::Expiring { options, deltas: deltas().collect() },
             None if update.saturates() => Kind::Saturating { options, deltas: deltas().collect() },
@@ -124,10 +125,12 @@ impl<'a> Parameters<'a> {
             .minimum(self.has(MINIMUM).then_some(minimum))
             .maximum(self.has(MAXIMUM).then_some(maximum))
             .id_ttl(id_ttl);
+
         let mut events = EventBatch::new(options)?;
         for (position, (key, id)) in columns.keys().zip(ids.keys()).enumerate() {
             events.push(key, columns.delta(position), id).map_err(|error| columns.refusal(position, error))?;
         }
+
         let bytes = columns.keys.len() + ids.keys.len() + events.len() * EVENT_OVERHEAD_BYTES;
         Ok(Request { bytes, ..self.write(events.into(), Kind::Events { options }, true) })
     }
@@ -205,6 +208,7 @@ impl<'a> Parameters<'a> {
         if period_seconds == 0 && periods_kept > 0 {
             return Err(Failure::usage("a namespace without periods cannot keep any"));
         }
+
         let namespace = Namespace {
             name: self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?.to_owned(),
             periods: Periods::of_numbers(period_seconds, periods_kept),
@@ -224,8 +228,12 @@ impl<'a> Parameters<'a> {
         let known = u8::try_from(unit).ok().and_then(CalendarUnit::from_u8);
         let unit = known.ok_or_else(|| Failure::usage(format!("the unit {unit} is not a day, a week or a month")))?;
         let name = self.namespace.ok_or_else(|| Failure::usage("the namespace needs a name"))?;
+
         let mut call = CreateCalendar::new(name, unit, zone.unwrap_or("UTC"));
-        (call.kept, call.bounds, call.accepts_changes) = (kept, self.bounds()?, self.has(EXIST_OK));
+        call.kept = kept;
+        call.bounds = self.bounds()?;
+        call.accepts_changes = self.has(EXIST_OK);
+
         let kind = Kind::Creating {
             name: name.to_owned(),
             or_find: self.has(EXIST_OK).then_some(PeriodLength::Calendar(unit)),

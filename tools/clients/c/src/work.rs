@@ -58,8 +58,8 @@ impl Work {
         let op = match self {
             Work::Op(op) => op,
             Work::Series { key, periods } => {
-                let (report, calendar) =
-                    (SeriesReport::new(scope, &key, periods).map_err(failure)?, info.calendar.clone());
+                let report = SeriesReport::new(scope, &key, periods).map_err(failure)?;
+                let calendar = info.calendar.clone();
                 return Ok(Start::of_report(report, move |series| Outcome::of_series(&series, calendar.as_ref())));
             }
             Work::ListNamespaces => return start_report(Ok(NamespacesReport::all())),

@@ -106,8 +106,8 @@ impl Client {
         client
     }
 
-    /// Runs the body of an exported function. Before it, notices a fork; after it, updates the descriptor. A panic breaks
-    /// the client. The result is `None` if the body did not end.
+    /// Runs the body of an exported function. Before it, notices a fork; after it, updates the descriptor. A panic
+    /// breaks the client. The result is `None` if the body did not end.
     pub(crate) fn enter<T>(&mut self, body: impl FnOnce(&mut Client) -> T) -> Option<T> {
         let mut value = None;
         let result = catch_unwind(AssertUnwindSafe(|| {
@@ -145,7 +145,8 @@ impl Client {
             let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
             self.finish(&pending, Failure::new(status, text).into());
         }
-        (self.lookup, self.wake) = (None, true);
+        self.lookup = None;
+        self.wake = true;
     }
 
     /// Keeps the details of a failed call for `dkc_error`.
@@ -212,6 +213,7 @@ impl Client {
             (true, false) => return,
         };
         let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+
         let mut late_turns = 0;
         self.collect();
         while self.ready.is_empty() {
@@ -246,9 +248,12 @@ impl Client {
         if let Some(text) = &self.broken {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
+
         let Request { work, kind, namespace: name, at, timeout, bytes } = request;
         let deadline = self.polled.deadline(timeout);
         let mut pending = Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None };
+
+        // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
             None => {
                 let info = Namespace::default().into();
@@ -256,20 +261,23 @@ impl Client {
             }
             Some(name) => {
                 // The cache may be stale, so only a lookup can refuse a request.
-                let is_usable = |cached: &&Cached| {
+                let is_usable = |cached: &Cached| {
                     let is_fresh = |expires| self.polled.deadline(Some(Duration::ZERO)) < expires;
                     !work.needs_calendar(at) || cached.calendar_expires.is_none_or(is_fresh)
                 };
-                let cached = self.namespaces.get(name).filter(is_usable).filter(|_| !work.needs_lookup());
+                let cached = self.namespaces.get(name).filter(|cached| is_usable(cached) && !work.needs_lookup());
                 let Some((cached, Ok(scope))) = cached.map(|cached| (&cached.info, scope_in(&cached.info, at))) else {
                     self.bytes += bytes;
                     self.defer(pending, Named { work, name: name.to_owned(), at });
                     return Ok(());
                 };
+
+                // The cached id may belong to a dropped namespace. `continue_after` then defers this copy.
                 pending.retry = Some(Named { work: work.clone(), name: name.to_owned(), at });
                 work.start(cached, scope)?
             }
         };
+
         let id = self.send(op, scope, deadline)?;
         self.in_flight.insert(id, Pending { report, ..pending });
         self.bytes += bytes;
@@ -293,10 +301,11 @@ impl Client {
             if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
                 continue;
             }
+
             let Some(outcome) = self.advance(id, result) else { continue };
             let pending = self.in_flight.remove(&id).expect("it was found");
             if let Kind::Creating { name, .. } = &pending.kind {
-                // It may replace a dropped one.
+                // The new namespace may replace a dropped one, whose id is still cached.
                 self.namespaces.remove(name);
             }
             self.finish(&pending, outcome);
@@ -305,14 +314,16 @@ impl Client {
 
     /// Gives a result to its request. Returns the outcome if that ends it.
     fn advance(&mut self, id: OpId, result: Result<Answer, ClientError>) -> Option<Outcome> {
-        // A cancelled lookup is not there, nor is the parent's request.
-        // A request stays in the map for now, so that a panic cannot lose it.
+        // The map has no entry for a cancelled lookup, nor for a request of the parent process. A request stays in the
+        // map for now, so that a panic cannot lose it.
         let pending = self.in_flight.get_mut(&id)?;
         let Some(report) = &mut pending.report else { return Some(Outcome::new(&pending.kind, result)) };
         let (scope, op) = match report.advance(result, &self.polled.shard_starts()) {
             ControlFlow::Continue(request) => request,
             ControlFlow::Break(outcome) => return Some(outcome),
         };
+
+        // Each operation of a report has the whole timeout.
         let deadline = self.polled.deadline(pending.timeout);
         match self.send(op, scope, deadline) {
             Ok(next) => {
@@ -329,19 +340,28 @@ impl Client {
         let (ClientError::Refused { code, .. }, Some(pending)) = (error, self.in_flight.get_mut(&id)) else {
             return false;
         };
-        if let Some(named) = pending.retry.take_if(|_| *code == ErrorCode::NoNamespace) {
+
+        // The cached id belongs to a dropped namespace. The name may have a new id.
+        if *code == ErrorCode::NoNamespace
+            && let Some(named) = pending.retry.take()
+        {
             self.namespaces.remove(&named.name);
             let pending = self.in_flight.remove(&id).expect("it was found");
             self.defer(pending, named);
             return true;
         }
+
+        // A refused creation still succeeds if the caller accepts an existing namespace, and a compatible one exists.
         let Kind::Creating { name, or_find } = &mut pending.kind else { return false };
         let may_exist = match or_find {
             // The server accepts a calendar with other settings itself.
             Some(PeriodLength::Calendar(_)) => *code == ErrorCode::Forbidden,
             _ => matches!(code, ErrorCode::Refused | ErrorCode::Forbidden),
         };
-        let Some(length) = or_find.take_if(|_| may_exist) else { return false };
+        if !may_exist {
+            return false;
+        }
+        let Some(length) = or_find.take() else { return false };
 
         let Start { op, scope, report } = find_compatible(name, length, error.clone().into());
         let deadline = pending.deadline;

@@ -1,7 +1,8 @@
 //! Requests that wait for the id of their namespace. They share one lookup, which lists all namespaces, and
 //! then reads the calendars that the requests need.
 //!
-//! The lookup has the earliest deadline of these requests. When it ends, another one begins for the requests that are left.
+//! The lookup has the earliest deadline of these requests. When it ends, another one begins for the requests that are
+//! left.
 
 use super::{Client, Pending};
 use crate::abi::Status;
@@ -75,6 +76,8 @@ impl Report for Search {
         if let Some(calendars) = &mut self.calendars {
             return calendars.step(result, shards);
         }
+
+        // Each calendar takes a request, so only those of the wanted namespaces are read.
         let mut all = if let Answer::Namespaces(all) = result? { all } else { Vec::new() };
         let is_skipped =
             |namespace: &mut Namespace| namespace.may_have_calendar() && !self.names.contains(&namespace.name);
@@ -143,6 +146,8 @@ impl Client {
             self.replace_cache(found, &lookup.search.skipped);
         }
 
+        // The lookup has the earliest deadline. If it has timed out, requests with a later one wait for the next
+        // lookup.
         let has_timed_out = lookup.deadline <= self.polled.deadline(Some(Duration::ZERO));
         for _ in 0..self.deferred.len() {
             let first = &self.deferred[0];
@@ -162,12 +167,14 @@ impl Client {
                     continue;
                 }
             };
+
             let pending = self.deferred.pop_front().expect("the loop counts them").pending;
             match decision {
                 Ok(id) => drop(self.in_flight.insert(id, pending)),
                 Err(failure) => self.finish(&pending, failure.into()),
             }
         }
+
         self.restart_lookup();
     }
 
@@ -190,9 +197,11 @@ impl Client {
     /// The request stays in the queue, so that a panic cannot lose it.
     fn send_first(&mut self, info: &NamespaceInfo) -> Result<OpId, Failure> {
         let first = &mut self.deferred[0];
-        let (work, scope) = (first.work.take().expect("it is sent once"), scope_in(info, first.at)?);
+        let work = first.work.take().expect("it is sent once");
+        let scope = scope_in(info, first.at)?;
         first.pending.retry =
             (!first.is_looked_up).then(|| Named { work: work.clone(), name: first.name.clone(), at: first.at });
+
         let Start { op, scope, report } = work.start(info, scope)?;
         first.pending.report = report;
         let deadline = first.pending.deadline;

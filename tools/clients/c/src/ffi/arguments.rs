@@ -1,7 +1,7 @@
 //! Reads the structs and strings that C passes by pointer.
 //!
-//! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length during
-//! the call.
+//! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length
+//! during the call.
 
 use crate::abi::{AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest};
 use crate::options::Settings;
@@ -57,16 +57,21 @@ unsafe fn read_struct<T: Versioned>(pointer: *const T) -> Result<T, Failure> {
     if pointer.is_null() {
         return Ok(value);
     }
+
     // SAFETY: every version of the struct begins with its size.
     let size = unsafe { pointer.cast::<u32>().read() } as usize;
     if !(T::FIRST_SIZE..=STRUCT_BYTES_MAX).contains(&size) {
         return Err(Failure::usage(format!("`size` is {size}; set it to sizeof({})", T::NAME)));
     }
-    let (source, known) = (pointer.cast::<u8>(), size.min(size_of::<T>()));
+
+    // A newer program may pass a larger struct. That works if it leaves the fields zero that this version lacks.
+    let source = pointer.cast::<u8>();
+    let known = size.min(size_of::<T>());
     // SAFETY: the caller's struct has `size` bytes.
     if unsafe { slice(source.add(known), size - known) }.iter().any(|byte| *byte != 0) {
         return Err(Failure::usage(format!("{} has a field that this version of libdkc does not know", T::NAME)));
     }
+
     // SAFETY: both structs have at least `known` bytes, and any bytes are valid integers and pointers.
     unsafe { source.copy_to_nonoverlapping((&raw mut value).cast(), known) };
     Ok(value)

@@ -39,7 +39,8 @@ const VERSION: u32 = {
         let Ok(number) = u32::from_str_radix(text, 10) else { panic!("cargo checks versions") };
         number
     }
-    let (major, minor) = (number(env!("CARGO_PKG_VERSION_MAJOR")), number(env!("CARGO_PKG_VERSION_MINOR")));
+    let major = number(env!("CARGO_PKG_VERSION_MAJOR"));
+    let minor = number(env!("CARGO_PKG_VERSION_MINOR"));
     major * 1_000_000 + minor * 1_000 + number(env!("CARGO_PKG_VERSION_PATCH"))
 };
 
@@ -85,12 +86,15 @@ unsafe extern "C" fn dkc_open(options: *const DkcOptions, client: *mut *mut Clie
     if client.is_null() {
         return Status::Usage;
     }
+
     let opened = catch_unwind(|| {
         // SAFETY: the caller passes the options.
         let settings = unsafe { settings(options) }?;
         Ok(Client::new(&settings.options(&|name| std::env::var_os(name))?, settings.requests_max))
     });
     let opened = opened.unwrap_or_else(|panic| Err(Failure::new(Status::Failed, describe_panic(panic.as_ref()))));
+
+    // The caller also gets a client after a failure, so that `dkc_error` can say why.
     let opened = catch_unwind(AssertUnwindSafe(|| Box::new(opened.unwrap_or_else(Client::unopened))));
     let status = opened.as_ref().map_or(Status::Failed, |opened| opened.error().status);
     // SAFETY: the caller passes a place for the pointer.
@@ -130,7 +134,9 @@ unsafe extern "C" fn dkc_add(
         if outcome.status != Status::Ok {
             return Err(Box::new(outcome));
         }
-        if let Some(new) = outcome.counts.first().filter(|_| !count.is_null()) {
+        if let Some(new) = outcome.counts.first()
+            && !count.is_null()
+        {
             // SAFETY: the caller passes a place for the count.
             unsafe { count.write(*new) };
         }
