@@ -1,7 +1,7 @@
 //! The certificate authority (CA) of a cluster, derived from its secret.
 //!
-//! The key and the subject are a format: clients keep the CA certificate, and nodes of different versions have to accept
-//! each other. The signature in the certificate differs from one call to the next, which does no harm.
+//! The key and the subject are a format: clients keep the CA certificate, and nodes of different versions have to
+//! accept each other. The signature in the certificate differs from one call to the next, which does no harm.
 
 use std::fmt;
 
@@ -47,11 +47,13 @@ impl Authority {
         let hash = digest::digest(&digest::SHA256, key.public_key_raw());
         let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
         let fingerprint = Fingerprint(u64::from_be_bytes(*first));
+
         // Verifiers look a CA up by its subject, so two CAs of one cluster need different ones.
         let mut params = params(&format!("dkc CA {fingerprint}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         // Strict verifiers, such as Python's, refuse a CA without this usage.
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+
         let certificate = params.self_signed(&key).expect("the key and the fields are valid");
         Authority { issuer: Issuer::new(params, key), certificate, fingerprint }
     }
@@ -79,6 +81,7 @@ impl Authority {
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), TlsError> {
         let failed = |error| TlsError::configuration("cannot make the certificate of this node", error);
         let names: Vec<String> = [CLUSTER_NAME.to_owned()].into_iter().chain(names.iter().cloned()).collect();
+
         let mut params = params("dkc node");
         params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -86,6 +89,7 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         // Strict verifiers need this, too.
         params.use_authority_key_identifier_extension = true;
+
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
         Ok((certificate.der().clone(), key.into()))

@@ -44,11 +44,14 @@ impl NodeTls {
         let others: Vec<Authority> = others.map(|secret| Authority::derive(cluster, secret)).collect();
         let trusted = || [&authority].into_iter().chain(&others);
         let roots = roots(trusted().map(Authority::certificate_der).collect())?;
+
         let (certificate, key) = authority.issue(names)?;
         let own =
             Arc::new(CertifiedKey::from_der(vec![certificate], key, &provider()).map_err(|error| failed(&error))?);
         let only_own = Arc::new(SingleCertAndKey::from(Arc::clone(&own)));
         let certificates = Arc::new(Certificates { own, public: RwLock::default() });
+
+        // Only clients may get a public certificate. Between nodes, both sides show their own and check the other's.
         let nodes_only = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider());
         Ok(NodeTls {
             client_acceptor: acceptor(WebPkiClientVerifier::no_client_auth(), certificates.clone()),
@@ -133,9 +136,13 @@ struct Certificates {
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let public = self.public.read().unwrap_or_else(PoisonError::into_inner);
-        // Credentials files and invitations trust only the cluster's CA.
-        let public = public.as_ref().filter(|_| hello.server_name() != Some(CLUSTER_NAME));
-        Some(Arc::clone(public.map_or(&self.own, |public| &public.key)))
+        // Clients with a credentials file or an invitation ask for the cluster's name, and trust only the cluster's CA.
+        if let Some(public) = public.as_ref()
+            && hello.server_name() != Some(CLUSTER_NAME)
+        {
+            return Some(Arc::clone(&public.key));
+        }
+        Some(Arc::clone(&self.own))
     }
 }
 
@@ -158,7 +165,8 @@ impl PublicCertificate {
         // Clients may accept what rustls cannot parse, such as a root of X.509 version 1.
         let issuers = chain[1..].iter().filter_map(|issuer| Validity::of(issuer).ok());
         let chain_validity = issuers.fold(validity, Validity::intersect);
-        // The parser's error may quote a line of the key.
+
+        // The parser's error is dropped, because it may quote a line of the key.
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|_| TlsError::Configuration("there is no unencrypted PEM private key".into()))?;
         match CertifiedKey::from_der(chain, key, &provider()) {

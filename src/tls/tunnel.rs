@@ -44,7 +44,8 @@ impl Tunnel {
         mut take: impl FnMut(&[u8]),
         answer: &mut Vec<u8>,
     ) -> Result<(), TlsError> {
-        let (mut result, mut has_large_record) = (Ok(()), false);
+        let mut result = Ok(());
+        let mut has_large_record = false;
         let mut take = |chunk: &[u8]| {
             has_large_record |= chunk.len() > SMALL_RECORD_BYTES;
             take(chunk);
@@ -52,6 +53,7 @@ impl Tunnel {
         while result.is_ok() && !wire.is_empty() && !self.is_closed {
             result = self.open_some(&mut wire, &mut take);
         }
+
         if has_large_record {
             // rustls shrinks its buffer only before a read. Without this one, an idle connection would keep 32 KiB.
             let _ = self.connection.read_tls(&mut NoBytes);
@@ -65,6 +67,7 @@ impl Tunnel {
         self.connection.read_tls(wire).map_err(|error| TlsError::Protocol(error.to_string()))?;
         let state = self.connection.process_new_packets().map_err(|error| TlsError::of(&error))?;
         self.is_closed = state.peer_has_closed();
+
         let mut reader = self.connection.reader();
         while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
             let length = chunk.len();

@@ -25,9 +25,11 @@ impl Validity {
     /// rustls reports an end of the period only when it verifies at a time beyond that end.
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Validity, TlsError> {
         let verify_at = |time| {
-            let (parsed, time) = (ParsedCertificate::try_from(certificate)?, UnixTime::since_unix_epoch(time));
+            let parsed = ParsedCertificate::try_from(certificate)?;
+            let time = UnixTime::since_unix_epoch(time);
             verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], time, &[])
         };
+
         let not_after = match verify_at(Duration::MAX) {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after.as_secs(),
             Err(error) => return Err(TlsError::configuration("the certificate cannot be used", error)),
