@@ -102,6 +102,7 @@ impl Content {
         if self.founding_level > level.0 {
             return Err("its founding level is higher than its format level");
         }
+
         let segment_is_valid = (WAL_SEGMENT_BYTES_MIN..=WAL_SEGMENT_BYTES_MAX).contains(&self.wal_segment_bytes)
             && self.wal_segment_bytes.is_multiple_of(WAL_BLOCK_BYTES as u64);
         let stores_are_valid = (1..=STORES_MAX).contains(&usize::from(self.stores));
@@ -109,11 +110,14 @@ impl Content {
         if !(segment_is_valid && stores_are_valid && shards_are_valid) {
             return Err("a number is out of range");
         }
+
         let replication_factor_is_valid =
             (1..=GROUP_VOTERS_MAX.min(self.nodes.len().max(1))).contains(&usize::from(self.copies));
         if !(replication_factor_is_valid && self.has_valid_nodes()) {
             return Err("the list of nodes or the number of replicas is invalid");
         }
+
+        // Only a removed node, and a new one that waits for its admission, have no secret.
         let awaits_secret = self.join.as_ref().is_some_and(|join| join.number == 0 && join.pending.is_some());
         if self.session_secret == 0 && !self.removed && !awaits_secret {
             return Err("it has no secret");
@@ -137,7 +141,8 @@ impl Node {
     pub fn to_text(&self) -> String {
         let secrets = self.secrets.as_ref();
         let rotated = secrets.filter(|secrets| secrets.signing() != secrets.session());
-        let added = secrets.and_then(Secrets::added).filter(|_| self.level >= FormatLevel::NEW_SECRET);
+        let added = if self.level >= FormatLevel::NEW_SECRET { secrets.and_then(Secrets::added) } else { None };
+
         let content = Content {
             format: FORMAT + self.level.0,
             cluster: self.cluster.0,
@@ -159,19 +164,24 @@ impl Node {
             own: self.own.clone(),
             nodes: self.nodes.clone(),
         };
+
         let content = toml::to_string(&content).expect("numbers and text are always TOML");
         format!("{HEADING}{content}")
     }
 
     pub(super) fn parse(text: &str) -> Result<Node, FormatError> {
         let invalid = |error: toml::de::Error| FormatError::Invalid(error.message().into());
+
+        // The format is read first. A newer file may have unknown fields, and must not be reported as damaged.
         let AnyContent { format } = toml::from_str(text).map_err(invalid)?;
         if !(FORMAT..=NEWEST_FORMAT).contains(&format) {
             return Err(FormatError::Unknown(format));
         }
+
         let level = FormatLevel(format - FORMAT);
         let content: Content = toml::from_str(text).map_err(invalid)?;
         content.check(level).map_err(|what| FormatError::Invalid(what.into()))?;
+
         Ok(Node {
             cluster: ClusterId(content.cluster),
             node: NodeId(content.node),

@@ -150,8 +150,8 @@ impl JoinRecord {
     }
 }
 
-/// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own name
-/// to loopback, and other machines still reach them by it.
+/// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own
+/// name to loopback, and other machines still reach them by it.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

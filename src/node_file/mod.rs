@@ -8,8 +8,8 @@
 //!
 //! # Two copies
 //!
-//! The server writes `node.toml` first, and then the same text to `node.toml.copy`. If `node.toml` is intact, it counts.
-//! Otherwise the copy does. A start rewrites the file that does not count, if it differs.
+//! The server writes `node.toml` first, and then the same text to `node.toml.copy`. If `node.toml` is intact, it
+//! counts. Otherwise the copy does. A start rewrites the file that does not count, if it differs.
 //!
 //! The copy can be out of date in two cases:
 //!

@@ -17,12 +17,12 @@ use super::{COPY_FILE, FILE, Node};
 pub enum ReadError {
     #[error("cannot read {path}: {error}", path = .path.display())]
     Io { path: PathBuf, error: io::Error },
-    #[error("{path} is damaged ({what}), and no copy replaces it; restore it from a backup of this node's files. Otherwise \
-        replace the node: `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here with an empty \
-        directory. A single server needs an empty directory and `dkc restore`", path = .path.display())]
+    #[error("{path} is damaged ({what}), and no copy replaces it; restore it from a backup of this node's files. \
+        Otherwise replace the node: `dkc-server invite --replaces NODE` on another node, and `dkc-server join` here \
+        with an empty directory. A single server needs an empty directory and `dkc restore`", path = .path.display())]
     Damaged { path: PathBuf, what: String },
-    #[error("{path} has format {found}, and this version supports {FORMAT} to {NEWEST_FORMAT}: the cluster's upgrade was \
-        finalized; run the version that wrote it, or a newer one", path = .path.display())]
+    #[error("{path} has format {found}, and this version supports {FORMAT} to {NEWEST_FORMAT}: the cluster's upgrade \
+        was finalized; run the version that wrote it, or a newer one", path = .path.display())]
     UnknownFormat { path: PathBuf, found: u32 },
 }
 
@@ -56,7 +56,8 @@ pub fn read(directory: &Path) -> Result<Option<Node>, ReadError> {
 /// If neither copy can be used.
 pub fn read_copies(directory: &Path) -> Result<Option<(Node, Copies)>, ReadError> {
     let damaged = |file, what| Copies::Damaged { file, what };
-    let (path, copy_path) = (directory.join(FILE), directory.join(COPY_FILE));
+    let path = directory.join(FILE);
+    let copy_path = directory.join(COPY_FILE);
     let (path, text, copies) = match (read_checked(&path), read_checked(&copy_path)) {
         (Ok(Some(text)), Ok(Some(copy))) if text == copy => (path, text, Copies::Equal),
         (Ok(Some(text)), Ok(_)) => (path, text, Copies::CopyOutdated),
@@ -67,7 +68,8 @@ pub fn read_copies(directory: &Path) -> Result<Option<(Node, Copies)>, ReadError
         (Err(loss), Ok(Some(copy))) if !loss.is_forbidden() => (copy_path, copy, damaged(FILE, loss.to_string())),
         (Err(loss), _) => return Err(loss.at(path)),
     };
-    // A text with a correct checksum is what a program has written. The other copy is no better.
+
+    // A text with a correct checksum is what a program has written. If it is invalid, the other copy would not help.
     match Node::parse(&text) {
         Ok(node) => Ok(Some((node, copies))),
         Err(FormatError::Unknown(found)) => Err(ReadError::UnknownFormat { path, found }),
