@@ -44,12 +44,15 @@ impl AtomicFile {
             name.push(end);
             PathBuf::from(name)
         };
+
         if let Some(file) = create_unnamed(folder(&path)) {
             // A random name, in case that two programs finish at the same time.
             let partial = partial(&format!(".{:016x}.partial", RandomState::new().hash_one(0)));
             protect_like(&path, &file)?;
             return Ok(AtomicFile { file, path, partial, is_named: false, existing });
         }
+
+        // `new` is made first, so that dropping it removes the file if the next step fails.
         let partial = partial(".partial");
         let new = AtomicFile { file: create_locked(&partial)?, path, partial, is_named: true, existing };
         protect_like(&new.path, &new.file)?;
@@ -69,6 +72,7 @@ impl AtomicFile {
     /// the new file is there, and a power failure may undo that.
     pub fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
+
         if !self.is_named {
             // `linkat` cannot replace an existing file, but `rename` can.
             let unnamed = format!("/proc/self/fd/{}", self.file.as_raw_fd());
@@ -80,6 +84,7 @@ impl AtomicFile {
             Existing::Refuse => rename_to_new(&self.partial, &self.path)?,
         }
         self.is_named = false;
+
         sync_name(&self.path, &self.file)
     }
 }
@@ -93,9 +98,9 @@ impl Drop for AtomicFile {
     }
 }
 
-/// Gives a new file the owner, the group and the permissions of the one that it will replace, if there is one. An export
-/// has all keys, so it must not become readable for others. Only root may set the owner. If the group cannot be set,
-/// it gets the permissions of all others.
+/// Gives a new file the owner, the group and the permissions of the one that it will replace, if there is one. An
+/// export has all keys, so it must not become readable for others. Only root may set the owner. If the group cannot be
+/// set, it gets the permissions of all others.
 fn protect_like(replaced: &Path, new: &File) -> io::Result<()> {
     let Ok(replaced) = fs::metadata(replaced) else { return Ok(()) };
     let mode = replaced.mode() & 0o777;
@@ -154,8 +159,10 @@ fn create_locked(path: &Path) -> io::Result<File> {
                 return Err(io::Error::other(format!("cannot lock {}: {error}", path.display())));
             }
         }
+
+        // Another program may have finished between the open and the lock. Then this is its complete file, which has
+        // another name now, and the loop tries again.
         let inode = file.metadata()?.ino();
-        // Otherwise, another program has just finished, and this is its complete file.
         if fs::metadata(path).is_ok_and(|there| there.ino() == inode) {
             file.set_len(0)?;
             // Some file systems have no modes.

@@ -3,7 +3,7 @@
 //! | target | what happens |
 //! |---|---|
 //! | the name of a file | the file appears when it is complete and synced |
-//! | standard output that is redirected to a file | the file becomes private before the first byte, and is synced at the end |
+//! | standard output, redirected to a file | the file becomes private before the first byte, and is synced at the end |
 //! | a pipe or a device | it gets the bytes as they come; a disk is synced at the end |
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "it writes files")]
@@ -50,16 +50,20 @@ impl OutputFile {
         if is_standard_output(path) {
             return OutputFile::of_stream(io::stdout().as_fd().try_clone_to_owned()?.into());
         }
+
         let kind = fs::metadata(path).ok().map(|found| found.file_type());
         let stores_nothing = kind.is_some_and(|kind| kind.is_fifo() || kind.is_char_device());
         if existing == Existing::Refuse && !stores_nothing && path.symlink_metadata().is_ok() {
             return Err(ErrorKind::AlreadyExists.into());
         }
+
         if kind.is_some_and(|kind| !kind.is_file()) {
             return OutputFile::of_stream(File::options().write(true).open(path)?);
         }
+
         let named = AtomicFile::with(path, existing)?;
-        // An operator may have shared the former file with a group. If everybody could read it, that was only the umask.
+        // An operator may have shared the former file with a group. If everybody could read it, that was only the
+        // umask.
         if named.file().metadata()?.permissions().mode() & 0o007 != 0 {
             // Some file systems, such as FAT, have no permissions.
             let _ = named.file().set_permissions(Permissions::from_mode(MODE));
@@ -103,7 +107,8 @@ impl OutputFile {
         if kind.is_file() || kind.is_block_device() {
             file.sync_all()?;
         }
-        // The shell may have just created the file.
+
+        // The shell may have just created the file, so its name has to become durable too.
         match fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())) {
             Ok(path) if kind.is_file() => sync_name(&path, &file),
             _ => Ok(()),
