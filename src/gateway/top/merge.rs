@@ -83,8 +83,7 @@ pub(super) struct TopKMerge {
     k: usize,
     /// How many keys each shard is asked for in the first pass.
     asked: usize,
-    /// Each list, and whether the shard was asked for all `k`.
-    lists: Vec<(ShardTop, bool)>,
+    lists: Vec<List>,
     /// Whether the second pass has begun.
     in_second_pass: bool,
     /// The floor of the next parts.
@@ -95,15 +94,29 @@ pub(super) struct TopKMerge {
     age_micros: u64,
 }
 
-type Ranked<'a> = (i64, &'a [u8], usize);
+/// The last answer of a shard.
+struct List {
+    top: ShardTop,
+    /// Whether the shard was asked for all `k`.
+    is_whole: bool,
+}
+
+/// A key that competes for a place in the answer.
+#[derive(Clone, Copy)]
+struct Ranked<'a> {
+    count: i64,
+    key: &'a [u8],
+    /// The position of its list in `lists`.
+    list: usize,
+}
 
 fn order(a: &Ranked<'_>, b: &Ranked<'_>) -> Ordering {
-    b.0.cmp(&a.0).then_with(|| a.1.cmp(b.1))
+    b.count.cmp(&a.count).then_with(|| a.key.cmp(b.key))
 }
 
 /// A list that is empty and not exhausted. It may have more, so its shard is asked.
-fn unread(shard: ShardId) -> (ShardTop, bool) {
-    (ShardTop { shard, ..ShardTop::default() }, false)
+fn unread(shard: ShardId) -> List {
+    List { top: ShardTop { shard, ..ShardTop::default() }, is_whole: false }
 }
 
 impl TopKMerge {
@@ -134,32 +147,36 @@ impl TopKMerge {
     }
 
     /// Adds a shard's list. In the second pass it replaces the shard's first list.
-    pub(super) fn add(&mut self, list: ShardTop, age_micros: u64) {
+    pub(super) fn add(&mut self, top: ShardTop, age_micros: u64) {
         self.age_micros = self.age_micros.max(age_micros);
         if !self.in_second_pass {
-            let is_whole = self.asked == self.k && list.highest_due.is_none();
-            return self.lists.push((list, is_whole));
+            let is_whole = self.asked == self.k && top.highest_due.is_none();
+            return self.lists.push(List { top, is_whole });
         }
-        let known = self.lists.iter_mut().find(|(known, _)| known.shard == list.shard);
-        *known.expect("who is asked again has answered before") = (list, true);
+
+        let known = self.lists.iter_mut().find(|known| known.top.shard == top.shard);
+        *known.expect("who is asked again has answered before") = List { top, is_whole: true };
         self.drop_excess();
     }
 
     /// Drops keys that cannot be in the answer, once there are more than `2 * k`.
     fn drop_excess(&mut self) {
-        let whole = |lists: &[(ShardTop, bool)]| -> usize {
-            lists.iter().filter(|(_, whole)| *whole).map(|(list, _)| list.counts.len()).sum()
+        let whole = |lists: &[List]| -> usize {
+            lists.iter().filter(|list| list.is_whole).map(|list| list.top.counts.len()).sum()
         };
         if self.k == 0 || whole(&self.lists) <= 2 * self.k {
             return;
         }
+
+        // Whole lists do not change any more, so only the first `k` of their keys can be in the answer.
         let mut ranked: Vec<Ranked<'_>> = self.ranked();
-        ranked.retain(|&(_, _, position)| self.lists[position].1);
+        ranked.retain(|ranked| self.lists[ranked.list].is_whole);
         ranked.select_nth_unstable_by(self.k - 1, order);
+
         let mut kept = vec![0; self.lists.len()];
-        ranked[..self.k].iter().for_each(|&(_, _, position)| kept[position] += 1);
-        for ((list, _), kept) in self.lists.iter_mut().zip(kept).filter(|((_, whole), _)| *whole) {
-            list.keep(kept);
+        ranked[..self.k].iter().for_each(|ranked| kept[ranked.list] += 1);
+        for (list, kept) in self.lists.iter_mut().zip(kept).filter(|(list, _)| list.is_whole) {
+            list.top.keep(kept);
         }
     }
 
@@ -170,9 +187,11 @@ impl TopKMerge {
             if !map.is_split(shard) {
                 return Some(shard);
             }
-            let (parent, _) = self.lists.remove(self.lists.iter().position(|(list, _)| list.shard == shard)?);
+
+            // The shard was split between the passes, so its children replace it.
+            let parent = self.lists.remove(self.lists.iter().position(|list| list.top.shard == shard)?);
             if mutant!("top-keeps-the-parent") {
-                self.lists.push((parent, true));
+                self.lists.push(List { is_whole: true, ..parent });
             }
             self.lists.extend(map.successors_of(shard).iter().map(|child| unread(child.shard)));
         }
@@ -185,7 +204,7 @@ impl TopKMerge {
         }
 
         // Only a list that was cut short, or that leaves out due keys, can lack a key of the answer.
-        let partial = |(list, whole): &&(ShardTop, bool)| (!*whole && !list.exhausted) || list.highest_due.is_some();
+        let partial = |list: &&List| (!list.is_whole && !list.top.exhausted) || list.top.highest_due.is_some();
         if !self.lists.iter().any(|list| partial(&list)) {
             return None;
         }
@@ -194,21 +213,22 @@ impl TopKMerge {
         let mut ranked = self.ranked();
         // If there are fewer than `k` keys so far, every further key belongs in the answer.
         let last = (ranked.len() >= self.k && self.k > 0).then(|| *ranked.select_nth_unstable_by(self.k - 1, order).1);
-        let may_have_more = |(list, _): &&(ShardTop, bool)| {
+        let may_have_more = |List { top, .. }: &&List| {
             // All keys that the shard has not looked at rank below its due keys.
-            if let Some(highest_due) = list.highest_due {
-                return last.is_none_or(|(count, ..)| highest_due >= count);
+            if let Some(highest_due) = top.highest_due {
+                return last.is_none_or(|last| highest_due >= last.count);
             }
-            let Some(end) = list.counts.len().checked_sub(1) else { return self.k > 0 };
-            last.is_none_or(|last| order(&(list.counts[end], list.keys.key(end), 0), &last) == Ordering::Less)
+            let Some(end) = top.counts.len().checked_sub(1) else { return self.k > 0 };
+            let lowest = || Ranked { count: top.counts[end], key: top.keys.key(end), list: 0 };
+            last.is_none_or(|last| order(&lowest(), &last) == Ordering::Less)
         };
-        let (list, is_whole) = self.lists.iter().filter(partial).find(may_have_more)?;
-        let shard = list.shard;
-        let last_count = last.map_or(i64::MIN, |(count, ..)| count);
+        let list = self.lists.iter().filter(partial).find(may_have_more)?;
+        let shard = list.top.shard;
+        let last_count = last.map_or(i64::MIN, |last| last.count);
 
         // Whole lists were shortened in the belief that none of them would change.
-        if *is_whole {
-            self.lists = self.lists.iter().map(|(list, _)| unread(list.shard)).collect();
+        if list.is_whole {
+            self.lists = self.lists.iter().map(|list| unread(list.top.shard)).collect();
             self.has_restarted = true;
         }
         self.floor = if self.has_restarted { i64::MIN } else { last_count };
@@ -217,21 +237,22 @@ impl TopKMerge {
     }
 
     fn ranked(&self) -> Vec<Ranked<'_>> {
-        let keys = self.lists.iter().map(|(list, _)| list.counts.len()).sum();
+        let keys = self.lists.iter().map(|list| list.top.counts.len()).sum();
         let mut ranked = Vec::with_capacity(keys);
-        for (position, (list, _)) in self.lists.iter().enumerate() {
-            ranked.extend(list.keys.iter().zip(&list.counts).map(|(key, &count)| (count, key, position)));
+        for (list, List { top, .. }) in self.lists.iter().enumerate() {
+            ranked.extend(top.keys.iter().zip(&top.counts).map(|(key, &count)| Ranked { count, key, list }));
         }
         ranked
     }
 
-    /// What holds for all shards of a window, if one was asked about. This many keys of each are in the answer.
+    /// What holds for all shards of a window, if one was asked about. `own` says how many keys of each shard are in the
+    /// answer.
     fn window(&self, own: &[u32]) -> Option<TopWindow> {
         let mut merged = TopWindow::default();
-        for ((list, _), own) in self.lists.iter().zip(own) {
-            let window = list.window.as_ref()?;
+        for (list, own) in self.lists.iter().zip(own) {
+            let window = list.top.window.as_ref()?;
             merged.since = merged.since.max(window.since);
-            merged.unlisted_max = merged.unlisted_max.max(list.rise_max_from(*own as usize));
+            merged.unlisted_max = merged.unlisted_max.max(list.top.rise_max_from(*own as usize));
         }
         Some(merged)
     }
@@ -239,7 +260,7 @@ impl TopKMerge {
     /// The merged answer.
     pub(super) fn merge(mut self) -> MergedTop {
         // Select the first `k` keys of all lists, in order.
-        self.lists.sort_by_key(|(list, _)| list.shard);
+        self.lists.sort_by_key(|list| list.top.shard);
         let mut ranked = self.ranked();
         if ranked.len() > 2 * self.k {
             ranked.select_nth_unstable_by(self.k, order);
@@ -250,35 +271,31 @@ impl TopKMerge {
         ranked.truncate(self.k);
 
         // The bound of a window depends on how many keys of each shard are in the answer.
-        let owners: Vec<usize> = ranked.iter().map(|&(_, _, position)| position).collect();
+        let owners: Vec<usize> = ranked.iter().map(|ranked| ranked.list).collect();
         let mut own = vec![0u32; self.lists.len()];
         owners.iter().for_each(|&position| own[position] += 1);
         let window = self.window(&own);
 
         // Copy the keys, with their counts and errors.
         let mut reply = TopKReply { age_micros: self.age_micros, window, ..TopKReply::default() };
-        reply.keys = PackedKeys::with_capacity(ranked.len(), ranked.iter().map(|(_, key, _)| key.len()).sum());
+        reply.keys = PackedKeys::with_capacity(ranked.len(), ranked.iter().map(|ranked| ranked.key.len()).sum());
         reply.counts.reserve_exact(ranked.len());
         own.fill(0);
-        for (count, key, position) in ranked {
+        for Ranked { count, key, list: position } in ranked {
             reply.keys.push(key);
             reply.counts.push(count);
-            if let (Some(window), Some(of_shard)) = (&mut reply.window, &self.lists[position].0.window) {
+            if let (Some(window), Some(of_shard)) = (&mut reply.window, &self.lists[position].top.window) {
                 window.errors.push(of_shard.errors[own[position] as usize]);
             }
             own[position] += 1;
         }
 
         // Add what the shards have said about themselves.
-        let part = |(list, _): &(ShardTop, bool)| Part {
-            shard: list.shard,
-            keys: 0,
-            applied_index: list.index,
-            first_position: 0,
-        };
+        let part =
+            |List { top, .. }: &List| Part { shard: top.shard, keys: 0, applied_index: top.index, first_position: 0 };
         let parts = self.lists.iter().map(part).collect();
-        reply.expiring = self.lists.iter().map(|(list, _)| list.expiring).fold(0, u64::saturating_add);
-        let totals = self.lists.iter().map(|(list, _)| list.totals);
+        reply.expiring = self.lists.iter().map(|list| list.top.expiring).fold(0, u64::saturating_add);
+        let totals = self.lists.iter().map(|list| list.top.totals);
         reply.totals = totals.reduce(|one, other| Some(one? + other?)).flatten();
         MergedTop { reply, parts, owners }
     }

@@ -1,5 +1,5 @@
-//! TopK. Requests that wait together share one `round` of reads. `rounds` decides when a round begins, and `merge` finds
-//! the highest counts in the lists of the shards.
+//! TopK. Requests that wait together share one `round` of reads. `rounds` decides when a round begins, and `merge`
+//! finds the highest counts in the lists of the shards.
 //!
 //! | step | function | file |
 //! |---|---|---|

@@ -116,6 +116,7 @@ impl TopRound {
             return false;
         }
         let Some(shard) = tops.next_shard(sender.map()) else { return false };
+
         let mut body = self.kind.part(self.k, tops.floor());
         if mutant!("periods-mixed-in-a-top")
             && let PartBody::Scoped(PartScope { periods: Some(periods), period, .. }, _) = &mut body
@@ -127,7 +128,8 @@ impl TopRound {
         true
     }
 
-    /// Replies to all requests of the round, the newest last. `close` frees the slot of another request, if it still waits.
+    /// Replies to all requests of the round, the newest last. `close` frees the slot of another request, if it still
+    /// waits.
     pub(crate) fn reply(
         self,
         to: &mut Responder<'_>,

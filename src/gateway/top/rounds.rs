@@ -50,6 +50,15 @@ struct Rounds {
     open: Vec<Member>,
 }
 
+/// When an open round begins at the latest.
+#[derive(Clone, Copy)]
+struct DueRound {
+    at: Micros,
+    kind: RoundKind,
+    /// The ticket of its first request.
+    first: Ticket,
+}
+
 /// The rounds of a gateway.
 #[derive(Default)]
 pub(crate) struct TopRounds {
@@ -59,8 +68,8 @@ pub(crate) struct TopRounds {
     by_kind: BTreeMap<RoundKind, Rounds>,
     /// Kinds whose open round may be able to begin.
     changed: VecDeque<RoundKind>,
-    /// When open rounds begin at the latest, each with the ticket of its first request. Some may have begun already.
-    due: VecDeque<(Micros, RoundKind, Ticket)>,
+    /// The earliest first. Some of these rounds may have begun already.
+    due: VecDeque<DueRound>,
     /// How many rounds have read the shards from here.
     pub(crate) run_here: u64,
 }
@@ -73,7 +82,7 @@ impl TopRounds {
     /// When the next open round has to begin.
     #[inline]
     pub(crate) fn deadline(&self) -> Option<Micros> {
-        self.due.front().map(|(at, ..)| *at)
+        self.due.front().map(|due| due.at)
     }
 
     /// A running round has been answered, or has timed out.
@@ -119,7 +128,7 @@ impl TopRounds {
         let open = &mut self.by_kind.entry(kind).or_default().open;
         if open.is_empty() {
             self.changed.push_back(kind);
-            self.due.push_back((now.plus(OPEN_MICROS_MAX), kind, member.ticket));
+            self.due.push_back(DueRound { at: now.plus(OPEN_MICROS_MAX), kind, first: member.ticket });
         }
         open.push(member);
     }
@@ -134,7 +143,7 @@ impl TopRounds {
         }
 
         // The other rounds begin when they are due. If the first ticket differs, the round has begun already.
-        while let Some(&(at, kind, first)) = self.due.front() {
+        while let Some(&DueRound { at, kind, first }) = self.due.front() {
             let oldest = self.by_kind.get(&kind).and_then(|rounds| rounds.open.first());
             match oldest.is_some_and(|oldest| oldest.ticket == first) {
                 true if now < at => return,
