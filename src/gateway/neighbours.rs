@@ -8,9 +8,10 @@
 //!         ◄── Reply ────           ◄──────────
 //! ```
 //!
-//! The forwarder keeps no state, and decides nothing. It sends a part once, under a ticket of its own that names the first
-//! gateway, and passes back whatever the link answers. So the rules of a link hold for both hops: a full or closed link
-//! returns the part unsent, and a write that is lost on a link is `Unknown`. The remote store sees no difference.
+//! The forwarder keeps no state, and decides nothing. It sends a part once, under a ticket of its own that names the
+//! first gateway, and passes back whatever the link answers. So the rules of a link hold for both hops: a full or
+//! closed link returns the part unsent, and a write that is lost on a link is `Unknown`. The remote store sees no
+//! difference.
 //!
 //! Raft messages keep their direct links.
 
@@ -62,7 +63,8 @@ impl GatewayMessage {
     }
 }
 
-/// What the gateways of a node share. Only simulations and benchmarks change the default, for all stores of a node alike.
+/// What the gateways of a node share. Only simulations and benchmarks change the default, for all stores of a node
+/// alike.
 #[derive(Clone, Copy, Debug)]
 pub struct Sharing {
     /// Parts are forwarded if the stores of this node and those of all other nodes form more pairs than this.
@@ -129,7 +131,8 @@ impl Neighbours {
         self.messages.push((to, message));
     }
 
-    /// Exchanges the messages for an empty buffer. `parts` are about to leave: those for other forwarders become messages.
+    /// Exchanges the messages for an empty buffer. `parts` are about to leave: those for other forwarders become
+    /// messages.
     #[inline]
     pub(crate) fn take_messages(
         &mut self,
@@ -143,7 +146,9 @@ impl Neighbours {
         if usize::from(self.own_stores) * self.remote_stores <= self.sharing.direct_pairs_max {
             return;
         }
-        // The stores of a node learn of a join at different times. A part is forwarded once, so it cannot circle meanwhile.
+
+        // The stores of a node learn of a join at different times. A part is forwarded once, so it cannot circle
+        // meanwhile.
         let needs_forwarder = |(to, part): &mut (StoreLocation, PartRequest)| {
             to.node != self.here.node && part.ticket.first_ticket().is_none() && self.forwarder(*to) != self.here.store
         };
@@ -169,8 +174,8 @@ impl Neighbours {
 
 /// Which of this node's stores forwards to a store of a node with `their_stores` stores.
 ///
-/// Two stores are paired only if their numbers are equal modulo the smaller node's size. So both directions use the same
-/// pairs. The larger node has a choice, and spreads the other nodes over its stores.
+/// Two stores are paired only if their numbers are equal modulo the smaller node's size. So both directions use the
+/// same pairs. The larger node has a choice, and spreads the other nodes over its stores.
 fn forwarder(own_stores: u16, to: StoreLocation, their_stores: u16) -> StoreId {
     let smaller = own_stores.min(their_stores);
     let lowest = to.store.0 % smaller;

@@ -1,7 +1,7 @@
 //! Parts that come back, because another replica has to answer them or because their shard was split.
 //!
-//! While a shard has no leader, its parts wait in `timers` and are retried. After some election timeouts (`timing`) they
-//! are refused.
+//! While a shard has no leader, its parts wait in `timers` and are retried. After some election timeouts (`timing`)
+//! they are refused.
 
 use super::requests::RequestState;
 use super::routing::children::parts_for_children;
@@ -116,6 +116,7 @@ impl Gateway {
         let parent = part.shard;
         let Some(pending) = self.in_flight.get(ticket) else { return };
         pending.redirects.remove(&ticket.part);
+
         match parts_for_children(self.router.routes.map(), part, pending.state.key_parts()) {
             Err(code) => self.merge(ticket, parent, PartResult::Refused { code }),
             Ok(parts) => {

@@ -33,8 +33,10 @@ const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SECOND_PASS_PART as u
 /// The shards that own some keys, each with the offsets of its keys.
 type Shares = Vec<(ShardId, Vec<u32>)>;
 
-/// The parts that replace a part. It comes from another node, so it may not be the one that was sent: that says
-/// nothing about its outcome, and is `Unknown`.
+/// The parts that replace a part whose shard was split. `reply` is the unfinished reply of a request with keys.
+///
+/// The part comes back from another node, so it may not be the one that was sent. If it does not fit its request,
+/// nothing is known about the outcome, and the error is `Unknown`.
 pub(crate) fn parts_for_children(
     map: &ShardMap,
     part: PartRequest,
@@ -45,6 +47,8 @@ pub(crate) fn parts_for_children(
     if !map.is_split(parent) {
         return Err(ErrorCode::Unknown);
     }
+
+    // A part with keys is divided. For any other part, this chooses the children that get a copy.
     match body.unscoped() {
         PartBody::Increment { .. } => return divide_increments(map, reply, ticket, &body).ok_or(ErrorCode::Unknown),
         PartBody::Get { .. } => return divide_gets(map, reply, ticket, body).ok_or(ErrorCode::Unknown),
@@ -61,9 +65,12 @@ pub(crate) fn parts_for_children(
         _ if mutant!("upper-child-left-out") => children.truncate(1),
         _ => {}
     }
+
+    // A request with keys has sent no part without keys.
     if reply.is_some() {
         return Err(ErrorCode::Unknown);
     }
+
     let part = |shard: ShardId| {
         let ticket = Ticket { part: (CHILD_PARTS_FIRST + shard.0 as usize) as u16, ..ticket };
         PartRequest::new(ticket, shard, body.clone())
@@ -121,7 +128,10 @@ fn divide(
     body: impl Fn(&[u32]) -> PartBody,
 ) -> Option<Vec<PartRequest>> {
     let keys: usize = shares.iter().map(|(_, offsets)| offsets.len()).sum();
-    reply.parts.get(usize::from(ticket.part)).filter(|part| part.keys as usize == keys)?;
+    if reply.parts.get(usize::from(ticket.part))?.keys as usize != keys {
+        return None;
+    }
+
     let numbers = reply.divide(usize::from(ticket.part), shares);
     let part = |(number, (shard, offsets)): (usize, &(ShardId, Vec<u32>))| {
         PartRequest::new(Ticket { part: number as u16, ..ticket }, *shard, body(offsets))

@@ -1,9 +1,9 @@
 //! Where the keys of each part are in their request.
 //!
-//! A reply lists its parts, and in `order` the positions of their keys, part after part. `order` is empty if there is only
-//! one part. While a request is pending, a part keeps its number, because its ticket names it. So the parts that a split
-//! adds come last in the list, although their keys stay where those of the divided part were. [`PartEnds::sort`] restores
-//! the order for the reply.
+//! A reply lists its parts, and in `order` the positions of their keys, part after part. `order` is empty if there is
+//! only one part. While a request is pending, a part keeps its number, because its ticket names it. So the parts that a
+//! split adds come last in the list, although their keys stay where those of the divided part were. [`PartEnds::sort`]
+//! restores the order for the reply.
 
 use crate::types::ids::ShardId;
 use crate::wire::client::Part;
@@ -65,15 +65,22 @@ impl KeyParts<'_> {
             parts[part].shard = *shard;
             return vec![part];
         }
+
+        // A request with only one part has had no order so far.
         if order.is_empty() {
             order.extend(0..keys);
             ends.push(keys);
         }
+
         let mut end = ends[part] - keys;
         let before = order[end as usize..][..keys as usize].to_vec();
+
+        // The first share keeps the number of the part, and the others get new numbers.
         let numbers: Vec<usize> = [part].into_iter().chain(parts.len()..).take(shares.len()).collect();
         parts.resize(parts.len() + shares.len() - 1, Part::default());
         ends.resize(parts.len(), 0);
+
+        // The shares take the place of the part in the order, one after another.
         for (&number, (shard, offsets)) in numbers.iter().zip(shares) {
             for &offset in offsets {
                 order[end as usize] = before[offset as usize];

@@ -2,8 +2,8 @@
 //! its first client relies on its map.
 //!
 //! A gateway begins with the locations of the founding map. In a cluster that has grown, most of them are wrong, and to
-//! try every store would take longer than a request may wait. No client waits for the lookup itself: the parts that have
-//! caused it are retried as usual, and go to the new locations once the reply is here.
+//! try every store would take longer than a request may wait. No client waits for the lookup itself: the parts that
+//! have caused it are retried as usual, and go to the new locations once the reply is here.
 
 use std::sync::Arc;
 
@@ -37,8 +37,8 @@ impl Router {
         self.lookups.is_wanted.then_some(self.lookups.not_before)
     }
 
-    /// A client gets the map. It routes by the leaders in it, also of shards that this gateway has never used. Only where
-    /// every node has a replica of every shard does a gateway learn them all from Raft.
+    /// Looks up the leaders because a client gets the map. The client routes by them, also for shards that this gateway
+    /// has never used. No lookup is needed if every node has a replica of every shard: Raft then names all leaders.
     pub(crate) fn look_up_for_clients(&mut self, now: Micros, state: &ClusterState) {
         let is_large = || state.nodes().count() > usize::from(state.settings().copies);
         if !self.lookups.has_succeeded && self.routes.has_lookups && is_large() {
@@ -48,13 +48,15 @@ impl Router {
 
     /// Sends a lookup as soon as the last one is old enough.
     pub(crate) fn look_up(&mut self, now: Micros) {
-        (self.lookups.is_wanted, self.lookups.attempts_left) = (true, LOOKUP_ATTEMPTS_MAX);
+        self.lookups.is_wanted = true;
+        self.lookups.attempts_left = LOOKUP_ATTEMPTS_MAX;
         self.send_due_lookup(now);
     }
 
     pub(crate) fn send_due_lookup(&mut self, now: Micros) {
         if self.deadline().is_some_and(|due| due <= now) {
-            (self.lookups.is_wanted, self.lookups.not_before) = (false, now.plus(LOOKUP_MICROS_MIN));
+            self.lookups.is_wanted = false;
+            self.lookups.not_before = now.plus(LOOKUP_MICROS_MIN);
             let ticket = Ticket { origin: self.routes.here, slot: Ticket::LOOKUP_SLOT, generation: 0, part: 0 };
             self.sender(now, ticket).send_to_meta(PartBody::Call(Arc::new(LocateShards.into())));
         }
@@ -65,6 +67,7 @@ impl Router {
         if reply.ticket.slot != Ticket::LOOKUP_SLOT {
             return false;
         }
+
         match &reply.body {
             PartResult::Redirect { leader, members, .. } => {
                 self.routes.answered(ShardId::META, false);
@@ -75,7 +78,8 @@ impl Router {
             }
             PartResult::Called(bytes) => {
                 self.routes.answered(ShardId::META, true);
-                (self.lookups.is_wanted, self.lookups.has_succeeded) = (false, true);
+                self.lookups.is_wanted = false;
+                self.lookups.has_succeeded = true;
                 let ShardLocations { replicas } = ShardLocations::decode(bytes).unwrap_or_default();
                 for replicas in replicas.chunk_by(|one, next| one.0 == next.0) {
                     self.routes.located(replicas[0].0, replicas.iter().map(|(_, location)| *location).collect());

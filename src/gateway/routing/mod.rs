@@ -1,7 +1,7 @@
 //! Sends parts to replicas.
 //!
-//! `split` assigns keys to shards, and `key_order` remembers their positions. `routes` chooses a replica of each shard, with
-//! the help of `lookups`. `children` divides a part whose shard was split.
+//! `split` assigns keys to shards, and `key_order` remembers their positions. `routes` chooses a replica of each shard,
+//! with the help of `lookups`. `children` divides a part whose shard was split.
 
 pub(crate) mod children;
 pub(crate) mod key_order;

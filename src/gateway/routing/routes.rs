@@ -1,10 +1,10 @@
 //! Routing and failover: which replica of a shard to ask, and which one probably leads.
 //!
 //! This is only a cache. A replica that gets a request for the leader sends it back with the leader's location, if it
-//! knows it, and the gateway tries there. While there is no leader, all replicas are tried in turn. If none of them knows a
-//! leader, all replicas may have moved since this node last had contact with them. Then the controller is asked
-//! (`lookups`), and if that does not help, every store of the cluster is tried. So the cache may be wrong or old; that costs
-//! an extra hop, never a wrong answer.
+//! knows it, and the gateway tries there. While there is no leader, all replicas are tried in turn. If none of them
+//! knows a leader, all replicas may have moved since this node last had contact with them. Then the controller is asked
+//! (`lookups`), and if that does not help, every store of the cluster is tried. So the cache may be wrong or old; that
+//! costs an extra hop, never a wrong answer.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::types::ids::{Micros, NodeId, ShardId};
 use crate::types::limits::{GROUP_MEMBERS_MAX, LEADER_SILENCE_MICROS_MAX, LEADER_WAIT_MICROS_MAX};
 use crate::types::location::{ShardRange, StoreLocation};
 
-/// How long only the known replicas of a shard without a leader are tried, if the controller can be asked. Most elections
-/// are over by then.
+/// How long only the known replicas of a shard without a leader are tried, if the controller can be asked. Most
+/// elections are over by then.
 const SEARCH_AFTER_MICROS: u64 = LEADER_WAIT_MICROS_MAX / 2;
 
 pub(crate) struct Routes {
@@ -151,7 +151,9 @@ impl Routes {
         if let Some(route) = self.shards.get_mut(shard) {
             route.unanswered_since = None;
             if by_leader {
-                (route.without_leader, route.misses, route.is_guess) = (0, 0, false);
+                route.without_leader = 0;
+                route.misses = 0;
+                route.is_guess = false;
             }
         }
     }
@@ -175,15 +177,18 @@ impl Routes {
         let Some(route) = self.shards.get_mut(shard) else { return false };
         members.truncate(GROUP_MEMBERS_MAX);
         if !members.is_empty() {
-            (route.members, route.misses) = (members, 0);
+            route.members = members;
+            route.misses = 0;
         } else if leader.is_none() && route.tried_at != now {
             route.misses += 1;
         }
+
         route.is_guess = leader.is_none();
         match leader {
             Some(leader) if leader != route.leader => {
                 // The former leader's missing replies say nothing about the new leader.
-                (route.leader, route.unanswered_since) = (leader, None);
+                route.leader = leader;
+                route.unanswered_since = None;
                 self.changes += 1;
             }
             Some(_) => {}
@@ -199,17 +204,19 @@ impl Routes {
         self.has_lookups && shard != ShardId::META && self.shards.get(shard).is_some_and(is_lost)
     }
 
-    /// The controller has said where the replicas of a shard are, the leader first. That may be seconds old, so a leader
-    /// that a replica has named is kept.
+    /// The controller has said where the replicas of a shard are, the leader first. That may be seconds old, so a
+    /// leader that a replica has named is kept.
     pub(crate) fn located(&mut self, shard: ShardId, mut members: Vec<StoreLocation>) {
         self.add_splits(self.map.founding().parent_of(shard));
         let (Some(route), Some(&leader)) = (self.shards.get_mut(shard), members.first()) else { return };
         members.truncate(GROUP_MEMBERS_MAX);
         if route.leader != leader && (route.is_guess || !members.contains(&route.leader)) {
-            (route.leader, route.unanswered_since) = (leader, None);
+            route.leader = leader;
+            route.unanswered_since = None;
             self.changes += 1;
         }
-        (route.members, route.misses) = (members, 0);
+        route.members = members;
+        route.misses = 0;
     }
 
     /// A node has died: shards that it led get the next replica as their probable leader.
@@ -271,11 +278,15 @@ impl ShardRoute {
         if before == now {
             return;
         }
+
         // After a long pause the count starts again: replicas that knew of no leader may know one now.
         self.without_leader = if before.plus(LEADER_WAIT_MICROS_MAX) < now { 1 } else { self.without_leader + 1 };
         if self.without_leader == 1 {
             self.leaderless_since = now;
         }
+
+        // The known replicas take turns. After two rounds they may all have moved, so every store is tried, unless the
+        // controller still has time to answer a lookup.
         let has_tried_all = self.without_leader > 2 * self.members.len();
         let searches = has_tried_all && !search.stores.is_empty() && (!search.is_delayed || self.is_overdue(now));
         let locations = if searches { search.stores } else { &self.members };

@@ -33,16 +33,20 @@ const _: () = assert!(SHARDS_MAX < NO_PART as usize);
 impl Split {
     /// Assigns each key of a namespace to a part.
     pub(crate) fn keys(&mut self, map: &ShardMap, namespace: NamespaceId, keys: &Keys<'_>) {
+        // Forget the last request. Only the shards of its parts have to be reset.
         self.part_of_shard.resize(map.shards().len(), NO_PART);
         for SplitPart { position, .. } in self.parts.drain(..) {
             self.part_of_shard[position] = NO_PART;
         }
         self.part_of.clear();
+
+        // With a single shard, no key needs to be hashed.
         if map.shards().len() == 1 {
             self.part_of_shard[0] = 0;
             self.parts.push(SplitPart { position: 0, keys: keys.len() as u32, key_bytes: keys.bytes().len() as u32 });
             return;
         }
+
         let namespace = if mutant!("namespaces-share-a-seed") { NamespaceId::DEFAULT } else { namespace };
         let seed = namespace.routing_seed(map.founding().routing_seed);
         self.part_of.resize(keys.len(), 0);
@@ -52,7 +56,10 @@ impl Split {
             *part_of_key = part_of_shard[position];
             let bytes = key.len() as u32;
             match self.parts.get_mut(usize::from(*part_of_key)) {
-                Some(part) => (part.keys, part.key_bytes) = (part.keys + 1, part.key_bytes + bytes),
+                Some(part) => {
+                    part.keys += 1;
+                    part.key_bytes += bytes;
+                }
                 None => {
                     *part_of_key = self.parts.len() as u16;
                     part_of_shard[position] = *part_of_key;
@@ -62,17 +69,21 @@ impl Split {
         }
     }
 
-    /// Positions of the keys in the request, part after part, and where each part ends. Empty if there is only one part.
+    /// Positions of the keys in the request, part after part, and where each part ends. Empty if there is only one
+    /// part.
     pub(crate) fn order(&self) -> (Vec<u32>, PartEnds) {
         if self.parts.len() == 1 {
             return Default::default();
         }
+
+        // A counting sort: `next` is where the next key of each part goes. In the end, that is where the part ends.
         let mut next = Vec::with_capacity(self.parts.len());
         let mut start = 0;
         for part in &self.parts {
             next.push(start);
             start += part.keys;
         }
+
         let mut order = vec![0; self.part_of.len()];
         for (position, &part) in (0..).zip(&self.part_of) {
             let slot = &mut next[part as usize];
