@@ -29,7 +29,6 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX};
 use intake::{Intake, take_requests};
-use refusal::FoundPlace;
 
 pub use intake::Visit;
 
@@ -85,6 +84,13 @@ pub struct Clients {
     /// Closed connections whose clients may still read the last reply, and until when. The oldest has the lowest id.
     lingering: BTreeMap<LingeringId, (Micros, BufferedSocket, Place)>,
     last_lingering: u64,
+}
+
+/// The place of a new connection.
+struct FoundPlace {
+    place: Place,
+    /// Whether the connection is beyond a limit, and is kept only to be told so.
+    is_refused: bool,
 }
 
 /// A slot for a connection. The generation tells it from earlier ones in the same slot.

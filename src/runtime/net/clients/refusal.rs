@@ -3,7 +3,7 @@
 //! A refused connection gets a place from a small reserve, until it has been told why. A client that only reads the
 //! status is answered from that place. So `dkc status` works on a full node, and names the limit.
 
-use super::Clients;
+use super::{Clients, FoundPlace};
 use crate::gateway::Gateway;
 use crate::runtime::net::connection::{Connection, ConnectionPhase};
 use crate::runtime::net::refusals::Limit;
@@ -22,13 +22,6 @@ const REFUSED_CONNECTIONS_MAX: usize = 256;
 const STATUS_REQUESTS_MAX: u8 = 4;
 /// How long the warning lasts after a refusal. Otherwise the log could miss a short burst.
 const WARNING_MICROS: u64 = 10_000_000;
-
-/// The place of a new connection.
-pub(super) struct FoundPlace {
-    pub(super) place: Place,
-    /// Whether the connection is beyond a limit, and is kept only to be told so.
-    pub(super) is_refused: bool,
-}
 
 impl Clients {
     /// Finds a place for a new connection, and says whether it is refused. `own` is the place that it has brought from
