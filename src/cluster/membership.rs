@@ -10,8 +10,8 @@
 //!   the replicas are already where they should be, this entry alone confirms the placement.
 //! - **Learners without a place leave before others are added.** The controller may give up one target after another,
 //!   and the group must not fill up with them.
-//! - **The voters that stay can go on alone.** After each change, the voters that stay and keep up are a majority. So
-//!   the group still works if all added voters fail during the change.
+//! - **The voters that stay can go on alone.** In a group with several voters, those that stay and keep up are a
+//!   majority of the new voters. So the group still works if all added voters fail during the change.
 //! - **One voter becomes three at once.** With two, each failure would stop the group. For the same reason only the
 //!   first of two replicas votes.
 
@@ -102,8 +102,8 @@ fn next_voters(
         return Some(wanted.to_vec());
     }
 
-    // Otherwise one replica joins, and one voter leaves. If a voter is on the same node, that voter leaves, because the
-    // two would fail together. Otherwise an unwanted voter leaves, if possible one that does not keep up.
+    // Otherwise one replica joins, and one voter leaves. A voter on the node of the joining replica is chosen first,
+    // because the two would fail together. The next choice is an unwanted voter, if possible one that does not keep up.
     //
     // Sometimes no voter can leave: if one of two left, the other could not go on alone, and on the way from three to
     // seven all of them stay. Then the replica joins as an additional voter.

@@ -145,7 +145,7 @@ impl Sizes {
     }
 }
 
-/// The size of some keys of a page with two symbol tables.
+/// How many bytes a few keys of a page take in each of two encodings.
 #[derive(Clone, Copy)]
 struct Trial {
     /// As the page stores them.

@@ -445,8 +445,8 @@ impl Page {
         self.repack(shared, place, shared.compressor.choose_for(self, &shared.meter));
     }
 
-    /// Encodes the keys with the newest symbol table. All offsets change. The plain layout stays, so this does not
-    /// change when the page becomes full or fragmented.
+    /// Encodes the keys with the newest symbol table. All offsets change. The plain layout stays, so the page
+    /// becomes full or fragmented at the same moment as it would without this call.
     pub(super) fn encode_again(&mut self, shared: &TableContext) {
         let symbols = shared.compressor.newest();
         let [mut page] = self.rebuild(shared, [self.place()], self.len(), symbols, |[page], offset, key| {

@@ -123,7 +123,7 @@ impl Scan {
             return ScanProgress::Lost;
         }
 
-        // A key that has changed is returned with its old state, and left out if it did not exist then.
+        // Each key is returned with the state that it had when the scan began. A key that is newer is left out.
         let page = table.page_at(cursor);
         let mut buffer = KEY_BUFFER;
         for entry in page.offsets().map(|offset| page.entry(offset)) {

@@ -344,7 +344,8 @@ impl Trending {
             return;
         }
 
-        // By (a), the key may have risen by `unseen` already. It needs no member while it stays within the boundary.
+        // By (a), the key may have risen by `unseen` already. It becomes a member only if that and the new rise
+        // together are above the boundary.
         let below_step = old as u64 & ((1 << self.step_bits) - 1);
         let unseen = open.boundary.saturating_add(below_step).min(rise(old, self.lowest));
         // This check comes before the key is hashed, because it ends most calls while many new keys come.

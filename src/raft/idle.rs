@@ -26,8 +26,8 @@ use crate::mutant::mutant;
 use crate::types::ids::{Index, Micros, ReplicaId, Term};
 use crate::types::limits::RAFT_IDLE_AFTER_MICROS;
 
-/// For a member that does not reply, an idle heartbeat interval counts as this many. So a new replica that has
-/// missed its first append gets another one within seconds.
+/// For a member that does not reply, one idle heartbeat interval counts as this many intervals. So a new replica that
+/// has missed its first append gets another one within seconds.
 const IDLE_SILENT_INTERVALS: u32 = 4;
 
 /// Whether the group of a leader is idle.

@@ -35,7 +35,7 @@ impl Layout {
         for Stuck { shard, mut voters, lost } in std::mem::take(&mut self.stuck) {
             let mut replicas = self.shards[shard].replicas.clone();
 
-            // Going back makes the present voters the placement. That is only possible if none of their nodes is
+            // To cancel the move, the present voters become the placement. That is not done if one of their nodes is
             // leaving.
             let is_active = |voter: &ReplicaEntry| self.node_of(voter.store).state == NodeState::Active;
             let is_lost = |voter: &ReplicaEntry| lost.contains(&voter.store);
@@ -70,7 +70,8 @@ impl Layout {
                 }
             }
 
-            // An even number of voters tolerates no more failures than one voter less, so a new replica is left out.
+            // An even number of voters tolerates no more failures than the odd number below it, so a new replica is
+            // left out.
             let is_coming = |replica: &ReplicaEntry| voters.iter().all(|voter| voter.store != replica.store);
             if replicas.len().is_multiple_of(2)
                 && let Some(last) = replicas.iter().rposition(is_coming)

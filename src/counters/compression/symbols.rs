@@ -281,7 +281,7 @@ impl Symbols {
             }
         }
 
-        // The codes became as long as the key before its end, so the key is stored as it is.
+        // The codes are already as long as the key, and part of it is not encoded yet. So the key is stored as it is.
         if at < key.len() {
             codes[0] = LITERALS;
             length = 1 + key.len();

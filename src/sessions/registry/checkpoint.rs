@@ -89,8 +89,9 @@ impl SessionRegistry {
             return Err("the cluster has a newer format level than this program knows; run a newer one");
         }
 
-        // Input digests and named sessions refer to names by position, so the names are restored before them.
         registry.add_opened(pieces, ended)?;
+
+        // Input digests and named sessions refer to names by position, so the names are restored before them.
         pieces.iter().try_for_each(|piece| piece.add_to(&mut registry.names))?;
         registry.add_inputs(inputs)?;
         if registry.names.iter().any(|(_, named)| named.session > registry.last) {
@@ -122,7 +123,8 @@ impl SessionRegistry {
         let mut all = EndedSessions::default();
         ended.iter().try_for_each(|piece| all.add(piece))?;
 
-        // The pieces have no ids. So they must have exactly one time for each id that has neither expired nor ended.
+        // The opening times are stored without session ids. So there must be exactly one time for each session that
+        // has neither expired nor ended.
         let ended_count: u64 = all.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
         let is_beyond = all.iter().next().is_some_and(|(first, _)| first <= self.expired_up_to)
             || all.iter().next_back().is_some_and(|(_, last)| last > self.last);

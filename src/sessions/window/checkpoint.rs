@@ -141,7 +141,8 @@ impl DedupPiece {
         self.first_positions.push(first_position);
         self.increments.push(increments);
 
-        // Only records with details have values in the other columns. A position count of 0 means the whole request.
+        // Only records with details have values in the other columns. A position count is stored plus one, because 0
+        // means the whole request.
         let Some(detail) = detail else { return 0 };
         let positions = detail.positions.as_deref();
         self.position_counts.push(positions.map_or(0, |positions| 1 + positions.len() as u32));
