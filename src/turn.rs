@@ -127,7 +127,8 @@ impl Core {
             // election take longer.
             let timing = self.store.latencies().timing();
             let election_micros = timing.campaign_micros() + self.store.recent_log_wait_micros(now) / 2;
-            // Use the fsync time of small writes. That of large writes would make the throttle admit still larger ones.
+            // Use the fsync time of small writes. That of large writes would make the gateway's write window admit
+            // still larger ones.
             let sync_micros = self.store.latencies().base_sync_micros();
             let round_trip_micros = timing.round_trip_micros;
             self.gateway.set_timing(GatewayTiming { round_trip_micros, sync_micros, election_micros });

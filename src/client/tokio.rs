@@ -566,11 +566,11 @@ impl Client {
         let reply = Reply { outcome: sender, shards };
         let command = Command { op, scope: self.scope, deadline: Instant::now() + self.timeout, reply };
 
-        // If the task ends after it has got the command, it may have sent the increments.
         let gone = || "the client's task has ended with its runtime".to_owned();
         if self.commands.send(command).await.is_err() {
             return Err(ClientError::Unreachable { reason: gone() });
         }
+        // If the task ends from here on, it may have sent the increments already.
         outcome.await.unwrap_or_else(|_| Err(ClientError::from_code(ErrorCode::Unknown, gone(), increments)))
     }
 }

@@ -148,7 +148,7 @@ impl Gateway {
         context.info.keys = keys_of(&request);
         self.classify(context, spec.is_long);
 
-        // Writes over the write window wait here, so that the queues of the shards stay short.
+        // Writes that do not fit the window wait here, so that the queues of the shards stay short.
         let write_queue = self.in_flight.write_queue();
         let awaits_window = writes_keys(&request) && !write_queue.may_start(context);
         if awaits_window && !write_queue.may_queue(context) {

@@ -6,8 +6,8 @@
 /// The largest window, bytes.
 const WINDOW_BYTES_MAX: usize = 64 << 20;
 
-/// A request counts at least one key for this many bytes. So light batches hold at most 48 KiB, which is below the throttle's
-/// limit for light writes.
+/// A request counts at least one key for this many bytes. So light batches hold at most 48 KiB, which is below the
+/// write queue's limit for light writes.
 const BYTES_PER_KEY: usize = 96;
 
 /// What a request counts against the fair share of its connection, in keys. Above its share it is bulk.

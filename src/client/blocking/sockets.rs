@@ -149,7 +149,7 @@ impl Client {
         socket.full &= !flags.contains(PollFlags::OUT);
 
         for _ in 0..READS_MAX {
-            // The last read may have closed the link.
+            // The core may have closed the link after the previous read.
             let socket = self.sockets.get_mut(&link);
             let space = self.core.space(link);
             let Some(socket) = socket else { return };

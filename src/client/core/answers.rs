@@ -102,8 +102,8 @@ impl Client {
             self.links.note_answer(link_id, !is_local && !is_refused);
         }
 
-        // If a second attempt has opened another session, nobody needs that one.
         let Some(pending) = self.operations.get_mut(&id) else {
+            // The operation has ended, so nobody needs a session that this attempt has opened.
             if let Reply::OpenSession(opened) = reply {
                 self.close_later(opened.credentials, Sequence(0));
             }
@@ -338,7 +338,7 @@ impl Client {
         let is_named = matches!(pending.request, Request::OpenNamed { .. });
         let session = opened.credentials.session;
 
-        // The client's own session replaces the current one. It must be new, or its numbers would be used twice.
+        // A session without a name replaces the current one. It must be new, or its numbers would be used twice.
         if !is_named {
             if session <= self.newest || opened.resumed || opened.progress != Sequence(0) {
                 self.retry_unless_in_flight(now, id);
@@ -367,10 +367,10 @@ impl Client {
             return Ok(());
         }
 
-        // An earlier holder of a resumed session may have sent more requests. `Attach` finds out how far it came.
         if !opened.resumed {
             return self.install_named(now, id, &opened, named(&opened), rotate_at);
         }
+        // An earlier holder of the session may have sent more requests. `Attach` finds out how far it got.
         self.continue_with(now, id, Request::Attach { opened, rotate_at });
         Ok(())
     }

@@ -542,10 +542,10 @@ impl Links {
                 addresses.insert((store.node, store.store), store.address.into());
             }
         }
-        // A server that may be a copy must not send the client to the original (see `advertised`).
+        // A copy of a single server may advertise the address of the original (see `advertised`).
         addresses.retain(|_, address| self.advertised != Advertised::Ignored || self.is_seed(address));
 
-        // The seeds are dialled first, and then the stores of this map.
+        // In the order of dialling, the seeds come before the stores of this map.
         self.list_only_seeds();
         self.endpoints.values_mut().for_each(|endpoint| endpoint.is_advertised = false);
         for ((node, _), address) in &addresses {
@@ -800,7 +800,7 @@ impl Links {
             return None;
         }
 
-        // Choose the endpoint whose back-off ends first, among those without a link whose node is not avoided.
+        // The candidates have no link, and their node is not avoided. The one whose back-off ends first is next.
         let is_avoided = |endpoint: &Endpoint| endpoint.node.is_some_and(|node| avoided.contains(&node));
         let is_idle = |endpoint: &Endpoint| endpoint.link.is_none() && !is_avoided(endpoint);
         let idle = |address: &&Arc<str>| self.endpoints.get(*address).is_some_and(is_idle);

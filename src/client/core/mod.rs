@@ -806,7 +806,7 @@ impl Client {
             return Err(refused(ErrorCode::Malformed, text));
         }
 
-        // If the session were closed below an earlier holder's requests, these would count again in the next session.
+        // An earlier holder's later requests may have been applied. After a close, the next session would repeat them.
         if answered < numbers.reached && !mutant!("closed-short-of-former-holder") {
             let reached = numbers.reached;
             let text = format!(

@@ -92,7 +92,6 @@ impl AttemptHistory {
         let retry = codes().any(ErrorCode::is_transient);
         self.hindrance = codes().find(|code| is_full(*code)).or_else(|| codes().find(|code| code.is_transient()));
 
-        // The attempt is no longer in doubt if the answer is definite about all of it.
         if codes().all(|code| code.is_definite() || code == ErrorCode::Ok) {
             self.in_doubt = self.in_doubt.saturating_sub(1);
         }

@@ -66,7 +66,7 @@ pub(crate) fn parts_for_children(
         _ => {}
     }
 
-    // A request with keys has sent no part without keys.
+    // A request with keys sends only parts with keys, so this part does not fit its request.
     if reply.is_some() {
         return Err(ErrorCode::Unknown);
     }

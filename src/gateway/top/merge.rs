@@ -97,7 +97,7 @@ pub(super) struct TopKMerge {
 /// The last answer of a shard.
 struct List {
     top: ShardTop,
-    /// Whether the shard was asked for all `k`.
+    /// Whether the shard was asked for all `k`. A list of the first pass must also leave out no due keys.
     is_whole: bool,
 }
 
@@ -168,7 +168,8 @@ impl TopKMerge {
             return;
         }
 
-        // Whole lists do not change any more, so only the first `k` of their keys can be in the answer.
+        // Of the keys in whole lists, only the first `k` can be in the answer. If such a list has to be read again,
+        // `shard_with_more` restarts all lists.
         let mut ranked: Vec<Ranked<'_>> = self.ranked();
         ranked.retain(|ranked| self.lists[ranked.list].is_whole);
         ranked.select_nth_unstable_by(self.k - 1, order);
@@ -188,7 +189,7 @@ impl TopKMerge {
                 return Some(shard);
             }
 
-            // The shard was split between the passes, so its children replace it.
+            // The shard was split during this round, so its children replace it.
             let parent = self.lists.remove(self.lists.iter().position(|list| list.top.shard == shard)?);
             if mutant!("top-keeps-the-parent") {
                 self.lists.push(List { is_whole: true, ..parent });

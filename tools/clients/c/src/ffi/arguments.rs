@@ -64,7 +64,7 @@ unsafe fn read_struct<T: Versioned>(pointer: *const T) -> Result<T, Failure> {
         return Err(Failure::usage(format!("`size` is {size}; set it to sizeof({})", T::NAME)));
     }
 
-    // A newer program may pass a larger struct. That works if it leaves the fields zero that this version lacks.
+    // A newer program may pass a larger struct. The fields that this version does not know must then be zero.
     let source = pointer.cast::<u8>();
     let known = size.min(size_of::<T>());
     // SAFETY: the caller's struct has `size` bytes.
