@@ -93,7 +93,7 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
         return Err(impossible(format!("--peers names {} addresses for {} nodes", peers.len(), wanted.nodes.len())));
     }
 
-    // Nothing is written for a cluster whose nodes could not open all their links.
+    // No file is written if the nodes could not start within the default limit of file descriptors.
     let count = wanted.nodes.len();
     let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
     let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));

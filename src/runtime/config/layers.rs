@@ -42,7 +42,7 @@ impl fmt::Display for Origin {
 /// The value that the server chooses for a setting without a fixed default.
 pub(super) struct ChosenDefault {
     pub(super) setting: &'static str,
-    /// Empty if it is not known yet.
+    /// Empty if there is no value, or it is not known yet.
     pub(super) value: String,
     pub(super) reason: &'static str,
 }

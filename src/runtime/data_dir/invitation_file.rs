@@ -89,8 +89,6 @@ impl InvitationFile {
         let number = random_id()?;
         let expires = UnixSeconds(unix_seconds().0 + INVITATION_SECONDS);
 
-        // Below format level 5 the file has the secret. From that level on it has the CA's certificate, and a code
-        // unless it is made during a rotation.
         let (mac, ca, cluster) = if node.level < FormatLevel::CALLS {
             (secret.invitation_mac(number, replaces), None, ClusterContent::of_node(node, Some(secret)))
         } else if new.is_some() {

@@ -379,7 +379,7 @@ impl Links {
                     link.back_off(now);
                 }
 
-                // Bytes that have arrived already are not reported again, so the link is visited once.
+                // Bytes that have arrived already are not reported again, so the link is woken to read them.
                 self.inbox.wake(Source::LinkTo(route));
                 self.dirty_outgoing.insert(route);
             }
@@ -561,7 +561,8 @@ impl Links {
         let was_known = link.from().is_some();
         let visited = link.visit(now, &self.greeter, allowance, &mut self.encoder, &mut self.arrived);
 
-        // A node's own address may be newer than the cluster state. It is learned even if the connection has ended.
+        // The address that a node announces may be newer than the cluster state. It is learned even if the connection
+        // has ended.
         for event in &self.arrived[events_before..] {
             if let LinkEvent::Message(from, PeerMessage::Control(ControlMessage::Describe(description))) = event
                 && description.node == from.node

@@ -89,7 +89,7 @@ pub struct Clients {
 /// The place of a new connection.
 struct FoundPlace {
     place: Place,
-    /// Whether the connection is beyond a limit, and is kept only to be told so.
+    /// Whether the connection is beyond a limit. Then it is only told so, or may read the status.
     is_refused: bool,
 }
 
@@ -439,7 +439,6 @@ impl Clients {
                 continue;
             };
 
-            // The first check that finds a timeout only schedules the second.
             if !mem::replace(&mut connection.was_late, true) {
                 let again = now.plus(TIMEOUT_GRACE_MICROS);
                 connection.check_at = Some(again);

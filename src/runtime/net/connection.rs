@@ -219,7 +219,7 @@ impl Connection {
         let reply = self.reply_since.map(|since| (since.plus(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
 
-        // A dismissed Redis client is closed only when nothing is left to read or to send.
+        // The dismissal of a Redis client waits until nothing is left to read or to send.
         let has_more =
             || self.throttled || self.is_deferred || self.reply_bytes() > 0 || !self.unfinished.bytes().is_empty();
         let is_dismissed = is_open && redis.is_some_and(|session| session.is_dismissed()) && !has_more();

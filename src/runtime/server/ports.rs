@@ -184,7 +184,7 @@ pub(crate) fn advertised_addresses(
     });
     let mut own: Vec<StoreAddress> = own.collect::<Result<_, ListenError>>()?;
 
-    // Without --advertise, a node of a cluster has the addresses in its node file.
+    // Without --advertise, a node of a cluster tells clients the addresses from its node file.
     if let Some(member) = node.member()
         && advertise.is_none()
         && !node.nodes.is_empty()

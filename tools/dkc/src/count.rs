@@ -77,7 +77,7 @@ pub(crate) fn run(client: &mut Client, args: &CountArgs) -> anyhow::Result<u8> {
     let report = Report { unit: noun, session: session.as_deref(), files, interrupt: &interrupt };
     let mut input = Input::new(progress(files), &interrupt);
 
-    // The reply to opening a named session says whether it tracks its input.
+    // Only the reply says whether a named session tracks its input.
     let begin = session.as_ref().map_or(Op::Connect, |name| Op::OpenTracked { name: name.as_bytes().to_vec() });
     let begun = call(client, &interrupt, begin);
     let outcome = match (begun, &session) {

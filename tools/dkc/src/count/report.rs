@@ -270,7 +270,7 @@ impl Report<'_> {
     fn write_rest(&self, stats: &InputStats, outcome: &Outcome) {
         let by = self.by_signal();
 
-        // A named session resumes by itself, so it needs no position.
+        // A named session resumes by itself. It needs another command only if the input has grown.
         if let Some(name) = self.session {
             let has_failed = outcome.error.as_ref().is_some_and(|error| !is_about_one_key(error));
             let is_over = outcome.error.as_ref().is_some_and(|error| explain_session_error(name, error).is_some());

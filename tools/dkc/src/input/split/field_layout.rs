@@ -136,7 +136,6 @@ impl FieldOptions {
             Separator::Byte(_) => cells.len() > 1 && (is_csv || cells.len() >= words) && !line.contains(&b'\t'),
         });
 
-        // The line must show its separator beyond doubt, so several readings are an error.
         match readings.as_slice() {
             [(separator, _)] => Ok(*separator),
             [] if !is_csv => Ok(Separator::Spaces),
