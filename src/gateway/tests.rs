@@ -491,7 +491,7 @@ fn the_answer_to_a_status_request_counts_as_in_flight() {
     let (_, parts) = subject.output();
     for (part, shards) in parts.iter().zip([SHARDS as usize + 1, 0]) {
         let status = StoreStatus { shards: vec![shard.clone(); shards], ..StoreStatus::default() };
-        let body = PartResult::Status(Box::new(status), crate::store::viewer::Viewer::Operator);
+        let body = PartResult::Status(Box::new(status), crate::types::viewer::Viewer::Operator);
         subject.gateway.on_reply(PartReply { ticket: part.ticket, shard: part.shard, body });
     }
     let bytes = subject.gateway.take_output().bytes.len();

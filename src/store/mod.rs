@@ -86,7 +86,6 @@ pub mod scrub;
 mod shutdown;
 mod split;
 mod status;
-pub mod viewer;
 
 #[cfg(test)]
 mod tests;

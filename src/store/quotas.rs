@@ -19,12 +19,12 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::memory_use::{FULL_MICROS_MAX, SessionRoom, TableChanges};
 use crate::store::part::PartBody;
 use crate::store::replica::{Replica, WaitingPart};
-use crate::store::viewer::Viewer;
 use crate::store::{Store, StoreConfig, command};
 use crate::types::ids::{Micros, NamespaceId, Revision};
 use crate::types::limits::QUOTA_STEP_BYTES;
 use crate::types::location::StoreLocation;
 use crate::types::quota::QuotaUse;
+use crate::types::viewer::Viewer;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wire::calls::AnyControl;
 

@@ -9,10 +9,10 @@ use crate::store::health::commits;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
-use crate::store::viewer::Viewer;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
 use crate::types::limits::{CALENDARS_MAX, NAMESPACES_MAX, NODES_MAX, SESSION_NAMES_MAX};
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
+use crate::types::viewer::Viewer;
 use crate::types::warning::{Warning, WarningKind};
 use crate::wal::Wal;
 

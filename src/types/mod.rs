@@ -18,6 +18,7 @@ mod text;
 pub mod user;
 #[cfg(feature = "engine")]
 pub(crate) mod varint;
+pub mod viewer;
 pub mod warning;
 pub(crate) mod window;
 

@@ -2,7 +2,7 @@
 
 use super::calls::PendingCall;
 use crate::gateway::connections::Responder;
-use crate::store::viewer::Viewer;
+use crate::types::viewer::Viewer;
 use crate::wire::calls::Payload;
 use crate::wire::calls::quotas::QuotaUseList;
 

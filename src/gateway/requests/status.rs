@@ -5,10 +5,10 @@ use crate::gateway::GatewayConfig;
 use crate::gateway::connections::Responder;
 use crate::gateway::routing::PartSender;
 use crate::store::part::{PartBody, PartResult};
-use crate::store::viewer::Viewer;
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::FormatLevel;
 use crate::types::status::StoreStatus;
+use crate::types::viewer::Viewer;
 use crate::wire::client::Status;
 
 #[derive(Default)]

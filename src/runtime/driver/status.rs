@@ -3,9 +3,9 @@
 use super::Driver;
 use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
-use crate::store::viewer::Viewer;
 use crate::turn::Core;
 use crate::types::status::StoreStatus;
+use crate::types::viewer::Viewer;
 
 impl Driver {
     /// Answers all status requests.

@@ -7,9 +7,9 @@ use std::sync::mpsc::{Receiver, channel};
 
 use crate::cluster::namespaces::Namespaces;
 use crate::runtime::os::time_zones::ZoneReader;
-use crate::store::viewer::Viewer;
 use crate::types::calendar::{Calendar, Calendars, UtcOffsets};
 use crate::types::ids::{Micros, NamespaceId, Revision, UnixSeconds};
+use crate::types::viewer::Viewer;
 use crate::types::warning::{Warning, WarningKind};
 
 /// Interval at which the tz database is read again. Package updates change it while the server runs.

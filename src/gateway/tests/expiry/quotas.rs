@@ -9,11 +9,11 @@ use super::*;
 use crate::raft::Message;
 use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::PeerMessage;
-use crate::store::viewer::Viewer;
 use crate::types::ids::{NodeId, Revision};
 use crate::types::limits::{PAGE_KEYS_MAX, QUOTA_STEP_BYTES};
 use crate::types::quota::QuotaUse;
 use crate::types::user::{NamespaceFilter, Right, Rights};
+use crate::types::viewer::Viewer;
 use crate::types::warning::WarningKind;
 use crate::wire::calls::quotas::SetQuotas;
 
