@@ -47,10 +47,11 @@ pub(crate) fn run(interpreter: &mut Interpreter) -> anyhow::Result<u8> {
         }
     }
 
-    if let Some(path) = history
-        && let Err(error) = path.parent().map_or(Ok(()), std::fs::create_dir_all).map(|()| editor.save_history(&path))
-    {
-        warn(&format!("cannot save the command history: {}: {error}", path.display()));
+    if let Some(path) = history {
+        let has_folder = path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(ReadlineError::from);
+        if let Err(error) = has_folder.and_then(|()| editor.save_history(&path)) {
+            warn(&format!("cannot save the command history: {}: {error}", path.display()));
+        }
     }
     Ok(0)
 }
