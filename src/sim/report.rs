@@ -94,6 +94,7 @@ report! {
     page_images: "pages saved as images",
     checkpoints_failed: "checkpoints cancelled by a failed operation",
     checkpoints_unfinished: "checkpoints interrupted by a crash",
+    purges: "purges of deleted keys that have reached their last step",
     started_from_checkpoint: "shards started from a checkpoint",
     fallbacks: "shards started from an older checkpoint, or from none, because one was damaged",
     passed_over: "increments that replay skipped",

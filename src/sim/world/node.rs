@@ -21,7 +21,7 @@ use crate::sim::lineage::check_cover;
 use crate::sim::physics::{DiskQueue, LinkSpeed};
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
-use crate::store::checkpoint::CheckpointNotice;
+use crate::store::checkpoint::{CheckpointNotice, FileAction};
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
 use crate::store::part::{PartReply, PartRequest, PartResult};
@@ -368,6 +368,7 @@ impl World {
             self.nodes[node].disks[store].submit(op, due);
         }
         for op in output.checkpoint {
+            self.report.purges += u64::from(matches!(op.action, FileAction::ReplaceReserve { .. }));
             let due = self.nodes[node].disk_queue.submit_file(self.now, &op.action);
             self.nodes[node].disks[store].submit_file(op, due);
         }
