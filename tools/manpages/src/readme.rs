@@ -49,7 +49,8 @@ fn the_commands_in_the_documents_exist() {
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
         let command = command.split(" > ").next().unwrap_or_default();
         let is_prefix = |word: &&str| *word == "sudo" || word.starts_with("REDISCLI_AUTH=");
-        let words: Vec<&str> = command.split(' ').skip_while(is_prefix).collect();
+        // The shell removes the quotes around a pattern.
+        let words: Vec<&str> = command.split(' ').skip_while(is_prefix).map(|word| word.trim_matches('\'')).collect();
         match words[..] {
             ["cargo", "run", "--release", "-p", program, "--", ..] => check(&[&[program], &words[6..]].concat()),
             ["cargo", "run", "--release"] => check(&["dkc-server"]),
