@@ -43,8 +43,8 @@
 //! | `status` | what operators see: status, metrics and warnings |
 //!
 //! A feature is a type that owns its state and does not know [`Store`]. It gets the time and its few inputs as
-//! arguments, and returns messages or proposes to one group. The store only routes events, so each type is tested
-//! alone.
+//! arguments, and returns messages or proposes to one group. So each type is tested alone. The store routes events
+//! between them, and decides admission and splits.
 //!
 //! | one for each | types |
 //! |---|---|
