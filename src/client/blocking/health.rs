@@ -424,7 +424,8 @@ impl Findings<'_> {
         let is_known = |kind| match kind {
             WarningKind::Leaderless => leaderless.count > 0,
             WarningKind::UnderReplicated => shards.values().flatten().any(|(_, leader)| leader.is_under_replicated()),
-            WarningKind::MemoryQuota => !self.quotas.is_empty(),
+            // The node that warns may have refused to give its figures.
+            WarningKind::MemoryQuota => self.quotas.iter().any(|report| report.usage.is_almost_reached()),
             _ => false,
         };
         let mut warned = BTreeMap::<(WarningKind, &str), BTreeSet<NodeNumber>>::new();
@@ -551,7 +552,7 @@ mod tests {
             let usage = QuotaUse::new(pattern, QuotaSize::Bytes(800), StoreId(0), used_bytes, 800);
             Health::with_quotas(&survey, &BTreeSet::new(), &[QuotaReport::new(NodeNumber(2), usage)])
         };
-        assert!(health(699).findings.is_empty());
+        assert_eq!(texts(&health(699)), ["Node 1: the same again"], "these figures do not explain the warning");
         assert!(health(799).is_healthy() && !health(800).is_healthy());
         assert_eq!(texts(&health(700)), [r#"The memory quota of "ads\u{202e}*" is almost reached on node 2."#]);
         assert!(texts(&health(800))[0].ends_with("is reached on node 2, so new keys and event ids are refused."));

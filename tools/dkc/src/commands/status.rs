@@ -163,11 +163,12 @@ fn write_level(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
 /// several nodes are one line. The lines of `quotas` replace the warnings about them.
 fn write_warnings(out: &mut impl Write, cluster: &Survey, quotas: &[QuotaReport]) -> io::Result<()> {
     let nodes = &cluster.nodes;
+    let shows_full_quota = quotas.iter().any(|report| report.usage.is_almost_reached());
     for group in nodes.chunks(if nodes.len() <= NODES_LISTED_MAX { 1 } else { nodes.len() }) {
         let mut warned = BTreeMap::<_, BTreeSet<_>>::new();
         for node in group {
             for warning in node.status.iter().flat_map(|status| &status.stores).flat_map(|store| &store.warnings) {
-                if warning.kind != WarningKind::MemoryQuota || quotas.is_empty() {
+                if warning.kind != WarningKind::MemoryQuota || !shows_full_quota {
                     warned.entry((printable(&warning.text), warning.kind)).or_default().insert(node.number);
                 }
             }
