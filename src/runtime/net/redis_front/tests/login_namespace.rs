@@ -19,8 +19,9 @@ fn logged_in(right: Right, settings: Namespace) -> Server {
 }
 
 impl Server {
-    fn create_api(&mut self, settings: Namespace) {
-        let change = ClusterChange::CreateNamespace(Namespace { name: "api".into(), ..settings });
+    fn create_api(&mut self, mut settings: Namespace) {
+        settings.name = "api".into();
+        let change = ClusterChange::CreateNamespace(settings);
         self.cluster.ask_shard(0, ShardId::META, PartBody::ChangeCluster(change));
         (0..5).for_each(|_| self.turn(&mut Vec::new()));
     }
