@@ -327,6 +327,7 @@ fn beats(table: fb::Beats<'_>) -> Result<Vec<Beat>, PayloadError> {
     beats.iter().enumerate().map(beat).collect()
 }
 
+#[inline]
 fn reached_quotas(table: fb::Beats<'_>) -> Result<Vec<Revision>, PayloadError> {
     let Some(revisions) = table.reached_quotas() else { return Ok(Vec::new()) };
     if revisions.len() > QUOTAS_MAX {

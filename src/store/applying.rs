@@ -165,12 +165,13 @@ impl Store {
 
         // Entries change the memory in use, and may leave work for the background jobs.
         let tables = replica.machine.counting().map(|shard| &shard.tables);
-        if tables.is_some_and(|tables| tables.needs_upkeep() || tables.has_memory_to_free() || tables.has_trend_work())
-        {
-            self.checkpoints.unfinished_tables.insert(replica.shard);
-        }
+        let has_work = tables
+            .is_some_and(|tables| tables.needs_upkeep() || tables.has_memory_to_free() || tables.has_trend_work());
         self.memory.update(replica);
-        self.memory.repack_while_full(replica, self.config.memory_bytes_max);
+        if has_work {
+            self.checkpoints.unfinished_tables.insert(replica.shard);
+            self.memory.repack_while_full(replica, self.config.memory_bytes_max);
+        }
         if !self.quotas.reached().is_empty() {
             self.memory.repack_over_quota(replica, |namespace| self.quotas.is_over_here(namespace));
         }

@@ -346,7 +346,7 @@ impl Store {
     /// Appends the records of a group, and sends its messages. Those that depend on the records wait for the fsync.
     fn drain_effects(&mut self, position: usize) {
         let mut effects = std::mem::take(&mut self.effects);
-        let Effects { records, send_now, send_after, reads, checkpoints, notices } = &mut effects;
+        let Effects { records, send_now, send_after, reads, checkpoints: _, notices } = &mut effects;
         notices.drain(..).for_each(|notice| self.notice(position, notice));
         for record in records.drain(..) {
             self.wal.append(record);
@@ -354,9 +354,12 @@ impl Store {
         self.outbox.hold(self.wal.appended(), send_after.drain(..));
         send_now.drain(..).for_each(|envelope| self.send(position, envelope));
         reads.drain(..).for_each(|answer| self.read_confirmed(position, answer));
-        let works: Vec<CheckpointWork> = std::mem::take(checkpoints);
         self.effects = effects;
-        works.into_iter().for_each(|work| self.checkpoint_work(position, work));
+        if !self.effects.checkpoints.is_empty() {
+            for work in std::mem::take(&mut self.effects.checkpoints) {
+                self.checkpoint_work(position, work);
+            }
+        }
     }
 
     fn dispatch_effects(&mut self, position: usize) {

@@ -289,6 +289,10 @@ impl Transfers {
             return;
         }
         self.rate_limit.refill(now, 0, true);
+        if self.outgoing.is_empty() && self.incoming.is_none() && self.to_remove.is_empty() {
+            return;
+        }
+
         let serve = |transfers: &mut Transfers| {
             let request = transfers.outgoing.pop_front_if(|_| transfers.rate_limit.has_tokens())?;
             transfers.rate_limit.spend(request.bytes);

@@ -94,6 +94,10 @@ impl MemoryUse {
     /// Notes a replica's present use. Has to be called after each change of its state.
     pub(crate) fn update(&mut self, replica: &mut Replica) {
         let now = replica.memory();
+        if now == replica.accounted {
+            return;
+        }
+
         let before = std::mem::replace(&mut replica.accounted, now);
         let ReplicaMemory { bytes, session_bytes, saved_bytes } = self.replicas;
         self.replicas = ReplicaMemory {
