@@ -71,7 +71,15 @@ fn a_suspended_node_reports_the_age_of_its_local_reads() {
     client.increment(KEY, 1).expect("counted");
     for leads in [true, false] {
         let is_it = |number: &usize| cluster.led_by(*number).iter().any(|shard| shard.0 == 1) == leads;
-        let number = (0..cluster.len()).find(is_it).expect("one leads, and others follow");
+
+        // No node leads during an election or a transfer of the leadership.
+        let since = Instant::now();
+        let number = loop {
+            if let Some(number) = (0..cluster.len()).find(is_it) {
+                break number;
+            }
+            assert!(since.elapsed() < TEST_TIMEOUT, "one leads, and others follow");
+        };
         suspend_and_read(&cluster, number, &mut client);
     }
 }

@@ -79,23 +79,31 @@ impl Writers {
 
     /// The longest time without an answer for any key, from the fault until all keys are answered again.
     pub(crate) fn longest_wait(&self, happens: impl FnOnce()) -> Duration {
+        // A wait is the time between two answers. In a new cluster the first answer may come only after the fault.
+        self.await_answers_after(Instant::now());
         let forget = |times: &mut Vec<Instant>| drop(times.drain(..times.len().saturating_sub(1)));
         self.answered.lock().unwrap().iter_mut().for_each(forget);
         std::thread::sleep(10 * EVERY);
+
         happens();
         std::thread::sleep(AFTERWARDS);
-        let end = Instant::now();
-        let is_answered = |times: &Vec<Instant>| times.last().is_some_and(|last| *last > end);
+        self.await_answers_after(Instant::now());
+
+        let longest = |times: &Vec<Instant>| times.windows(2).map(|pair| pair[1] - pair[0]).max();
+        let longest: Vec<_> = self.answered.lock().unwrap().iter().map(longest).collect();
+        longest.into_iter().flatten().max().expect("there were answers before")
+    }
+
+    /// Waits until every key has an answer that is later than `since`.
+    fn await_answers_after(&self, since: Instant) {
+        let is_answered = |times: &Vec<Instant>| times.last().is_some_and(|last| *last > since);
         while !self.answered.lock().unwrap().iter().all(is_answered) {
             assert!(
-                end.elapsed() < TEST_TIMEOUT && !self.threads.iter().any(JoinHandle::is_finished),
+                since.elapsed() < TEST_TIMEOUT && !self.threads.iter().any(JoinHandle::is_finished),
                 "a key is not answered"
             );
             std::thread::sleep(EVERY);
         }
-        let longest = |times: &Vec<Instant>| times.windows(2).map(|pair| pair[1] - pair[0]).max();
-        let longest: Vec<_> = self.answered.lock().unwrap().iter().map(longest).collect();
-        longest.into_iter().flatten().max().expect("there were answers before")
     }
 
     /// Measures for so long how many increments all clients together can send, and lets them go on at a third of that.
