@@ -3978,7 +3978,7 @@ impl<'a> Beats<'a> {
     unsafe { self._tab.get::<u32>(Beats::VT_BACKLOG_BYTES_MAX, Some(0)).unwrap()}
   }
   /// The revisions of the memory quotas that the sender has reached, so leaders refuse new keys in their namespaces.
-  /// Absent if there is none. A store also sends a frame without heartbeats when this list changes.
+  /// Absent if no quota is reached. When the list changes, a store sends it at once, even if no heartbeat is due.
   #[inline]
   pub fn reached_quotas(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
     // Safety:

@@ -26,7 +26,7 @@ pub(super) struct Checkpoints {
     pub(super) scheduler: CheckpointScheduler,
     pub(super) transfers: Transfers,
     purge: PurgeTimer,
-    /// Whether the last process has left a purge unfinished, and this one has not taken it up yet.
+    /// Whether a restart has interrupted a purge, and the store has not resumed it yet.
     has_interrupted_purge: bool,
     /// How much the log has to have laid out on disk before a checkpoint may be due again.
     next_checkpoint_at_bytes: u64,

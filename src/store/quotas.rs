@@ -8,8 +8,8 @@
 //! A part is refused before it is queued. So it gets no entry, and the parts of other namespaces still share theirs.
 //! Applying never reads a quota: replicas cannot differ, and snapshots, moves and splits are never refused.
 //!
-//! A measurement visits every table. It is repeated when the tables have grown or shrunk by so many bytes that a quota
-//! may have been crossed, and once a second.
+//! To measure the use of the quotas, a store sums the memory of all its tables. It does that once a second. It does it
+//! sooner if the tables have grown enough to reach a quota, or shrunk enough to fall below a quota.
 
 use std::collections::BTreeMap;
 

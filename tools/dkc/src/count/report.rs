@@ -341,14 +341,14 @@ impl Report<'_> {
             Difference::Shorter => "that was longer".to_owned(),
             Difference::ReadOtherwise => {
                 return format!(
-                    "session {name} was begun by an earlier version of dkc, or with another input: this one has words \
-                     or lines that such a version reads differently; count it under another name"
+                    "session {name} was begun by an earlier version of dkc, or with another input: this input has \
+                     words or lines that such a version reads differently; count it under another name"
                 );
             }
         };
         format!(
-            "session {name} has counted another input than this one: {what}; count this one under another name, or \
-             free the name to count all of it: {forget}"
+            "session {name} has counted another input than this one: {what}; count this input under another name, \
+             or free the name to count all of it: {forget}"
         )
     }
 
