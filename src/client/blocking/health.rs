@@ -64,8 +64,8 @@ impl Health {
         Health::with_quotas(survey, electing, &[])
     }
 
-    /// Like [`Health::during_elections`], with the [quotas](super::Surveyor::quotas) of that survey. They tell more than
-    /// the warnings of the servers: a quota that is only almost reached is a notice.
+    /// Like [`Health::during_elections`], with the [quotas](super::Surveyor::quotas) of that survey. They tell more
+    /// than the warnings of the servers: a quota that is only almost reached is a notice.
     #[must_use]
     pub fn with_quotas(survey: &Survey, electing: &BTreeSet<ShardId>, quotas: &[QuotaReport]) -> Health {
         let shards = survey.shard_leaders();
@@ -75,7 +75,8 @@ impl Health {
         let leaderless =
             Leaderless { count: leaderless.len() + only_reported, has_meta: leaderless.contains(&ShardId::META) };
 
-        let (reachable, nodes) = (survey.statuses().count(), survey.nodes.len());
+        let reachable = survey.statuses().count();
+        let nodes = survey.nodes.len();
         let of_shards = match (leaderless.count, electing.len()) {
             (0, 0) => format!("All {} shards have a leader", shards.len()),
             (0, count) => format!("{count} of {} shards {} electing a leader", shards.len(), is(count)),
@@ -118,8 +119,8 @@ impl Survey {
         self.nodes.iter().filter_map(|node| node.status.as_ref().ok())
     }
 
-    /// Every shard with its leader, the meta shard included. A deposed leader may not know that yet, so the highest term
-    /// wins.
+    /// Every shard with its leader, the meta shard included. A deposed leader may not know that yet, so the highest
+    /// term wins.
     #[must_use]
     pub fn shard_leaders(&self) -> BTreeMap<ShardId, Leader<'_>> {
         let meta = self.shards.first().map(|_| ShardId::META);
@@ -139,7 +140,8 @@ impl Survey {
         shards
     }
 
-    /// The nodes that did not reply to this client, but do reply to the cluster. A tunnel or a load balancer hides them.
+    /// The nodes that did not reply to this client, but do reply to the cluster. A tunnel or a load balancer hides
+    /// them.
     #[must_use]
     pub fn reached_only_by_cluster(&self) -> BTreeSet<NodeId> {
         let known = self.status.iter().flat_map(|status| &status.nodes);
@@ -156,8 +158,8 @@ impl Survey {
         silent.map(|node| node.node).filter(|node| heard.contains(node)).collect()
     }
 
-    /// The shards that are known to have no leader. Unlike [`Survey::shard_leaders`], this allows for leaders on nodes that
-    /// only the cluster reaches.
+    /// The shards that are known to have no leader. Unlike [`Survey::shard_leaders`], this allows for leaders on nodes
+    /// that only the cluster reaches.
     #[must_use]
     pub fn leaderless_shards(&self) -> BTreeSet<ShardId> {
         let running = self.reached_only_by_cluster();
@@ -193,7 +195,8 @@ impl Survey {
         newest
     }
 
-    /// The number of shards whose leader misses a replica. It is the sum of `dkc_shards_under_replicated` over all nodes.
+    /// The number of shards whose leader misses a replica. It is the sum of `dkc_shards_under_replicated` over all
+    /// nodes.
     #[must_use]
     pub fn shards_under_replicated(&self) -> usize {
         self.shard_leaders().values().flatten().filter(|(_, leader)| leader.is_under_replicated()).count()
@@ -272,10 +275,14 @@ impl Findings<'_> {
         self.all.push(Finding { severity, text, remedy: remedy.to_owned() });
     }
 
+    /// Adds the findings about shards without a leader, nodes that are unreachable or have lost data, and shards
+    /// that lack replicas.
     fn availability(&mut self, shards: &BTreeMap<ShardId, Leader<'_>>, leaderless: Leaderless) {
+        // A node that replies to the cluster is running, even if this client cannot reach it.
         let running = self.survey.reached_only_by_cluster();
         let unreachable = self.survey.nodes.iter().filter(|node| node.status.is_err() && !running.contains(&node.node));
         let unreachable: BTreeSet<NodeNumber> = unreachable.map(|node| node.number).collect();
+
         if leaderless.count > 0 {
             let text = match leaderless {
                 Leaderless { count: 1, has_meta: true } => {
@@ -291,18 +298,22 @@ impl Findings<'_> {
             };
             self.add(Severity::Critical, text, remedy);
         }
+
         let secret = if is_rotation_unfinished(&self.survey.nodes) { " --secret new.secret" } else { "" };
         if let Some(first) = unreachable.first() {
             let remedy = match unreachable.len() {
                 _ if leaderless.count > 0 => "Check the processes, their logs, and the network.".to_owned(),
                 1 => format!(
-                    "Start it, or check the network. If its disk is lost: `dkc-server invite --replaces {first}{secret}`"
+                    "Start it, or check the network. If its disk is lost: \
+                     `dkc-server invite --replaces {first}{secret}`"
                 ),
                 _ => "Start them, or check the network. `dkc node list` shows when they are replaced.".to_owned(),
             };
             let text = format!("{} {} unreachable.", name_nodes("Node", &unreachable), is(unreachable.len()));
             self.add(Severity::Warning, text, &remedy);
         }
+
+        // The leaders report which of their followers have lost data.
         let lost = shards.values().flatten().flat_map(|(_, leader)| &leader.peers).filter(|peer| peer.is_lost);
         let lost: BTreeSet<NodeId> = lost.map(|peer| peer.place.node).collect();
         let lost = self.survey.nodes.iter().filter(|node| lost.contains(&node.node));
@@ -315,6 +326,7 @@ impl Findings<'_> {
                 &format!("Stop it, and replace it: `dkc-server invite --replaces {first}{secret}`"),
             );
         }
+
         self.cut_off(shards);
         let lacking = self.survey.shards_under_replicated();
         if lacking > 0 {
@@ -339,8 +351,8 @@ impl Findings<'_> {
         }
     }
 
-    /// Nodes that only this client cannot reach. That is more than a notice: their warnings are unknown, and one of them
-    /// may have stopped a moment ago.
+    /// Nodes that only this client cannot reach. That is more than a notice: their warnings are unknown, and one of
+    /// them may have stopped a moment ago.
     fn own_network(&mut self) {
         let running = self.survey.reached_only_by_cluster();
         let nodes = self.survey.nodes.iter().filter(|node| running.contains(&node.node));

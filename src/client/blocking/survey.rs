@@ -119,12 +119,16 @@ impl Surveyor {
         }
 
         // Each other node gets a thread, so that all silent ones together cost one timeout.
-        let (mut kept, options) = (std::mem::take(&mut self.connections), &self.options);
-        let (mut replies, mut status) = (Vec::new(), None);
+        let mut kept = std::mem::take(&mut self.connections);
+        let options = &self.options;
+        let mut replies = Vec::new();
+        let mut status = None;
         let mut quota_uses = BTreeMap::new();
         std::thread::scope(|scope| {
             let request = |&(node, address): &(NodeId, &str)| {
-                let (connection, address, cluster) = (kept.remove(&node), address.to_owned(), welcome.cluster_id);
+                let connection = kept.remove(&node);
+                let address = address.to_owned();
+                let cluster = welcome.cluster_id;
                 let endpoint = address.clone();
                 let read = move || {
                     let mut connection = connection.map_or_else(|| connect(options, cluster, node, endpoint), Ok)?;

@@ -273,7 +273,8 @@ impl Client {
         }
     }
 
-    /// Handles an answer to anything but increments.
+    /// Handles an answer to anything but increments. Most answers end the operation. Forgetting or opening a named
+    /// session may continue with another request. Fails if the reply does not fit the request.
     fn read(&mut self, now: Micros, id: OpId, attempt: Attempt, reply: Reply) -> Result<(), String> {
         let Some(pending) = self.operations.get_mut(&id) else { return Ok(()) };
         let answer = match (reply, &pending.request) {
@@ -282,6 +283,7 @@ impl Client {
             (Reply::Scan(reply), _) => Answer::Scanned(reply),
             (Reply::Status(status), _) => Answer::Status(status),
             (Reply::Resolve(reply), Request::Resolve { id, .. }) => Answer::Resolved(Resolved::new(id, reply)),
+
             (Reply::CloseSession, Request::Close { credentials, .. }) => {
                 let is_closed = |key: &SessionKey| {
                     self.sessions.get(key).is_some_and(|numbers| numbers.credentials == *credentials)
@@ -292,6 +294,7 @@ impl Client {
                 }
                 Answer::Closed
             }
+
             (Reply::ListSessions(list), _) => Answer::Sessions(list),
             (Reply::Call(reply), _) => Answer::Called(reply),
             (Reply::Namespaces(namespaces), _) => Answer::Namespaces(namespaces),
@@ -299,6 +302,8 @@ impl Client {
             (Reply::ChangeCluster(node), _) => Answer::Cluster(ClusterAnswer::Changed(node)),
             (Reply::PlanCluster(plan), _) => Answer::Cluster(ClusterAnswer::Planned(plan)),
             (Reply::JoinCluster { number, state }, _) => Answer::Cluster(ClusterAnswer::Joined { number, state }),
+
+            // A name is forgotten in two steps. The first request only learns its version, and the second names it.
             (Reply::ForgetSession { version, .. }, Request::ForgetSession { name, version: NameVersion(0) })
                 if version != NameVersion(0) =>
             {
@@ -310,6 +315,7 @@ impl Client {
             (Reply::ForgetSession { was_known, .. }, Request::ForgetSession { version, .. }) => {
                 Answer::Forgotten { was_known: was_known || *version != NameVersion(0) }
             }
+
             (Reply::OpenSession(opened), _) => return self.opened(now, id, attempt, opened),
             (Reply::AttachSession(reply), &Request::Attach { opened, rotate_at }) => {
                 let mut named = named(&opened);
@@ -322,8 +328,10 @@ impl Client {
                 }
                 return self.install_named(now, id, &opened, named, rotate_at);
             }
+
             _ => return Err("the reply does not fit the request".to_owned()),
         };
+
         self.end(id, Ok(answer));
         Ok(())
     }

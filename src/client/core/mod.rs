@@ -340,6 +340,7 @@ impl Client {
     pub fn with_options(options: Options, seed: u64) -> Client {
         let mut prng = Prng::new(seed);
         let links = Links::new(options, Prng::new(prng.bits()));
+
         Client {
             prng,
             scope: Scope::default(),
@@ -825,6 +826,7 @@ fn refused(code: ErrorCode, text: String) -> SubmitError {
 /// Checks the rules that need no server.
 fn check(op: &Op) -> Result<(), SubmitError> {
     match op {
+        // Increments.
         Op::Increment { batch, .. } if batch.is_empty() => {
             Err(refused(ErrorCode::Malformed, "the batch is empty".to_owned()))
         }
@@ -847,6 +849,8 @@ fn check(op: &Op) -> Result<(), SubmitError> {
             let text = "a request with bounds, or that deletes keys, returns counts, and cannot track input";
             Err(refused(ErrorCode::Malformed, text.to_owned()))
         }
+
+        // Reads.
         Op::Get { keys, .. } if keys.is_empty() => Err(refused(ErrorCode::Malformed, "no key is given".to_owned())),
         Op::TopK { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
         Op::TopRecent { last_seconds, .. } if !(1..=TOP_RECENT_SECONDS_MAX).contains(last_seconds) => {
@@ -854,12 +858,15 @@ fn check(op: &Op) -> Result<(), SubmitError> {
             Err(refused(ErrorCode::TooLarge, text))
         }
         Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
+
         Op::Increment { want_values, delivery: Delivery::Tracked { input_digest, .. }, .. }
             if *want_values || *input_digest == 0 =>
         {
             let text = "a request of tracked input needs a digest, and cannot return counts";
             Err(refused(ErrorCode::Malformed, text.to_owned()))
         }
+
+        // Sessions.
         Op::ListSessions { limit, .. } if *limit == 0 || *limit as usize > SESSIONS_LISTED_MAX => Err(refused(
             ErrorCode::TooLarge,
             format!("the limit is {limit}, from 1 to {SESSIONS_LISTED_MAX} is allowed"),
@@ -870,6 +877,7 @@ fn check(op: &Op) -> Result<(), SubmitError> {
             let text = format!("a session's name has from 1 to {SESSION_NAME_BYTES_MAX} bytes, not {}", name.len());
             Err(refused(ErrorCode::TooLarge, text))
         }
+
         Op::Cluster(op) => op.check(),
         _ => Ok(()),
     }

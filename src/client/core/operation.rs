@@ -481,6 +481,7 @@ impl Request {
                 closing.expect("asked of the session when the operation was checked");
             Request::Close { credentials, progress, input }
         };
+
         match op {
             Op::Increment { batch, want_values, delivery } => Request::Increment { batch, want_values, delivery },
             Op::Get { keys, reading } => Request::Get { keys, reading },
@@ -490,12 +491,14 @@ impl Request {
             Op::ScanPrefix { scan, prefix } => Request::Scan { scan, prefix },
             Op::Status => Request::Status,
             Op::Resolve { id, keys } => Request::Resolve { id, keys },
+
             Op::Open { name } => Request::OpenNamed { name, opening, tracks_input: false },
             Op::OpenTracked { name } => Request::OpenNamed { name, opening, tracks_input: true },
             Op::Close => close(InputProgress::default()),
             Op::CloseTracked { input } => close(input),
             Op::ListSessions { after, limit } => Request::ListSessions { after, limit },
             Op::ForgetSession { name } => Request::ForgetSession { name, version: NameVersion::default() },
+
             Op::Call(call) => Request::of_call(call.into(), opening),
             Op::Cluster(op) => Request::Cluster(op),
             Op::Namespaces(NamespacesRequest::Set { id, change, nonce: 0 }) => {
