@@ -220,11 +220,15 @@ pub enum Command {
         #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
         k: u32,
         /// Same as -k
-        #[arg(value_name = "K", conflicts_with = "k", value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
+        #[arg(
+            value_name = "K",
+            conflicts_with = "k",
+            value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64)
+        )]
         count: Option<u32>,
-        /// Trending keys: those with the largest increase in this window, such as 5m, 2h or 7d (at most 30d). The increase is
-        /// measured from the key's lowest count in the window. The last column is the maximum error.
-        /// The window begins at a full minute, hour or day, so it can be a little longer
+        /// Trending keys: those with the largest increase in this window, such as 5m, 2h or 7d (at most 30d). The
+        /// increase is measured from the key's lowest count in the window. The last column is the maximum error. The
+        /// window begins at a full minute, hour or day, so it can be a little longer
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
         last: Option<Duration>,
         /// The highest sums over N periods. The last period is the present one, or that of --at
@@ -267,7 +271,8 @@ pub enum Command {
     },
     /// Make KEY expire after TIME, or never, and print its TTL
     ///
-    /// An expired key is deleted. If KEY does not exist, the exit code is 4. Keys in a namespace that resets have no TTL.
+    /// An expired key is deleted. If KEY does not exist, the exit code is 4. Keys in a namespace that resets have no
+    /// TTL.
     Expire(ExpireArgs),
     /// Print in how many seconds KEY expires, rounded up; or `never`, or `missing`
     ///
@@ -276,7 +281,8 @@ pub enum Command {
     /// Take tokens from the token bucket KEY, and print how many are left
     ///
     /// If the bucket lacks them, nothing changes, the exit code is 4, and the message says how long to wait. JSON has
-    /// "allowed", "remaining", "retry_after_millis" (null for never) and "reset_after_millis". CSV output: key, remaining.
+    /// "allowed", "remaining", "retry_after_millis" (null for never) and "reset_after_millis". CSV output: key,
+    /// remaining.
     Throttle(ThrottleArgs),
     /// Delete keys, and print what each had counted; 0 for a key that does not exist (JSON: "found" is false)
     ///
@@ -285,12 +291,12 @@ pub enum Command {
         /// The keys to delete
         #[arg(value_name = "KEY", required_unless_present = "prefix")]
         keys: Vec<OsString>,
-        /// Delete all keys that begin with PREFIX, and print how many there were. `dkc list --prefix` shows them first. If
-        /// it is interrupted, run it again to delete the others
+        /// Delete all keys that begin with PREFIX, and print how many there were. `dkc list --prefix` shows them first.
+        /// If it is interrupted, run it again to delete the others
         #[arg(long, conflicts_with = "keys")]
         prefix: Option<OsString>,
-        /// Delete from all kept periods of the namespace, one after another, and print the sums. Without this, only from
-        /// the present period or that of --at
+        /// Delete from all kept periods of the namespace, one after another, and print the sums. Without this, only
+        /// from the present period or that of --at
         #[arg(long)]
         all_periods: bool,
         /// Keys and PREFIX are in escaped form: \xNN for a byte, \\ for a backslash
@@ -334,16 +340,16 @@ pub enum Command {
     ///
     /// Each occurrence counts exactly once, even if connections break. With --session, this holds even if dkc itself is
     /// killed: run the same command again, and it resumes. When all input is counted, it counts nothing more. Other
-    /// input or another field is refused for that session. If the input has only grown, the new part is refused too, and
-    /// the command that counts it is printed. `dkc session forget NAME` frees a name.
+    /// input or another field is refused for that session. If the input has only grown, the new part is refused too,
+    /// and the command that counts it is printed. `dkc session forget NAME` frees a name.
     ///
     /// Input from a pipe is sent at most 100 ms after it was read, so `tail -f log | dkc count` counts while the log
-    /// grows; with --session, it is sent in batches of 4,096 keys. Ctrl-C waits for requests in flight, and prints how to
-    /// resume; a second Ctrl-C exits at once.
+    /// grows; with --session, it is sent in batches of 4,096 keys. Ctrl-C waits for requests in flight, and prints how
+    /// to resume; a second Ctrl-C exits at once.
     ///
     /// Files are UTF-8, or UTF-16 with a byte order mark; lines may contain any bytes. gzip and zstd files are
-    /// decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are refused. All files are
-    /// checked first: if one cannot be opened or lacks the field, nothing is counted.
+    /// decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are refused. All files
+    /// are checked first: if one cannot be opened or lacks the field, nothing is counted.
     #[command(after_long_help = COUNT_EXAMPLES)]
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
@@ -360,10 +366,11 @@ pub enum Command {
     ///
     /// Two columns need no options: the key comes first, unless a header names the columns `key` and `count`. If a file
     /// can be read in several ways, it is refused and its columns are listed: choose them with --key-column and
-    /// --count-column. Counts are whole numbers without thousands separators: 1,200 is refused, because in some countries
-    /// it means 1.2.
+    /// --count-column. Counts are whole numbers without thousands separators: 1,200 is refused, because in some
+    /// countries it means 1.2.
     ///
-    /// In JSON, "expires_at_millis" is the deadline of a key that the row creates. If it has passed, the row adds nothing.
+    /// In JSON, "expires_at_millis" is the deadline of a key that the row creates. If it has passed, the row adds
+    /// nothing.
     ///
     /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes. Importing the same
     /// columns of the same file again adds nothing, unless you name another --session. Another file, or other columns,
@@ -379,15 +386,16 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a backup, or a part of it, into a cluster of any size
     ///
-    /// All files are checked before anything changes. A pipe goes to a temporary file first. The restore is refused if the
-    /// keys exist, or a namespace has other settings. If it is interrupted, run it again, and it resumes; after it has
-    /// finished, the same command adds nothing.
+    /// All files are checked before anything changes. A pipe goes to a temporary file first. The restore is refused if
+    /// the keys exist, or a namespace has other settings. If it is interrupted, run it again, and it resumes; after it
+    /// has finished, the same command adds nothing.
     ///
-    /// With --namespace, only that namespace is restored: all its periods, or that of --at. Of several files, the newest
-    /// source of each key is taken.
+    /// With --namespace, only that namespace is restored: all its periods, or that of --at. Of several files, the
+    /// newest source of each key is taken.
     #[command(after_long_help = backups::RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
-    /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and have a retention
+    /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and have a
+    /// retention
     #[command(subcommand)]
     Namespace(NamespaceCommand),
     /// Create, list and drop users, who log in with a token
@@ -399,15 +407,16 @@ pub enum Command {
     /// Show the state of all nodes: which node leads which shard, which replicas lag, and which nodes are missing
     ///
     /// The exit code is 1 if a node does not answer, a shard has no leader, a replica does not respond or has lost its
-    /// log, a disk is full or stalled, or a memory quota is reached. CSV output has one line per replica: node, store, shard,
-    /// role, term, last, committed and applied index, keys, bytes of memory, index of the newest checkpoint.
+    /// log, a disk is full or stalled, or a memory quota is reached. CSV output has one line per replica: node, store,
+    /// shard, role, term, last, committed and applied index, keys, bytes of memory, index of the newest checkpoint.
     Status {
-        /// Print all details of each store, as for a single node. In a large cluster, also list the nodes and shards without
-        /// a problem
+        /// Print all details of each store, as for a single node. In a large cluster, also list the nodes and shards
+        /// without a problem
         #[arg(long)]
         details: bool,
-        /// Print the nodes every second, with what moves between them and what cannot be done at the moment. The output is
-        /// that of `dkc node list`; text and JSON also have the keys that each node's clients increment and read per second
+        /// Print the nodes every second, with what moves between them and what cannot be done at the moment. The output
+        /// is that of `dkc node list`; text and JSON also have the keys that each node's clients increment and read per
+        /// second
         #[arg(long, conflicts_with = "details")]
         watch: bool,
     },
@@ -450,7 +459,8 @@ pub enum Cluster {
     },
     /// Change settings of the whole cluster
     ///
-    /// Prints all settings. CSV output: replication factor, dead-after in seconds, whether the load is balanced (true or false).
+    /// Prints all settings. CSV output: replication factor, dead-after in seconds, whether the load is balanced (true
+    /// or false).
     Set {
         #[command(flatten)]
         settings: SettingArgs,
@@ -459,8 +469,8 @@ pub enum Cluster {
     },
     /// Print what would move if nodes left or joined, how long it would take, and what would not be possible
     ///
-    /// Changes nothing. The exit code is 1 if something would not be possible. New nodes are taken to have as many stores
-    /// as most of the others. CSV output: replicas, bytes, bytes that the busiest store receives.
+    /// Changes nothing. The exit code is 1 if something would not be possible. New nodes are taken to have as many
+    /// stores as most of the others. CSV output: replicas, bytes, bytes that the busiest store receives.
     Plan(PlanArgs),
 }
 
@@ -512,8 +522,8 @@ pub enum Inspect {
     Checkpoint(InspectCheckpointArgs),
     /// Check every byte of a backup file, and print what it holds
     ///
-    /// CSV output has one line for each namespace and period with keys: namespace, start of the period, keys. JSON output
-    /// is one object.
+    /// CSV output has one line for each namespace and period with keys: namespace, start of the period, keys. JSON
+    /// output is one object.
     Backup(InspectBackupArgs),
 }
 
@@ -600,7 +610,8 @@ fn extension(path: &Path) -> Option<String> {
 #[must_use]
 pub fn inner_extension(path: &Path) -> Option<String> {
     let is_compressed = extension(path).is_some_and(|extension| COMPRESSED_EXTENSIONS.contains(&extension.as_str()));
-    extension(path.file_stem().filter(|_| is_compressed).map_or(path, Path::new))
+    let stem = if is_compressed { path.file_stem() } else { None };
+    extension(stem.map_or(path, Path::new))
 }
 
 #[derive(clap::Args, Clone, Debug)]

@@ -46,8 +46,8 @@ pub struct RestoreArgs {
     /// Restore only the keys that do not exist, and leave the others as they are. It is safe to repeat
     #[arg(long, group = "mode")]
     pub missing: bool,
-    /// Write the keys that --missing has skipped to FILE: the escaped key, its count in the backup and its present count,
-    /// separated by tabs. FILE must not exist; `-` means standard output
+    /// Write the keys that --missing has skipped to FILE: the escaped key, its count in the backup and its present
+    /// count, separated by tabs. FILE must not exist; `-` means standard output
     #[arg(long, value_name = "FILE", requires = "missing", conflicts_with = "add")]
     pub skipped: Option<PathBuf>,
     /// Add to the counts that exist, instead of refusing. That doubles the count of a key that was not lost
@@ -57,7 +57,8 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
     /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future or
-    /// beyond a lowered retention, users without the login of an admin, and event ids in a cluster that needs an upgrade
+    /// beyond a lowered retention, users without the login of an admin, and event ids in a cluster that needs an
+    /// upgrade
     #[arg(long)]
     pub partial: bool,
     #[command(flatten)]

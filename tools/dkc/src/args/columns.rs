@@ -18,7 +18,8 @@ pub struct ColumnArgs {
     /// With this option, rows without a count are skipped and reported.
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub count_column: Option<Column>,
-    /// The separator of the columns: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
+    /// The separator of the columns: one character, `tab`, or `space` for any run of spaces and tabs
+    /// [default: detected]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator, conflicts_with = "all")]
     pub separator: Option<Separator>,
     /// The first row is a header, even if it looks like data, as in `page,2025,2026` [default: detected]
@@ -45,16 +46,22 @@ pub struct FieldArgs {
     ///
     /// A number counts fields as awk does, between runs of spaces. In CSV and TSV it counts columns.
     ///
-    /// A name is a column in the header of a table, a field of a W3C or Zeek log, a field of JSON lines, or a part of an
-    /// access log in common or combined format: host (a virtual host before the client), client, user, time, request,
-    /// method, url, path (the url without its query), protocol, status, bytes, referer, agent.
+    /// A name is a column in the header of a table, a field of a W3C or Zeek log, a field of JSON lines, or a part of
+    /// an access log in common or combined format: host (a virtual host before the client), client, user, time,
+    /// request, method, url, path (the url without its query), protocol, status, bytes, referer, agent.
     ///
-    /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array of one
-    /// value is that value.
+    /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array of
+    /// one value is that value.
     ///
     /// Lines without the field are skipped and reported, and the exit code is 1. Empty fields and JSON nulls are
     /// skipped, too, but are no error.
-    #[arg(long, alias = "key-column", value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "words")]
+    #[arg(
+        long,
+        alias = "key-column",
+        value_name = "NAME|NUMBER",
+        value_parser = parse_column,
+        conflicts_with = "words"
+    )]
     pub field: Option<Column>,
     /// The separator of the fields: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator, requires = "field")]

@@ -7,12 +7,18 @@ use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct EventArgs {
-    /// The id of this event, of 1 to 256 bytes. If KEY has had it before, nothing changes, and the present count is printed
-    /// (JSON: "new" is false). With periods, give the time of the event with --at
+    /// The id of this event, of 1 to 256 bytes. If KEY has had it before, nothing changes, and the present count is
+    /// printed (JSON: "new" is false). With periods, give the time of the event with --at
     #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
     pub id: Option<OsString>,
     /// How long the id is kept at least: seconds, or 90m, 7d; 24h by default, 35d at most
-    #[arg(long, value_name = "TIME", requires = "id", conflicts_with_all = ["saturate", "ttl"], value_parser = parse_id_ttl)]
+    #[arg(
+        long,
+        value_name = "TIME",
+        requires = "id",
+        conflicts_with_all = ["saturate", "ttl"],
+        value_parser = parse_id_ttl
+    )]
     pub id_ttl: Option<Duration>,
 }
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 pub enum NodeCommand {
     /// Print the nodes of the cluster with their numbers and states
     ///
-    /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), seconds for which it
-    /// is still drained, replicas, leaders, bytes of memory, memory limit, seconds since it was last seen, bytes that still
-    /// have to move.
+    /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), seconds for which
+    /// it is still drained, replicas, leaders, bytes of memory, memory limit, seconds since it was last seen, bytes
+    /// that still have to move.
     List {
         /// Also print nodes that were removed
         #[arg(long)]
@@ -27,8 +27,8 @@ pub enum NodeCommand {
     /// Other nodes take over as leaders of its shards, and its replicas are not re-replicated while it is unreachable.
     /// This ends by itself when the time is over.
     ///
-    /// Exit code 0 means that the node leads no shard and is safe to stop. The drain is refused if a shard needs the node
-    /// for its majority, for example because another node is unreachable or drained.
+    /// Exit code 0 means that the node leads no shard and is safe to stop. The drain is refused if a shard needs the
+    /// node for its majority, for example because another node is unreachable or drained.
     Drain {
         /// The node's number or address
         node: String,

@@ -59,14 +59,14 @@ pub enum Every {
 pub enum NamespaceCommand {
     /// Create a namespace
     ///
-    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a period (or
-    /// a calendar, such as `month in UTC`), finished periods that are kept, lowest and highest count.
+    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a
+    /// period (or a calendar, such as `month in UTC`), finished periods that are kept, lowest and highest count.
     Create {
         /// Its name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Reset the counts every `day`, `week` (from Monday) or `month` of --zone. Or after a fixed time, such as 10s, 1m,
-        /// 1h, 1d or 1w: these periods begin at multiples of that time since 1970 in UTC, so 1w begins on Thursdays
+        /// Reset the counts every `day`, `week` (from Monday) or `month` of --zone. Or after a fixed time, such as 10s,
+        /// 1m, 1h, 1d or 1w: these periods begin at multiples of that time since 1970 in UTC, so 1w begins on Thursdays
         #[arg(long, value_name = "TIME", value_parser = parse_every)]
         every: Option<Every>,
         /// The time zone of `day`, `week` and `month`, such as Europe/Berlin; UTC by default
@@ -78,15 +78,15 @@ pub enum NamespaceCommand {
         /// Lowest count of a key: what would go below it is refused, unless an increment has a --min of its own
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
-        /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is reached.
-        /// An increment with a --max of its own uses its own limit instead
+        /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is
+        /// reached. An increment with a --max of its own uses its own limit instead
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
     },
     /// Change the limits, the retention or the time zone of a namespace, and keep its counts
     ///
-    /// What is not given stays as it is. When the command returns, the change holds on every node. A count that is outside
-    /// the new limits stays, and can only move towards them. The length of a period never changes.
+    /// What is not given stays as it is. When the command returns, the change holds on every node. A count that is
+    /// outside the new limits stays, and can only move towards them. The length of a period never changes.
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
     Set {
         /// Its name
@@ -97,8 +97,8 @@ pub enum NamespaceCommand {
         /// Highest count of a key, or `none`
         #[arg(long, group = "settings", value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_max)]
         max: Option<i64>,
-        /// How many finished periods can be read. A lower number deletes the older ones. A higher one does not bring back
-        /// deleted periods
+        /// How many finished periods can be read. A lower number deletes the older ones. A higher one does not bring
+        /// back deleted periods
         #[arg(long, group = "settings", value_name = "PERIODS")]
         keep: Option<u32>,
         /// The time zone of calendar periods. The server reads its rules again. They apply after the next period
@@ -167,6 +167,8 @@ impl Command {
             | Command::Import(_)
             | Command::Backup(_)
             | Command::Session(SessionCommand::Forget { .. }) => Ok(ScopeUse::Selected),
+
+            // These commands take the options as arguments of their own.
             Command::Restore(restore) => {
                 restore.scope = scope.clone();
                 Ok(ScopeUse::Taken)
@@ -177,9 +179,12 @@ impl Command {
                 }
                 scope.refuse_period().map(|()| ScopeUse::Taken)
             }
+
+            // These commands change all periods of a namespace, which is more than --at names.
             Command::Namespace(
                 NamespaceCommand::Set { .. } | NamespaceCommand::Clear { .. } | NamespaceCommand::Drop { .. },
             ) => scope.refuse_period().map(|()| ScopeUse::Unrelated),
+
             Command::Resolve { .. }
             | Command::Namespace(NamespaceCommand::Create { .. } | NamespaceCommand::List)
             | Command::User(UserCommand::List | UserCommand::Drop { .. })
@@ -224,7 +229,8 @@ fn parse_at(text: &str) -> Result<At, String> {
         "now" | "today" => Some(Duration::ZERO),
         "yesterday" => whole_time("1d"),
         // A plus sign would suggest the future.
-        _ => whole_time(text).filter(|_| !text.starts_with('+')),
+        _ if text.starts_with('+') => None,
+        _ => whole_time(text),
     };
     ago.map(At::Ago).or_else(|| parse_month(text)).map_or_else(|| parse_time(text), Ok)
 }
@@ -242,7 +248,10 @@ fn parse_time(text: &str) -> Result<At, String> {
     const EXPECTED: &str = "expected a month such as 2026-12, a date such as 2026-12-24, a time such as \
         2026-12-24T18:30 or 2026-12-24T18:30:00-08:00, or how long ago, such as 1d";
     // The parser would skip annotations such as [u-ca=hebrew].
-    let pieces = Pieces::parse(text).ok().filter(|_| !text.contains('=')).ok_or(EXPECTED)?;
+    if text.contains('=') {
+        return Err(EXPECTED.to_owned());
+    }
+    let pieces = Pieces::parse(text).map_err(|_| EXPECTED)?;
     let seconds = if pieces.time_zone_annotation().is_some() {
         let zoned = DateTimeParser::new().disambiguation(Disambiguation::Reject).parse_zoned(text);
         zoned

@@ -22,9 +22,9 @@ Examples:
 pub enum UserCommand {
     /// Create a user, and print its credentials file
     ///
-    /// The file has the user's token, which the cluster does not keep. To change a token or rights, create another user,
-    /// move the clients to it, and drop the old one. If some nodes do not confirm the new user, the file is still printed,
-    /// and the exit code is 5. CSV output: name, token.
+    /// The file has the user's token, which the cluster does not keep. To change a token or rights, create another
+    /// user, move the clients to it, and drop the old one. If some nodes do not confirm the new user, the file is still
+    /// printed, and the exit code is 5. CSV output: name, token.
     #[command(after_long_help = CREATE_HELP)]
     Create {
         /// Its name
@@ -33,8 +33,8 @@ pub enum UserCommand {
         /// A right; may be repeated
         #[arg(long, required = true, value_name = "RIGHT", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
-        /// Limit read, count and manage to this namespace; may be repeated. A * at the end matches any ending. If it is the
-        /// user's only namespace, a Redis login selects it
+        /// Limit read, count and manage to this namespace; may be repeated. A * at the end matches any ending. If it is
+        /// the user's only namespace, a Redis login selects it
         #[arg(short = 'n', long, value_name = "NAME")]
         namespace: Vec<String>,
         /// Limit them to the default namespace, or add that one to --namespace
