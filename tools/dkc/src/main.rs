@@ -133,20 +133,24 @@ fn run(client: &mut Client, format: Format, command: &Command) -> anyhow::Result
     dispatch(client, format, command).map_err(|error| stdout::explain(error, command))
 }
 
+/// Runs a command, and returns the exit code. An arm that does not return has succeeded, and its output is flushed at
+/// the end.
 fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::Result<u8> {
     let mut out = JsonEscaper::new(io::BufWriter::new(stdout::lock()), format);
     let parse = |keys: &[std::ffi::OsString], escaped: bool| -> Result<Vec<Vec<u8>>, UsageError> {
         keys.iter().map(|key| keys::from_argument(key, escaped)).collect()
     };
+
     match command {
+        // Commands that change or read keys.
         Command::Incr { key, delta, min, max, saturate, ttl, event, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
             if let Some(id) = &event.id {
                 let options = EventOptions::default().minimum(*min).maximum(*max).id_ttl(event.id_ttl);
-                return event::increment(client, &mut out, format, (&key, *delta, id.as_encoded_bytes()), options);
+                return event::increment(client, &mut out, format, &key, *delta, id.as_encoded_bytes(), options);
             }
             let options = IncrementOptions::default().minimum(*min).maximum(*max).saturate(*saturate).ttl(*ttl);
-            return increment(client, &mut out, format, (&key, *delta), options);
+            return increment(client, &mut out, format, &key, *delta, options);
         }
         Command::Set { key, count, ttl, escaped } => {
             let key = keys::from_argument(key, *escaped)?;
@@ -179,22 +183,25 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             read::series(client, &mut out, format, &parse(keys, *escaped)?, *periods)?;
         }
         Command::Get { keys, escaped, periods: None, local, watch } => {
-            return read::get(client, &mut out, format, (&parse(keys, *escaped)?, *local), watch.interval());
+            return read::get(client, &mut out, format, &parse(keys, *escaped)?, *local, watch.interval());
         }
         Command::Top { k, count, last: Some(last), watch, .. } => {
-            return read::trending(client, &mut out, format, (count.unwrap_or(*k), *last), watch.interval());
+            return read::trending(client, &mut out, format, count.unwrap_or(*k), *last, watch.interval());
         }
         Command::Top { k, count, periods, local, last: None, watch } => {
-            return read::top(client, &mut out, format, (count.unwrap_or(*k), *periods, *local), watch.interval());
+            return read::top(client, &mut out, format, count.unwrap_or(*k), *periods, *local, watch.interval());
         }
         Command::Resolve { ids, keys, escaped } => {
             resolve::run(client, &mut out, format, &ids.0, &parse(keys, *escaped)?)?;
         }
+
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut dkc_cli::command(), "dkc", &mut script);
             out.write_all(&script)?;
         }
+
+        // Namespaces and sessions.
         Command::Namespace(command) => namespace::run(client, &mut out, format, command)?,
         Command::Session(SessionCommand::List { after, escaped }) => {
             let after = after.as_ref().map_or(Ok(Vec::new()), |name| session::name_of(name, *escaped))?;
@@ -207,7 +214,10 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
                 names.map(|names| names.into_iter().map(|name| [name, within.clone()].concat()).collect::<Vec<_>>());
             return session::forget(client, &names?);
         }
+
         Command::Count(input) => return count::run(client, input),
+
+        // Commands for operators.
         Command::Cluster(command) => {
             let code = cluster::run(client, &mut out, format, command)?;
             out.flush()?;
@@ -224,6 +234,8 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             return Ok(code);
         }
         Command::Status { watch: true, .. } => return operator::watch(client, &mut out, format),
+
+        // Commands that write or read files.
         Command::Export(args) => {
             drop(out);
             return if args.all { export_folder::export_all(client, args) } else { export::run(client, format, args) };
@@ -239,8 +251,10 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             drop(out);
             return inspect::run(format, what);
         }
+
         Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
     }
+
     out.flush()?;
     Ok(0)
 }
@@ -250,7 +264,8 @@ fn increment(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (key, delta): (&[u8], i64),
+    key: &[u8],
+    delta: i64,
     options: IncrementOptions,
 ) -> anyhow::Result<u8> {
     match change::increment(client, key, delta, options)? {

@@ -108,6 +108,7 @@ pub(crate) fn increment(
     delta: i64,
     options: IncrementOptions,
 ) -> anyhow::Result<Result<TimeToLive, AtLimit>> {
+    // With only one of --min and --max, the other bound may be the namespace's, and the two may contradict.
     let filled_in = match options.update().own_bound() {
         Some(_) => options.filled_in(namespace_bounds(client).map_err(not_applied)?, delta),
         None => options,
@@ -120,6 +121,7 @@ pub(crate) fn increment(
         };
         return Err(UsageError(text).into());
     }
+
     let result = match client.increment_with(key, delta, options) {
         // The shard cannot fill in the bound, as below format level 7. Nothing was applied.
         Err(ClientError::Refused { code: ErrorCode::Unsupported, .. }) if filled_in != options => {
@@ -128,6 +130,7 @@ pub(crate) fn increment(
         result => result,
     };
     let Incremented { count, time_left, limit, .. } = result.map_err(not_applied)?;
+
     Ok(match (count, limit) {
         (BoundedCount::Applied(count), _) => Ok(TimeToLive { count, time_left }),
         (BoundedCount::OutOfBounds(count), Some(limit)) => Err(AtLimit::new(count, delta, limit, time_left)),
@@ -139,8 +142,8 @@ pub(crate) fn increment(
     })
 }
 
-/// Sets a count, and with `ttl` also the TTL. Without, it reads the count and adds the difference, until the count has not
-/// changed in between. That keeps the TTL, and works below format level 6.
+/// Sets a count, and with `ttl` also the TTL. Without, it reads the count and adds the difference, until the count has
+/// not changed in between. That keeps the TTL, and works below format level 6.
 ///
 /// # Errors
 /// Those of the cluster; also if the count is not within the bounds, or changes all the time.
@@ -203,7 +206,8 @@ pub(crate) fn delete<'a>(client: &mut Client, keys: &'a [Vec<u8>], all_periods: 
 /// # Errors
 /// Those of the cluster. What was deleted until then stays deleted.
 pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: bool) -> anyhow::Result<()> {
-    let (shards, mut deleted) = (Scan::begin(client)?, 0);
+    let shards = Scan::begin(client)?;
+    let mut deleted = 0;
     let mut delete = |client: &mut Client| delete_from_shards(client, shards.clone(), prefix, &mut deleted);
     let result = if all_periods {
         in_each_period(client, delete)

@@ -57,10 +57,14 @@ fn find(nodes: &[NodeReport], name: &str) -> Result<NodeId, UsageError> {
     }
 }
 
-/// Asks until all nodes are ready, or until it is clear that one cannot be.
+/// Raises the cluster's format level. Asks until all nodes are ready, or until it is clear that one cannot be. The
+/// `lost` nodes are left out if they are silent.
 fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeId]) -> anyhow::Result<()> {
     let deadline = Instant::now() + client.timeout();
-    let (mut was_reached, mut is_in_doubt) = (false, false);
+    let mut was_reached = false;
+    // Whether a request that failed may have raised the level.
+    let mut is_in_doubt = false;
+
     loop {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let (reply, addresses) = match request_finalize(client.options(), lost, timeout, &mut was_reached) {
@@ -75,16 +79,19 @@ fn finalize(client: &Client, out: &mut impl Write, format: Format, lost: &[NodeI
             }
             result => result?,
         };
+
         if reply.is_raised {
             write(out, format, &reply, &addresses)?;
             if let Some(names) = names_of(&reply, &addresses, Readiness::Silent) {
                 warn(&format!(
-                    "{names}: left out, and refused from now on unless upgraded; to replace a lost node: `dkc-server invite \
-                     --replaces NODE`"
+                    "{names}: left out, and refused from now on unless upgraded; to replace a lost node: `dkc-server \
+                     invite --replaces NODE`"
                 ));
             }
             return Ok(());
         }
+
+        // Waiting does not help a node that runs an older program.
         let is_hopeless = reply.nodes.iter().any(|node| node.readiness == Readiness::OlderProgram);
         if is_hopeless || Instant::now() + POLL_INTERVAL >= deadline {
             let mut reply = reply;

@@ -19,18 +19,22 @@ pub(crate) fn increment(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (key, delta, id): (&[u8], i64, &[u8]),
+    key: &[u8],
+    delta: i64,
+    id: &[u8],
     options: EventOptions,
 ) -> anyhow::Result<u8> {
     // The same command would count again in a later period.
     if is_at_relative() {
         return Err(UsageError("with --id, --at must be a fixed time, such as 2026-12-24T18:30".to_owned()).into());
     }
+
     // The TTL was checked when it was parsed.
     let mut events = EventBatch::new(options).map_err(|_| UsageError("--min is above --max".to_owned()))?;
     events.push(key, delta, id).map_err(|error| UsageError(error.to_string()))?;
     let result = client.increment_events(events).and_then(|mut outcomes| outcomes.remove(0));
     let EventOutcome { count, is_new, limit, .. } = result.map_err(not_applied)?;
+
     let count = match count {
         BoundedCount::Applied(count) => count,
         BoundedCount::OutOfBounds(count) => {
@@ -44,6 +48,7 @@ pub(crate) fn increment(
             return Ok(EXIT_REFUSED);
         }
     };
+
     let row = Row { key, count: Some(count) };
     if format == Format::Json {
         write_json(out, json_of(&row), is_new)?;

@@ -1,4 +1,5 @@
-//! The commands that send a few requests. `count`, `import`, `export`, `backup` and `inspect` have folders of their own.
+//! The commands that send a few requests. `count`, `import`, `export`, `backup` and `inspect` have folders of their
+//! own.
 
 pub(crate) mod change;
 pub(crate) mod cluster;

@@ -85,8 +85,8 @@ fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
     })
 }
 
-/// The name of a session that counts in the selected namespace. A session belongs to one namespace: the same input can be
-/// counted in several, and again if the namespace was dropped.
+/// The name of a session that counts in the selected namespace. A session belongs to one namespace: the same input can
+/// be counted in several, and again if the namespace was dropped.
 pub(crate) fn session_name(client: &Client, name: &str) -> String {
     match client.scope() {
         Scope { namespace, .. } if namespace == Scope::default().namespace => name.to_owned(),
@@ -119,7 +119,8 @@ pub(crate) fn run(
             let created = match (*every, zone.as_deref()) {
                 (Some(Every::Calendar(unit)), zone) => {
                     let mut wanted = CreateCalendar::new(name, unit, zone.unwrap_or(UTC));
-                    (wanted.kept, wanted.bounds) = (*keep, bounds);
+                    wanted.kept = *keep;
+                    wanted.bounds = bounds;
                     client.create_calendar(wanted)
                 }
                 (_, Some(_)) => bail!(UsageError("--zone needs --every day, week or month".to_owned())),
@@ -128,13 +129,16 @@ pub(crate) fn run(
             };
             write(out, format, &created.map_err(|error| failed(error, "created"))?)?;
         }
+
         NamespaceCommand::Set { name, min, max, keep, zone } => {
             let change = NamespaceChange { minimum: *min, maximum: *max, kept: *keep };
             write(out, format, &set(client, name, change, zone.as_deref())?)?;
         }
+
         NamespaceCommand::List => {
             client.describe_namespaces()?.iter().try_for_each(|namespace| write(out, format, namespace))?;
         }
+
         NamespaceCommand::Clear { names } => change_each(client, names, Client::clear_namespace)?,
         NamespaceCommand::Drop { names } => change_each(client, names, Client::drop_namespace)?,
     }
@@ -208,7 +212,8 @@ fn time(seconds: u32) -> String {
 }
 
 fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Result<()> {
-    let (namespace, calendar) = (&info.namespace, info.calendar.as_ref());
+    let namespace = &info.namespace;
+    let calendar = info.calendar.as_ref();
     let Namespace { name, periods, bounds, .. } = namespace;
     let (seconds, kept) = Periods::numbers(*periods);
     let kept = calendar.map_or(kept, |calendar| calendar.kept);
@@ -238,9 +243,12 @@ fn write(out: &mut impl Write, format: Format, info: &NamespaceInfo) -> io::Resu
 pub(crate) fn settings_of(Namespace { name, periods, bounds, .. }: &Namespace, calendar: Option<&Calendar>) -> Value {
     let mut object = json!({"name": name});
     if let Some(Calendar { unit, zone, kept, .. }) = calendar {
-        (object["every"], object["zone"], object["keep"]) = (json!(unit.name()), json!(zone), json!(kept));
+        object["every"] = json!(unit.name());
+        object["zone"] = json!(zone);
+        object["keep"] = json!(kept);
     } else if let Some(Periods { seconds, kept }) = periods {
-        (object["every_seconds"], object["keep"]) = (json!(seconds), json!(kept));
+        object["every_seconds"] = json!(seconds);
+        object["keep"] = json!(kept);
     }
     if bounds.minimum > i64::MIN {
         object["min"] = json!(bounds.minimum);

@@ -42,7 +42,8 @@ pub(crate) fn run_node(
 ) -> anyhow::Result<u8> {
     match command {
         NodeCommand::List { all } => {
-            let (status, mut progress) = (client.cluster_status()?, Progress::default());
+            let status = client.cluster_status()?;
+            let mut progress = Progress::default();
             // CSV has no column for the health.
             if format != Format::Csv {
                 let options = client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT));
@@ -51,13 +52,17 @@ pub(crate) fn run_node(
             }
             nodes::write(out, format, &status, &progress, *all)?;
         }
+
         NodeCommand::Drain { node, time, key, .. } => {
-            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
+            let key = operator_key(client.options(), key)?;
+            let node = look_up(client, node)?;
+            // A time of zero ends the drain.
             let micros = time.map_or(0, |time| time.as_micros() as u64);
             change(client, key, ClusterChange::Drain { node: node.number, micros })?;
             if micros > 0 {
                 await_leaders(client, &node)?;
             }
+
             let name = name_of(&node);
             let (state, text) = match micros {
                 0 => (nodes::word(node.state), format!("{name} is not drained any more")),
@@ -65,8 +70,10 @@ pub(crate) fn run_node(
             };
             write_changed(out, format, &node, state, &text)?;
         }
+
         NodeCommand::Decommission { node, no_wait, key } => {
-            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
+            let key = operator_key(client.options(), key)?;
+            let node = look_up(client, node)?;
             change(client, key, ClusterChange::Decommission(node.number))?;
             if !no_wait {
                 return watch_leaving(client, out, format, &node);
@@ -74,8 +81,10 @@ pub(crate) fn run_node(
             let text = format!("{} is leaving; `dkc node list` shows the progress", name_of(&node));
             write_changed(out, format, &node, "leaving", &text)?;
         }
+
         NodeCommand::Cancel { node, key } => {
-            let (key, node) = (operator_key(client.options(), key)?, look_up(client, node)?);
+            let key = operator_key(client.options(), key)?;
+            let node = look_up(client, node)?;
             change(client, key, ClusterChange::Recommission(node.number))?;
             let text = format!("{} stays in the cluster; what has moved does not move back by itself", name_of(&node));
             write_changed(out, format, &node, "active", &text)?;
@@ -137,7 +146,8 @@ fn configure(
 /// Warns before all redundancy is dropped. On a terminal the operator has to agree; a script is not asked.
 fn confirm_single_replicas() -> anyhow::Result<()> {
     warn(
-        "a replication factor of 1 drops all redundancy: a stopped node stops its shards, and a lost disk loses their counts",
+        "a replication factor of 1 drops all redundancy: a stopped node stops its shards, and a lost disk loses their \
+         counts",
     );
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
@@ -151,7 +161,8 @@ fn confirm_single_replicas() -> anyhow::Result<()> {
 
 /// Waits until a drained node leads no shard, for the client's timeout at most.
 fn await_leaders(client: &mut Client, node: &NodeStatus) -> anyhow::Result<()> {
-    let (name, deadline) = (name_of(node), Instant::now() + client.timeout());
+    let name = name_of(node);
+    let deadline = Instant::now() + client.timeout();
     let not_yet = || format!("{name} is drained, but not yet safe to stop; run this command again");
     loop {
         let status = client.cluster_status().with_context(not_yet)?;
@@ -204,7 +215,9 @@ pub(crate) fn plan(client: &mut Client, out: &mut impl Write, format: Format, ar
 /// The first look failed, or one is not allowed; or those of standard output.
 pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -> anyhow::Result<u8> {
     let clears = format == Format::Text && io::stdout().is_terminal();
-    let (started, mut progress, mut is_first) = (Instant::now(), Progress::default(), true);
+    let started = Instant::now();
+    let mut progress = Progress::default();
+    let mut is_first = true;
     // CSV has no columns for rates.
     let meter = (format != Format::Csv).then(|| RateMeter::start(client.options())).transpose()?;
     repeat(client, LOOK_INTERVAL, |client| {
@@ -225,12 +238,15 @@ pub(crate) fn watch(client: &mut Client, out: &mut impl Write, format: Format) -
 
 /// Shows how the replicas of a node leave it, until it is removed. Returns the exit code.
 fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node: &NodeStatus) -> anyhow::Result<u8> {
-    let (started, interrupt) = (Instant::now(), Interrupt::listen()?);
+    let started = Instant::now();
+    let interrupt = Interrupt::listen()?;
     interrupt.stop_calls(client);
     let name = name_of(node);
-    let (mut progress, mut problems) = (Progress::default(), BTreeSet::new());
+    let mut progress = Progress::default();
+    let mut problems = BTreeSet::new();
     // The replicas that were left when the progress was last printed, and when that was.
     let mut printed: Option<(u32, Duration)> = None;
+
     loop {
         match client.cluster_status() {
             Ok(status) => {
@@ -245,6 +261,7 @@ fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node
                     NodeState::Active => bail!("{name} stays in the cluster: the decommission was cancelled"),
                     NodeState::Leaving => {}
                 }
+
                 let is_news = printed.is_none_or(|(replicas, at)| {
                     replicas != now.replicas || at + PROGRESS_INTERVAL <= started.elapsed()
                 });
@@ -252,6 +269,7 @@ fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node
                     printed = Some((now.replicas, started.elapsed()));
                     warn(&progress.describe_leaving(now));
                 }
+
                 // Each problem once: it may be the reason why nothing moves.
                 for problem in status.problems {
                     if !problems.contains(&problem) {
@@ -264,6 +282,7 @@ fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node
             Err(error) if is_transient(&error) => warn(&error.to_string()),
             Err(error) => return Err(error.into()),
         }
+
         if let Some(signal) = pause(client, &interrupt) {
             let number = node.number;
             warn(&format!("{name} continues to leave the cluster; `dkc node cancel {number}` cancels that"));

@@ -67,7 +67,8 @@ impl RateMeter {
     /// The limit of threads is reached.
     pub(crate) fn start(options: &Options) -> io::Result<RateMeter> {
         let meter = RateMeter(Arc::default());
-        let (latest, mut surveyor) = (Arc::downgrade(&meter.0), Surveyor::new(options.clone().timeout(SURVEY_TIMEOUT)));
+        let latest = Arc::downgrade(&meter.0);
+        let mut surveyor = Surveyor::new(options.clone().timeout(SURVEY_TIMEOUT));
         thread::Builder::new().name("rates".to_owned()).spawn(move || {
             let mut before = BTreeMap::new();
             while let Some(latest) = latest.upgrade() {

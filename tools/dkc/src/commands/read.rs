@@ -22,7 +22,8 @@ pub(crate) fn get(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (keys, is_local): (&[Vec<u8>], bool),
+    keys: &[Vec<u8>],
+    is_local: bool,
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
     let read = |client: &mut Client| requests::in_same_period(client, keys, |client| read_keys(client, keys, is_local));
@@ -44,7 +45,9 @@ pub(crate) fn top(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (k, periods, is_local): (u32, Option<u32>, bool),
+    k: u32,
+    periods: Option<u32>,
+    is_local: bool,
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
     let read = |client: &mut Client| match periods {
@@ -72,7 +75,8 @@ pub(crate) fn trending(
     client: &mut Client,
     out: &mut impl Write,
     format: Format,
-    (k, last): (u32, Duration),
+    k: u32,
+    last: Duration,
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
     let Some(interval) = watch else { return recent::print(client, out, format, k, last).map(|()| 0) };
@@ -117,7 +121,8 @@ fn explain_periods(error: ClientError) -> anyhow::Error {
 
 /// A local read asks any replicas.
 fn read_keys(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::Result<Reading> {
-    let (mut counts, mut age_micros) = (Vec::with_capacity(keys.len()), None);
+    let mut counts = Vec::with_capacity(keys.len());
+    let mut age_micros = None;
     for request in requests::split(keys) {
         if is_local {
             let reply = client.get_local(request)?;

@@ -11,8 +11,8 @@ use std::io::{self, Read, Write};
 /// Bytes of standard input, at most: enough for ten thousand ids.
 const INPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Resolves each request; without `ids`, those on standard input. As text, the result for several requests is the number
-/// of counted increments.
+/// Resolves each request; without `ids`, those on standard input. As text, the result for several requests is the
+/// number of counted increments.
 ///
 /// # Errors
 /// Those of the cluster and of standard output. It is safe to repeat the command.
@@ -24,6 +24,7 @@ pub(crate) fn run(
     keys: &[Vec<u8>],
 ) -> anyhow::Result<()> {
     let ids = if ids.is_empty() { read_ids(io::stdin())? } else { ids.to_vec() };
+
     let mut sum = Sum::default();
     let mut uncertain = 0;
     for id in &ids {
@@ -35,6 +36,7 @@ pub(crate) fn run(
         }
         sum.add(&unmerged, resolved.fate);
     }
+
     if format == Format::Text && ids.len() > 1 {
         writeln!(out, "{}", sum.text())?;
     }
@@ -49,8 +51,8 @@ pub(crate) fn run(
 
 /// Changes an outcome from increments to the occurrences of keys that were merged into them.
 ///
-/// If only some increments of the request were counted, nobody knows which of them had the merged occurrences. These are
-/// then reported as not counted, and their number is returned.
+/// If only some increments of the request were counted, nobody knows which of them had the merged occurrences. These
+/// are then reported as not counted, and their number is returned.
 fn count_occurrences(id: &ResolveId, resolved: &mut Resolved) -> u32 {
     let sent = id.request.increments;
     let add_merged = |increments: &mut u32| *increments = increments.saturating_add(id.merged);

@@ -49,7 +49,8 @@ pub(crate) fn list(
             _ => {
                 out.flush()?;
                 let are = if list.open == 1 { "session is" } else { "sessions are" };
-                let (open, most) = (HumanCount(list.open), HumanCount(list.open_max));
+                let open = HumanCount(list.open);
+                let most = HumanCount(list.open_max);
                 warn(&format!("{open} {are} open, with and without names; the maximum is {most}"));
                 return Ok(());
             }
@@ -62,7 +63,8 @@ pub(crate) fn list(
 /// # Errors
 /// Those of the cluster.
 pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<Vec<NamedSession>> {
-    let (mut found, mut after) = (Vec::new(), prefix.to_vec());
+    let mut found = Vec::new();
+    let mut after = prefix.to_vec();
     loop {
         let op = Op::ListSessions { after: after.clone(), limit: SESSIONS_LISTED_MAX as u32 };
         let Answer::Sessions(list) = client.call(op)? else { bail!("unexpected reply from the server") };
@@ -104,7 +106,8 @@ fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -
 /// # Errors
 /// Those of the cluster. The names before the failed one are forgotten.
 pub(crate) fn forget(client: &mut Client, names: &[Vec<u8>]) -> anyhow::Result<u8> {
-    let (mut code, mut has_changed) = (0, false);
+    let mut code = 0;
+    let mut has_changed = false;
     for name in names {
         let result = client.call(Op::ForgetSession { name: name.clone() });
         match result.map_err(|error| failed_after(has_changed, error.into()))? {

@@ -36,7 +36,8 @@ pub(crate) fn write(
     quotas: &[QuotaReport],
     details: bool,
 ) -> io::Result<bool> {
-    let (nodes, health) = (&cluster.nodes, HealthReport::of(cluster, quotas));
+    let nodes = &cluster.nodes;
+    let health = HealthReport::of(cluster, quotas);
     match format {
         Format::Text => write_text(out, cluster, disk_io, quotas, &health, details)?,
         Format::Json => {
@@ -63,6 +64,7 @@ fn statuses(nodes: &[NodeReport]) -> impl Iterator<Item = &Status> {
     nodes.iter().filter_map(|node| node.status.as_ref().ok())
 }
 
+/// Prints the status as text: first the cluster as a whole, then its nodes with their stores, then its shards.
 fn write_text(
     out: &mut impl Write,
     cluster: &Survey,
@@ -91,6 +93,8 @@ fn write_text(
     quotas::write_uses(out, quotas)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
     write_warnings(out, cluster, quotas)?;
+
+    // In a large cluster, totals replace the nodes that have no problem.
     let lists_all = details || nodes.len() <= NODES_LISTED_MAX;
     if !lists_all {
         write_totals(out, nodes)?;
@@ -105,6 +109,7 @@ fn write_text(
             stores.clone().try_for_each(|store| write_summary(out, store))?;
         }
     }
+
     if nodes.len() > 1 {
         status_shards::write(out, cluster, details)?;
     }
@@ -125,14 +130,16 @@ fn write_totals(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
     for status in statuses(nodes) {
         *versions.entry((printable(&status.server_version), status.level_newest)).or_default() += 1;
     }
-    let (reachable, all) = (statuses(nodes).count(), nodes.len());
+    let reachable = statuses(nodes).count();
+    let all = nodes.len();
     writeln!(out, "nodes      {reachable} of {all} reachable; `dkc node list` and --details list them all")?;
     for ((version, level), count) in versions {
         writeln!(out, "           {count} with version {version} (format level {level})")?;
     }
     let stores = || statuses(nodes).flat_map(|status| &status.stores);
     let sum = |of: fn(&StoreStatus) -> u64| stores().map(of).fold(0, u64::saturating_add);
-    let (memory, most) = (sum(|store| store.memory_bytes), sum(|store| store.memory_bytes_max));
+    let memory = sum(|store| store.memory_bytes);
+    let most = sum(|store| store.memory_bytes_max);
     let percent =
         |store: &StoreStatus| u128::from(store.memory_bytes) * 100 / u128::from(store.memory_bytes_max.max(1));
     writeln!(
@@ -187,7 +194,8 @@ fn write_warnings(out: &mut impl Write, cluster: &Survey, quotas: &[QuotaReport]
 fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
     let meta = cluster.shard_leaders().remove(&ShardId::META).flatten();
     let Some((_, meta)) = meta.filter(|(_, meta)| meta.sessions_max > 0) else { return Ok(()) };
-    let (open, most) = (HumanCount(meta.sessions), HumanCount(meta.sessions_max));
+    let open = HumanCount(meta.sessions);
+    let most = HumanCount(meta.sessions_max);
     if !meta.lacks_sessions_soon() {
         return writeln!(out, "sessions   {open} open, room for {most}");
     }
@@ -195,8 +203,8 @@ fn write_sessions(out: &mut impl Write, cluster: &Survey) -> io::Result<()> {
         if meta.sessions < meta.sessions_max { ("ALMOST USED UP", "soon ") } else { ("USED UP", "") };
     writeln!(
         out,
-        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Clients should open one session each and close it; `dkc session list` shows \
-         those with a name"
+        "SESSIONS {state}: {open} of {most}; {refused}new clients are refused. Clients should open one session each \
+         and close it; `dkc session list` shows those with a name"
     )
 }
 
@@ -208,7 +216,8 @@ fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: 
         Ok(status) => {
             let uptime = HumanDuration(Duration::from_micros(status.uptime_micros));
             // Two releases have the version 0.0.1. Only the format levels that they know differ.
-            let (version, level) = (printable(&status.server_version), status.level_newest);
+            let version = printable(&status.server_version);
+            let level = status.level_newest;
             writeln!(out, ", version {version} (format level {level}), up for {uptime}, id {node}")
         }
         Err(error) => {
@@ -221,8 +230,11 @@ fn write_node(out: &mut impl Write, report: &NodeReport, is_reached_by_cluster: 
 /// Prints one line per store, and further lines for its problems.
 fn write_summary(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     let leads = store.shards.iter().filter(|shard| shard.role == "leader").count();
-    let (memory, most) = (HumanBytes(store.memory_bytes), HumanBytes(store.memory_bytes_max));
-    let (number, shards, connections) = (store.store, store.shards.len(), HumanCount(store.connections.into()));
+    let memory = HumanBytes(store.memory_bytes);
+    let most = HumanBytes(store.memory_bytes_max);
+    let number = store.store;
+    let shards = store.shards.len();
+    let connections = HumanCount(store.connections.into());
     writeln!(out, "  store {number}: leads {leads} of {shards} shards, {connections} connections, {memory} of {most}")?;
     write_problems(out, store)
 }
@@ -245,12 +257,14 @@ fn write_problems(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     Ok(())
 }
 
+/// Prints all details of a store: its problems, log, memory and checkpoints, and a table of its replicas.
 fn write_store(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     let writes = if store.direct_io { "direct I/O" } else { "through the page cache" };
     let behind = store.log_bytes.saturating_sub(store.log_durable_bytes);
     writeln!(out)?;
     writeln!(out, "store {}, {} connections", store.store, HumanCount(store.connections.into()))?;
     write_problems(out, store)?;
+
     writeln!(
         out,
         "  log      {} written, {} of them not yet durable, {writes}",
@@ -266,6 +280,7 @@ fn write_store(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     )?;
     writeln!(out, "  memory   {} of {}", HumanBytes(store.memory_bytes), HumanBytes(store.memory_bytes_max))?;
     write_checkpoints(out, &store.checkpoints)?;
+
     if !store.shards.is_empty() {
         writeln!(
             out,

@@ -27,7 +27,8 @@ pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io
         leaderless.contains(shard) || leader.is_some_and(|(_, status)| status.is_under_replicated())
     };
     let problems = rows.iter().filter(|(shard, leader)| has_problem(shard, leader)).count();
-    let (shards, keys) = (rows.len(), HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum()));
+    let shards = rows.len();
+    let keys = HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum());
     if problems == 0 && unseen > 0 {
         return writeln!(out, "\n{unseen} of {shards} shards cannot be checked from here; --details lists all shards");
     }
@@ -45,6 +46,7 @@ pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io
     writeln!(out, "{problems} of {shards} shards lack a leader or a replica; --details lists all shards")
 }
 
+/// Prints a table with a line for each shard: its leader, and how far the other replicas are behind.
 fn write_rows<'a>(
     out: &mut impl Write,
     cluster: &Survey,
@@ -58,10 +60,12 @@ fn write_rows<'a>(
             *known = (*known).max((shard.term, leader.node));
         }
     }
+
     let address = |node: NodeId| {
         let known = cluster.nodes.iter().find(|report| report.node == node);
         known.map_or_else(|| node.to_string(), |report| printable(&report.address))
     };
+
     writeln!(
         out,
         "\n{:>5} {:>22} {:>6} {:>14} {:>14}  other replicas",
@@ -77,8 +81,10 @@ fn write_rows<'a>(
             }
             continue;
         };
+
         let peer = |peer: &PeerStatus| {
-            let (node, behind) = (address(peer.place.node), status.last_index.0.saturating_sub(peer.matched_index.0));
+            let node = address(peer.place.node);
+            let behind = status.last_index.0.saturating_sub(peer.matched_index.0);
             match peer {
                 PeerStatus { is_lost: true, .. } => format!("{node} HAS LOST ITS LOG"),
                 _ if !peer.is_present() => format!("{node} UNREACHABLE for {} s", peer.silent_micros / 1_000_000),

@@ -48,18 +48,22 @@ fn rights_of(may: &[Right], patterns: &[String], has_default: bool) -> Result<Ri
     Ok(rights)
 }
 
+/// Creates a user, and prints its credentials file. Returns the exit code.
 fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str, rights: Rights) -> anyhow::Result<u8> {
     let Some(ca) = client.options().ca().map(str::to_owned) else {
         let text =
             "this needs --credentials of an admin; on a node of the cluster, `dkc-server credentials` prints them";
         return Err(UsageError(text.into()).into());
     };
+
+    // The token is drawn here. The cluster gets only its hash.
     let mut secret = [0; 16];
     // The kernel fills a request of this size in one piece.
     getrandom(&mut secret, GetRandomFlags::empty()).context("cannot draw a random token")?;
     let mut token = Token { revision: Revision(0), secret: u128::from_le_bytes(secret) };
     let sole_namespace = rights.sole_namespace().map(|namespace| escape(namespace.as_bytes()));
     let user = User { name: name.into(), hash: token.hash(), rights, revision: Revision(0) };
+
     let last_drop = client.call(ListUsers::default())?.last_drop;
     let redo = || format!("run `dkc user drop --if-exists {name}`, and create the user again");
     let changed = client.call(CreateUser { user, last_drop }).map_err(|error| match error.may_be_done() {
@@ -67,6 +71,7 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
             .context(format!("the user may exist, without a token that anybody knows; {}", redo())),
         false => error.into(),
     })?;
+
     token.revision = changed.revision;
     let credentials =
         Credentials::new(ca).with_login(name, token).with_endpoints(client.options().endpoints().to_vec());
@@ -79,6 +84,7 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
             "a Redis login as {name} selects the namespace {namespace}: its strings and token buckets live there"
         ));
     }
+
     if changed.unconfirmed.is_empty() {
         return Ok(0);
     }
@@ -89,7 +95,8 @@ fn create(client: &mut Client, out: &mut impl Write, format: Format, name: &str,
 
 fn write_credentials(out: &mut impl Write, format: Format, credentials: &Credentials) -> io::Result<()> {
     let Credentials { user, token, endpoints, ca, .. } = credentials;
-    let (user, token) = (user.as_deref().unwrap_or_default(), token.map(|token| token.to_string()).unwrap_or_default());
+    let user = user.as_deref().unwrap_or_default();
+    let token = token.map(|token| token.to_string()).unwrap_or_default();
     out.flush()?;
     print_secret(&match format {
         Format::Text => credentials.to_text(),
@@ -108,8 +115,8 @@ fn drop_user(client: &mut Client, name: &str, if_exists: bool) -> anyhow::Result
     if !changed.unconfirmed.is_empty() {
         let nodes = nodes(&changed.unconfirmed);
         warn(&format!(
-            "there is no confirmation from {nodes}, where the token of {name} may still work; when `dkc status` shows all \
-             nodes, run `dkc user drop --if-exists {name}`"
+            "there is no confirmation from {nodes}, where the token of {name} may still work; when `dkc status` shows \
+             all nodes, run `dkc user drop --if-exists {name}`"
         ));
         return Ok(EXIT_UNKNOWN);
     }
