@@ -1,8 +1,9 @@
 //! `dkc restore`: checks backup files, and then adds what they hold to a cluster.
 //!
-//! A restore is an ordinary client. It runs in a named session, whose name depends only on the files and on the part that
-//! is restored. So an interrupted restore resumes, a finished one adds nothing, and the cluster knows that one is unfinished.
-//! A restore of missing keys is idempotent by itself. So each run forgets the name first, and looks at every key again.
+//! A restore is an ordinary client. It runs in a named session, whose name depends only on the files and on the part
+//! that is restored. So an interrupted restore resumes, a finished one adds nothing, and the cluster knows that one is
+//! unfinished. A restore of missing keys is idempotent by itself. So each run forgets the name first, and looks at
+//! every key again.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -70,7 +71,7 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     let tally = Tally::new(args).context(UNCHANGED)?;
     let restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
-        let Some((name, target, ids)) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
+        let Some(Prepared { name, target, ids }) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
         let sender = Sender::open(client, &name, target, tally, ids)?;
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
@@ -89,14 +90,22 @@ struct Restore<'a> {
     part: Part,
 }
 
+/// What a restore needs to open its session.
+struct Prepared {
+    /// The name of the session.
+    name: String,
+    target: Target,
+    /// `None` if no event ids are restored.
+    ids: Option<IdSender>,
+}
+
 impl Restore<'_> {
     /// The catalog, if this is a full restore: only that brings back settings, quotas and users.
     fn full_catalog(&self) -> Option<&Catalog> {
-        self.sources
-            .selection
-            .catalog
-            .map(|(_, catalog)| catalog)
-            .filter(|_| self.part.is_everything() && self.mode == Mode::Empty)
+        if !self.part.is_everything() || self.mode != Mode::Empty {
+            return None;
+        }
+        self.sources.selection.catalog.map(|(_, catalog)| catalog)
     }
 
     /// Checks what a new restore would take from the files. One that has begun has to keep its options.
@@ -118,14 +127,16 @@ impl Restore<'_> {
         Target::find(client, &self.part)
     }
 
-    /// Checks the cluster, and creates the namespaces. Returns the name of the session, or `None` if the restore is done.
-    fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<(String, Target, Option<IdSender>)>> {
+    /// Checks the cluster, and creates the namespaces. Returns `None` if the restore has finished before.
+    fn prepare(&self, client: &mut Client) -> anyhow::Result<Option<Prepared>> {
         // It changes nothing, but needs the right and the format level that later requests need.
         client.call(RestoreNames { session: SessionId::NONE, names: Vec::new() })?;
         if self.mode == Mode::Missing || self.sources.summaries.iter().any(|summary| !summary.deadlines.is_empty()) {
             check_level_of_deadlines(client)?;
         }
         let ids = if self.sources.has_ids(&self.part) { IdSender::new(client, self.args.partial)? } else { None };
+
+        // Find the name of the session, and make sure that no earlier restore conflicts with this one.
         let earlier = Earlier::list(client)?;
         if self.mode == Mode::Missing && ids.is_none() {
             earlier.check_none_is_adding()?;
@@ -142,6 +153,8 @@ impl Restore<'_> {
         if state.is_none() && self.mode != Mode::Missing {
             earlier.check_no_preference_has_run(name_with)?;
         }
+
+        // Decide whether this run begins again, resumes, or has nothing to do. Without a `state`, it is a new restore.
         let begins_again = match self.mode {
             Mode::Missing => state.is_some(),
             // The part was deleted again. A full restore is not repeated, because it would bring back dropped users.
@@ -169,10 +182,12 @@ impl Restore<'_> {
             );
             return Err(ClientError::Refused { code: ErrorCode::SessionExpired, text }.into());
         }
+
         if let Some(catalog) = self.full_catalog() {
             cluster::check_login(client, catalog, self.args.partial)?;
         }
         target.check_settings(&self.part)?;
+        // A restore that resumes has added keys and ids itself, so only a new one checks for those.
         if state.is_none() {
             self.check_sources(target.period)?;
             if self.mode == Mode::Empty {
@@ -180,22 +195,27 @@ impl Restore<'_> {
             }
             known_ids::check(client, &self.part, &target, self.mode)?;
         }
+
         target.create_namespaces(client, &self.part)?;
         let tables = self.sources.summaries.iter().enumerate().flat_map(|(file, summary)| {
             summary.tables.keys().filter(move |table| self.sources.selection.includes(file, **table))
         });
         target.check_periods(client, &self.part, tables.map(|table| table.scope), self.args)?;
+
+        // The earlier session is forgotten only after all checks have passed.
         if begins_again {
-            if let Some(ids) = ids.as_ref().filter(|_| earlier.state(&name) != Some(NamedState::Complete)) {
+            if let Some(ids) = &ids
+                && earlier.state(&name) != Some(NamedState::Complete)
+            {
                 self.finish_ids(client, &name, &target, ids)?;
             }
             client.call(Op::ForgetSession { name: name.clone().into() })?;
         }
-        Ok(Some((name, target, ids)))
+        Ok(Some(Prepared { name, target, ids }))
     }
 
-    /// Sends the event ids of the last keys that an interrupted restore of missing keys has created. These keys exist now,
-    /// so only the session of that run knows them.
+    /// Sends the event ids of the last keys that an interrupted restore of missing keys has created. These keys exist
+    /// now, so only the session of that run knows them.
     fn finish_ids(&self, client: &mut Client, name: &str, target: &Target, ids: &IdSender) -> anyhow::Result<()> {
         let opened = Sender::open(client, name, target.clone(), Tally::of_mode(self.mode), Some(ids.clone()));
         let code = opened.as_ref().err().and_then(|error| error.downcast_ref().and_then(ClientError::code));
@@ -220,12 +240,17 @@ impl Restore<'_> {
         if let Some(catalog) = self.full_catalog() {
             cluster::restore_settings(client, catalog.settings)?;
         }
+
         // Names come first, so that a job that starts meanwhile does not count again.
-        let names = self.sources.selection.names().filter(|_| self.part.has_whole_namespaces());
-        let names = names::translate(names, &self.part, &sender.target);
+        let names = if self.part.has_whole_namespaces() {
+            names::translate(self.sources.selection.names(), &self.part, &sender.target)
+        } else {
+            Vec::new()
+        };
         for names in names.chunks(SESSIONS_LISTED_MAX) {
             client.call(RestoreNames { session: sender.session(), names: names.to_vec() })?;
         }
+
         let sent = self.sources.read("restoring", &self.part, |content| {
             ensure!(interrupt.signal().is_none(), "stopped");
             sender.send(client, content)
@@ -236,8 +261,9 @@ impl Restore<'_> {
         if self.part.has_whole_namespaces() && self.mode == Mode::Empty {
             client.call(ResetWindows { namespaces: sender.target.ids() })?;
         }
-        // Quotas could refuse the keys, so they follow them. Users come last, so that their applications do not count before
-        // all counts and quotas are back.
+
+        // Quotas could refuse the keys, so they follow them. Users come last, so that their applications do not count
+        // before all counts and quotas are back.
         if let Some(catalog) = self.full_catalog() {
             cluster::restore_quotas(client, &catalog.quotas)?;
             cluster::restore_users(client, catalog)?;
@@ -246,7 +272,8 @@ impl Restore<'_> {
 
         sender.target.report_left_out();
         backups::warn_of_names_in_doubt(&names);
-        let (keys, names) = (counted(sender.tally.restored, "key"), counted(names.len() as u64, "session name"));
+        let keys = counted(sender.tally.restored, "key");
+        let names = counted(names.len() as u64, "session name");
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
         if let Some(ids) = &sender.ids {
             ids.report();

@@ -23,15 +23,16 @@ pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bo
     Ok(())
 }
 
-/// Sets `dead-after` and `balance`, or prints the command for that. The replication factor depends on the number of nodes,
-/// so it stays as it is.
+/// Sets `dead-after` and `balance`, or prints the command for that. The replication factor depends on the number of
+/// nodes, so it stays as it is.
 pub(super) fn restore_settings(client: &mut Client, saved: ClusterSettings) -> anyhow::Result<()> {
     let present = client.cluster_status()?.settings;
     let wanted = ClusterSettings { copies: present.copies, ..saved };
     if wanted == present {
         return Ok(());
     }
-    let (seconds, balance) = (saved.dead_after_micros / 1_000_000, if saved.balance { "on" } else { "off" });
+    let seconds = saved.dead_after_micros / 1_000_000;
+    let balance = if saved.balance { "on" } else { "off" };
     let options = format!("--dead-after {seconds}s --balance {balance}");
     if users::list_if_admin(client, ListUsers::default())?.is_none() {
         warn(&format!("the backup has other settings; to restore them, run: dkc cluster set {options}"));

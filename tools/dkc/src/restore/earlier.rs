@@ -1,4 +1,5 @@
-//! The sessions of earlier restores. A restore with other options has another session, and could add the same counts again.
+//! The sessions of earlier restores. A restore with other options has another session, and could add the same counts
+//! again.
 
 use super::names;
 use super::target::refused;
@@ -41,7 +42,8 @@ impl Earlier {
         Ok(())
     }
 
-    /// Fails if another restore is unfinished. Its last keys may lack their event ids, and --missing would skip these keys.
+    /// Fails if another restore is unfinished. Its last keys may lack their event ids, and --missing would skip these
+    /// keys.
     pub(super) fn check_none_lacks_ids(&self, own_name: &str) -> anyhow::Result<()> {
         let is_other =
             |session: &&NamedSession| session.state != NamedState::Complete && session.name != own_name.as_bytes();
@@ -66,8 +68,8 @@ impl Earlier {
             let name = name_with(preference);
             if self.state(&name).is_some() {
                 bail!(refused(format!(
-                    "this restore has run with another choice of sources, and would add its counts again; to finish it, \
-                     run it {option}; to change the choice, {UNDO_ADVICE}, and run {}",
+                    "this restore has run with another choice of sources, and would add its counts again; to finish \
+                     it, run it {option}; to change the choice, {UNDO_ADVICE}, and run {}",
                     forget_command(&name)
                 )));
             }

@@ -1,7 +1,8 @@
 //! Sends the event ids of the keys whose counts were restored.
 //!
-//! Only the reply to a block says which keys that are. The session keeps the replies to a group of blocks until the next
-//! group is sent, and the next group waits for the ids. So a run that resumes gets the same replies, and sends the same ids.
+//! Only the reply to a block says which keys that are. The session keeps the replies to a group of blocks until the
+//! next group is sent, and the next group waits for the ids. So a run that resumes gets the same replies, and sends the
+//! same ids.
 
 use crate::output::backups::counted;
 use crate::requests::call_all;
@@ -52,9 +53,10 @@ impl IdSender {
             }
         }
         let catalog = client.control(ReadFullCatalog::default())?;
-        let (queue, start) = (IdQueue::new(catalog.routing_seed), catalog.time.unwrap_or_default());
-        let (summed, routing_seed) = (Vec::new(), catalog.routing_seed);
-        Ok(Some(IdSender { queue, summed, routing_seed, start, restored: 0, expired: 0, known: 0 }))
+        let queue = IdQueue::new(catalog.routing_seed);
+        let start = catalog.time.unwrap_or_default();
+        let routing_seed = catalog.routing_seed;
+        Ok(Some(IdSender { queue, summed: Vec::new(), routing_seed, start, restored: 0, expired: 0, known: 0 }))
     }
 
     /// Queues the ids that a block has for the `restored` keys. The `existing` keys had a count before.
@@ -73,7 +75,8 @@ impl IdSender {
             self.summed.extend(counted.map(|id| ((namespace.id, period), (hash, id.digest))));
         }
 
-        // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust it.
+        // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust
+        // it.
         let ids = rows().flat_map(|(key, ids)| ids.iter().map(move |id| (key, *id))).inspect(|(_, id)| {
             self.restored += 1;
             self.expired += u64::from(u64::from(id.deadline) < self.start.0);

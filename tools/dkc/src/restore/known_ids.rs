@@ -1,7 +1,7 @@
 //! The event ids that a cluster has before a restore.
 //!
-//! A deleted key keeps its ids. The events between the backup and the delete are not in the restored count, and their copies
-//! are duplicates. So a redelivery cannot bring them back.
+//! A deleted key keeps its ids. The events between the backup and the delete are not in the restored count, and their
+//! copies are duplicates. So a redelivery cannot bring them back.
 
 use super::part::Part;
 use super::tally::Mode;
@@ -20,8 +20,8 @@ pub(super) fn check(client: &mut Client, part: &Part, target: &Target, mode: Mod
     }
     if mode == Mode::Empty && part.prefix.as_ref().is_none_or(Vec::is_empty) {
         bail!(refused(format!(
-            "the cluster still has the event ids of deleted keys, so {LOSS}; use a new cluster, or remove all keys and ids \
-             of a namespace with `dkc namespace clear`; to restore without these events, use --missing"
+            "the cluster still has the event ids of deleted keys, so {LOSS}; use a new cluster, or remove all keys \
+             and ids of a namespace with `dkc namespace clear`; to restore without these events, use --missing"
         )));
     }
     warn(&format!(

@@ -1,6 +1,7 @@
 //! Session names in a restore.
 //!
-//! `dkc` puts the number of a namespace into the name of a session, and into names that it makes itself also the last clear:
+//! `dkc` puts the number of a namespace into the name of a session, and into names that it makes itself also the last
+//! clear:
 //!
 //! ```text
 //! NAME in namespace ID
@@ -8,7 +9,8 @@
 //! dkc-restore-HASH[-missing][ at START][ after REVISION] in namespace ID
 //! ```
 //!
-//! A restored namespace has another number and another last clear. Its names are translated, so that its jobs find them.
+//! A restored namespace has another number and another last clear. Its names are translated, so that its jobs find
+//! them.
 
 use super::part::Part;
 use super::tally::Mode;
@@ -37,6 +39,7 @@ pub(super) fn of_restore(
     target: &Target,
     mode: Mode,
 ) -> String {
+    // The files and the selected keys go into a hash. The mode, period and namespace follow it as text.
     let mut hasher = Xxh3::new();
     hasher.update(&(files.len() as u64).to_le_bytes());
     files.iter().for_each(|file| hasher.update(&file.totals.digest.to_le_bytes()));
@@ -51,6 +54,7 @@ pub(super) fn of_restore(
     if let Some(prefix) = &part.prefix {
         hasher.update(&[b"prefix ", &prefix[..]].concat());
     }
+
     let mut name = format!("{RESTORE_NAME_PREFIX}{:016x}", hasher.digest());
     if mode == Mode::Missing {
         name += MISSING;
@@ -83,8 +87,8 @@ pub(super) fn translate<'a>(
     names.filter_map(translate).collect()
 }
 
-/// `namespaces` finds a namespace as it was saved, and as it is restored. `None` if the name is about counts that are not
-/// restored.
+/// `namespaces` finds a namespace as it was saved, and as it is restored. `None` if the name is about counts that are
+/// not restored.
 fn translated<'a>(
     name: &[u8],
     has_default: bool,
@@ -99,7 +103,8 @@ fn translated<'a>(
         let hash = stem.strip_prefix(prefix.as_bytes()).and_then(|rest| rest.get(..*digits));
         hash.is_some_and(|hash| hash.iter().all(u8::is_ascii_hexdigit))
     });
-    let (stem, cleared) = split_number(stem, AFTER).filter(|_| is_generated).unwrap_or((stem, 0));
+    let split = if is_generated { split_number(stem, AFTER) } else { None };
+    let (stem, cleared) = split.unwrap_or((stem, 0));
     let is_current = !is_generated || cleared == saved.cleared.0;
     is_current.then(|| [stem, ending(restored, is_generated).as_bytes(), successor].concat())
 }

@@ -34,11 +34,13 @@ impl Part {
         let prefix = prefix.transpose()?;
         let keys: BTreeSet<_> =
             args.keys.iter().map(|key| keys::from_argument(key, args.escaped)).collect::<Result<_, _>>()?;
-        let (name, at) = (args.scope.namespace.clone(), args.scope.at);
-        let (all, calendars) = (selection.namespaces.values(), selection.calendars.clone());
+        let name = args.scope.namespace.clone();
+        let at = args.scope.at;
+        let all = selection.namespaces.values();
+        let calendars = selection.calendars.clone();
         let Some(name) = name else {
             ensure!(at.is_none(), UsageError("--at needs --namespace: only namespaces have periods".to_owned()));
-            let namespaces = all.filter(|_| prefix.is_none() && keys.is_empty()).cloned().collect();
+            let namespaces = if prefix.is_none() && keys.is_empty() { all.cloned().collect() } else { Vec::new() };
             return Ok(Part { has_default: true, namespaces, calendars, at, prefix, keys });
         };
         let shown = escape(name.as_bytes());

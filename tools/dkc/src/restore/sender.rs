@@ -1,11 +1,12 @@
 //! Sends the blocks of a restore as numbered increments of a named session.
 //!
 //! The number of a request is the position of its block among the selected ones. It depends only on the files and the
-//! options, so each run gives a block the same number, and the block counts once. A period that the cluster does not keep
-//! any more still uses up its numbers.
+//! options, so each run gives a block the same number, and the block counts once. A period that the cluster does not
+//! keep any more still uses up its numbers.
 //!
-//! A backup of many periods has many small blocks. These are gathered into *groups* of the size of one full block. What must
-//! precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event ids.
+//! A backup of many periods has many small blocks. These are gathered into *groups* of the size of one full block. What
+//! must precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event
+//! ids.
 
 use super::event_ids::IdSender;
 use super::sources::Content;
@@ -125,10 +126,12 @@ impl Sender {
 
     /// Adds the next block to the group, if it is in the part that is restored and no earlier run has finished it.
     fn add_keys(&mut self, client: &mut Client, block: Block) -> anyhow::Result<()> {
-        (self.wants_ids, self.answered) = (false, None);
-        let Some(scope) = self.target.scope(block.table.scope).filter(|_| !block.keys.is_empty()) else {
+        self.wants_ids = false;
+        self.answered = None;
+        let Some(scope) = self.target.scope(block.table.scope) else { return Ok(()) };
+        if block.keys.is_empty() {
             return Ok(());
-        };
+        }
 
         // A session can be closed only after all that earlier runs have sent was sent again.
         if Instant::now() >= self.renew_at && self.number >= self.named.reached {
@@ -150,7 +153,8 @@ impl Sender {
         }
         let (ids, existing, restored) = Default::default();
         self.group.push(Request { number: self.number, scope, block, ids, existing, restored });
-        (self.wants_ids, self.answered) = (self.ids.is_some(), None);
+        self.wants_ids = self.ids.is_some();
+        self.answered = None;
         Ok(())
     }
 
@@ -197,7 +201,8 @@ impl Sender {
         self.send_ids(client, answered)
     }
 
-    /// Finds the keys that exist before --add. An earlier run may have created those of the requests that it has reached.
+    /// Finds the keys that exist before --add. An earlier run may have created those of the requests that it has
+    /// reached.
     fn find_existing(&mut self, client: &mut Client, group: &mut [Request]) -> anyhow::Result<()> {
         let is_new = |request: &&mut Request| {
             request.number > self.named.reached && !self.target.is_left_out(request.block.table.scope)

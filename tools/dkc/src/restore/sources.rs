@@ -33,8 +33,9 @@ impl<'a> Sources<'a> {
         summaries: &'a [Summary],
         prefer: Option<Prefer>,
     ) -> anyhow::Result<Sources<'a>> {
-        let (selection, usual) = (Selection::preferring(summaries, prefer)?, Selection::of(summaries)?);
-        let preference = prefer.filter(|_| !selection.has_sources_of(&usual));
+        let selection = Selection::preferring(summaries, prefer)?;
+        let usual = Selection::of(summaries)?;
+        let preference = if selection.has_sources_of(&usual) { None } else { prefer };
         Ok(Sources { files, summaries, selection, preference })
     }
 
@@ -47,7 +48,8 @@ impl<'a> Sources<'a> {
         }
         bail!(refused(format!(
             "the newest source is damaged, and may lack counts that an older, complete source has; choose what to take \
-             there:\n  --prefer complete: {}, without the later changes\n  --prefer newest: {}, without what the damage took",
+             there:\n  --prefer complete: {}, without the later changes\n  --prefer newest: {}, without what the \
+             damage took",
             complete.size(part)?,
             with(Prefer::Newest)?.size(part)?
         )))
@@ -93,13 +95,17 @@ impl<'a> Sources<'a> {
 
     /// Prints where each range of hashes comes from, and what may be missing.
     pub(super) fn report(&self, is_partial: bool) -> anyhow::Result<()> {
-        let (selection, path) = (&self.selection, |file: usize| shown(&self.files[file].path));
+        let selection = &self.selection;
+        let path = |file: usize| shown(&self.files[file].path);
+
+        // A single backup with all hashes needs only one line.
         if let ([Summary { header, catalog: Some(catalog), .. }], false) = (self.summaries, selection.has_gaps())
             && header.salvaged.is_none()
         {
             warn(&format!("{}: {}; {}", path(0), backups::origin(header), backups::completeness(&catalog.freshness)));
             return Ok(());
         }
+
         for span in &selection.spans {
             let source = span.source.map_or("NO SOURCE".to_owned(), |source| {
                 format!("from {}, {}", path(source.file), backups::freshness(&selection.range(source).freshness))
@@ -112,6 +118,7 @@ impl<'a> Sources<'a> {
             }
             None => "names and settings: NO SOURCE; namespaces are called salvaged-N".to_owned(),
         });
+
         let mut sources = selection.spans.iter().filter_map(|span| span.source);
         if sources.any(|source| self.summaries[source.file].header.salvaged.is_some()) {
             warn(backups::SALVAGE_NOTE);
@@ -121,12 +128,14 @@ impl<'a> Sources<'a> {
         }
         ensure!(
             is_partial || !selection.has_gaps(),
-            "some hashes have no source; add the files of other nodes or an older backup, or do without their keys: --partial"
+            "some hashes have no source; add the files of other nodes or an older backup, or do without their keys: \
+             --partial"
         );
         Ok(())
     }
 
-    /// Reads the files again. Calls `each` for every block.
+    /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Fails
+    /// if a file has changed since it was checked.
     pub(super) fn read(
         &self,
         activity: &str,
@@ -136,12 +145,15 @@ impl<'a> Sources<'a> {
         let bytes = self.summaries.iter().map(|summary| summary.totals.bytes).sum();
         let progress =
             backups::progress(&[activity, " {wide_bar} {bytes} of {total_bytes}, {eta} left"].concat(), bytes);
+
         for (position, (Checked { path, file }, summary)) in self.files.iter().zip(self.summaries).enumerate() {
             let changed = || format!("{} has changed since it was checked", shown(path));
             let mut file = file;
             file.rewind().with_context(|| shown(path))?;
             let input = BufReader::with_capacity(CHUNK_BYTES, progress.wrap_read(file));
-            let (mut reader, mut ranges) = (Reader::new(input).with_context(changed)?, 0);
+            let mut reader = Reader::new(input).with_context(changed)?;
+            let mut ranges = 0;
+
             loop {
                 match reader.next_item().with_context(changed)? {
                     Item::Range(_) => {

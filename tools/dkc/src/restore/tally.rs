@@ -82,8 +82,8 @@ impl Tally {
         Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped: None }
     }
 
-    /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not name.
-    /// Returns the keys that got their saved counts.
+    /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
+    /// name. Returns the keys that got their saved counts.
     pub(super) fn note(
         &mut self,
         block: &Block,
@@ -91,7 +91,8 @@ impl Tally {
         table: Option<&str>,
     ) -> anyhow::Result<PackedKeys> {
         let mut restored = PackedKeys::default();
-        let (mut lines, table) = (Vec::new(), table.map(|table| format!("\t{table}")).unwrap_or_default());
+        let mut lines = Vec::new();
+        let table = table.map(|table| format!("\t{table}")).unwrap_or_default();
         for (position, (key, saved)) in block.rows().enumerate() {
             let unchanged = reply.operation(position).filter(|outcome| outcome.verdict == Verdict::NoCase);
             match unchanged.map(|outcome| outcome.before) {

@@ -81,7 +81,8 @@ impl Target {
             let Some(existing) = self.namespaces.get(&saved.id) else { continue };
             let name = escape(saved.name.as_bytes());
             let argument = as_argument(&saved.name);
-            let (calendar, saved_calendar) = (self.calendars.get(&saved.id), part.calendars.get(&saved.id));
+            let calendar = self.calendars.get(&saved.id);
+            let saved_calendar = part.calendars.get(&saved.id);
             let unit = |calendar: Option<&Calendar>| calendar.map(|calendar| calendar.unit);
             if !existing.is_compatible_with(saved) || unit(calendar) != unit(saved_calendar) {
                 return Err(refused(format!(
@@ -89,7 +90,8 @@ impl Target {
                      the namespace and all its keys with `dkc namespace drop {argument}`"
                 )));
             }
-            let (present, mut options) = (as_options(existing, calendar), as_options(saved, saved_calendar));
+            let present = as_options(existing, calendar);
+            let mut options = as_options(saved, saved_calendar);
             options.retain(|option| !present.contains(option));
             let options = options.join(" ");
             if !options.is_empty() {
@@ -144,8 +146,8 @@ impl Target {
             (None, None) => "the cluster has keys; use an empty one, or select a part with -n or --prefix".to_owned(),
         };
         bail!(refused(format!(
-            "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is right only if \
-             all these keys were deleted after the backup"
+            "{text}; --missing restores only the keys that do not exist; --add adds to all counts, which is right \
+             only if all these keys were deleted after the backup"
         )))
     }
 
@@ -163,8 +165,9 @@ impl Target {
         Ok(())
     }
 
-    /// Leaves out the periods that are not kept any more. Without --partial, it refuses periods of the future, and periods
-    /// that only a lower retention than the backup's excludes. --missing can be repeated after the retention is raised.
+    /// Leaves out the periods that are not kept any more. Without --partial, it refuses periods of the future, and
+    /// periods that only a lower retention than the backup's excludes. --missing can be repeated after the retention is
+    /// raised.
     pub(super) fn check_periods(
         &mut self,
         client: &mut Client,
@@ -176,10 +179,13 @@ impl Target {
         for (id, namespace) in &self.namespaces {
             retentions.extend(Retention::of(client, namespace)?.map(|retention| (*id, retention)));
         }
+
         for table in tables {
-            let Some(retention) = retentions.get(&table.namespace).filter(|_| self.scope(table).is_some()) else {
+            let Some(retention) = retentions.get(&table.namespace) else { continue };
+            if self.scope(table).is_none() {
                 continue;
-            };
+            }
+
             let start = retention.periods.start(table.period);
             if retention.start_of(start) != start {
                 self.check_other_zone(part, table, args.partial)?;
