@@ -69,11 +69,13 @@ pub(crate) fn count_rows(file: File, args: &ImportArgs) -> anyhow::Result<u64> {
 /// Imports a file. `checked` is its content, if it belongs to an export of all namespaces.
 fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> anyhow::Result<u8> {
     let reading = ReadOptions::of(args);
-    let (started, interrupt) = (Instant::now(), Interrupt::listen()?);
+    let started = Instant::now();
+    let interrupt = Interrupt::listen()?;
     let path = args.file.as_path();
     let source = Source::open(path).with_context(|| shown(path))?;
     // A pipe can only be read once.
     let is_file = !source.may_pause && path != Path::new("-");
+
     // The file is checked first. If a mistake was found after half of it was counted, the corrected file would have
     // another name, and would be counted again from its start.
     let scanned = if is_file { scan(path, &source.file, reading, &interrupt)? } else { None };
@@ -89,6 +91,8 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
         warn("nothing was counted");
         return Ok(EXIT_OTHER);
     }
+
+    // The name of the session comes from the content, unless one is given. So the same command resumes an import.
     let default_name = scanned.as_ref().map(|scanned| scanned.content.session() + &scanned.findings.session_suffix());
     let Some(naming) = args.session.as_deref().map(Naming::Given).or(default_name.as_deref().map(Naming::Content))
     else {
@@ -100,6 +104,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     let report = Report { unit: "row", session: Some(&name), files, interrupt: &interrupt };
     let mut input = Input::new(progress(files), &interrupt);
     let differs_from_legacy = scanned.is_some_and(|scanned| scanned.findings.differs_from_legacy());
+
     let outcome = match open_session(client, &interrupt, &name, differs_from_legacy) {
         Some(Ok((named, legacy))) => {
             let reading = ReadOptions { legacy, ..reading };
@@ -116,6 +121,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
         Some(Err(error)) => return Ok(report.write_failure(&error)),
         None => return Ok(report.write_stopped()),
     };
+
     input.finish();
     let code = report.write(&input.stats, &outcome, started.elapsed());
     if code != 0 && choice != PeriodChoice::Absolute {
@@ -151,7 +157,8 @@ fn open_session(
     };
     if named.settled.max(named.reached) > Sequence(0) {
         warn(
-            "an earlier version of dkc began this import, so backslashes and byte order marks are read as in that version",
+            "an earlier version of dkc began this import, so backslashes and byte order marks are read as in that \
+             version",
         );
         return Some(Ok((named, true)));
     }
@@ -219,12 +226,14 @@ fn add_all(
 ) -> Outcome {
     input.announce(&source);
     let sink = RefCell::new(sink);
+
     // If the file has grown meanwhile, the new rows belong to another import.
     let bytes_max = scanned.map_or(u64::MAX, |content| content.bytes);
     let source = PausableReader { source, sink: &sink, interrupt }.take(bytes_max);
     let mut source = Counted { source: Hashed::new(source, interrupt), input: &mut *input };
     let result = read(BufReader::with_capacity(CHUNK_BYTES, &mut source), reading, &mut Shared(&sink));
     let content = source.source.content();
+
     // For files, they were printed after `scan`.
     if let Ok(findings) = &result
         && scanned.is_none()
@@ -238,10 +247,12 @@ fn add_all(
     }
     if result.is_ok() && scanned.is_some_and(|scanned| scanned != content) {
         input.note(&format!(
-            "{}: another program changed the file during the import: parts of its old and of its new content were counted",
+            "{}: another program changed the file during the import: parts of its old and of its new content were \
+             counted",
             shown(path)
         ));
     }
+
     input.stats.is_cut_off = result.is_err();
     sink.into_inner().finish(if result.is_ok() { EndReason::Whole } else { EndReason::Failed })
 }
@@ -258,7 +269,8 @@ impl Content {
     /// Reads a whole file.
     pub(crate) fn of_file(path: &Path) -> io::Result<Content> {
         let mut file = BufReader::with_capacity(CHUNK_BYTES, File::open(path)?);
-        let (mut hasher, mut bytes) = (Xxh3::new(), 0);
+        let mut hasher = Xxh3::new();
+        let mut bytes = 0;
         while let chunk @ [_, ..] = file.fill_buf()? {
             let length = chunk.len();
             hasher.update(chunk);

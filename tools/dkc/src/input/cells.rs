@@ -1,7 +1,7 @@
 //! Splits the rows of a table or a log into cells.
 //!
-//! Quotes follow RFC 4180. Between spaces they follow the logs of servers: a quoted cell ends in its line, and a backslash
-//! escapes the next byte. Such escapes stay in the cell, as in an access log.
+//! Quotes follow RFC 4180. Between spaces they follow the logs of servers: a quoted cell ends in its line, and a
+//! backslash escapes the next byte. Such escapes stay in the cell, as in an access log.
 
 use crate::args::Separator;
 use crate::input::columns::split_at_spaces;
@@ -114,8 +114,13 @@ impl Cells {
 
     fn parse(&mut self, input: &[u8]) {
         // For the reader, empty input is the end of the file.
-        let Some(reader) = self.reader.as_mut().filter(|_| !input.is_empty()) else { return };
-        let (bytes, ends) = (self.bytes.len(), self.ends.len());
+        if input.is_empty() {
+            return;
+        }
+        let Some(reader) = self.reader.as_mut() else { return };
+
+        let bytes = self.bytes.len();
+        let ends = self.ends.len();
         let separators = memchr::memchr_iter(self.separator.byte(), input).count();
         self.bytes.resize(bytes + input.len() + 1, 0);
         self.ends.resize(ends + separators + 2, 0);

@@ -1,4 +1,5 @@
-//! Finds the keys of a file, and counts its lines, so that it is known between any two lines how far the input was read.
+//! Finds the keys of a file, and counts its lines, so that it is known between any two lines how far the input was
+//! read.
 //!
 //! Without a named session, a later run can only continue there.
 
@@ -69,7 +70,8 @@ pub(crate) struct KeyReader {
 }
 
 impl KeyReader {
-    /// The splitter leaves out the first `skip` lines. If `trim`, this also leaves out the spaces at the start and the end of keys.
+    /// The splitter leaves out the first `skip` lines. If `trim`, this also leaves out the spaces at the start and the
+    /// end of keys.
     pub(crate) fn new(splitter: Splitter, skip: u64, trim: bool) -> KeyReader {
         let counter = Counter { skip, trim, line: 0, counts: KeyCounts::default() };
         KeyReader { splitter, counter }
@@ -139,7 +141,8 @@ impl Counter {
         if key.is_empty() {
             return Ok(());
         }
-        (self.counts.lines, self.counts.skipped) = (line - 1, self.skip.min(line - 1));
+        self.counts.lines = line - 1;
+        self.counts.skipped = self.skip.min(line - 1);
         sink(SplitEvent::Key { key, line }, &self.counts)?;
         self.line = line;
         self.counts.taken += 1;

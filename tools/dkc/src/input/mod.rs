@@ -1,5 +1,5 @@
-//! Reads files for `dkc count` and `dkc import`: `source` opens them, `decode` makes plain text, and `split` or `records` find
-//! the keys and pass them to a `sink`. `backups` opens and checks backup files.
+//! Reads files for `dkc count` and `dkc import`: `source` opens them, `decode` makes plain text, and `split` or
+//! `records` find the keys and pass them to a `sink`. `backups` opens and checks backup files.
 
 pub(crate) mod backups;
 mod cells;

@@ -13,9 +13,9 @@
 //! | `skipped` | rows without a count |
 //! | `legacy` | all of these as versions before 0.1 did |
 //!
-//! A file with several possible readings is refused, with its columns and the options that select them. A line that does
-//! not fit the others is refused, with its content. Where one reading is much more likely than another, or is the one
-//! that `dkc` writes, it is used, and a note is printed.
+//! A file with several possible readings is refused, with its columns and the options that select them. A line that
+//! does not fit the others is refused, with its content. Where one reading is much more likely than another, or is the
+//! one that `dkc` writes, it is used, and a note is printed.
 
 #[cfg(test)]
 mod column_tests;
@@ -159,6 +159,8 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
         legacy::read(io::BufReader::with_capacity(RECORD_BYTES_MAX, source), reading.format, rows.sink)?;
         return Ok(rows.findings);
     }
+
+    // The first bytes are a sample, from which the layout is detected.
     let mut source = Decoded::new(source);
     let mut sample = Vec::new();
     (&mut source).take(SAMPLE_BYTES).read_to_end(&mut sample).map_err(anyhow::Error::from)?;
@@ -169,6 +171,8 @@ pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl 
     if sample.is_empty() {
         return rows.finish();
     }
+
+    // The reader gets the sample again, followed by the rest of the input.
     let start = Sample { bytes: &sample, is_whole };
     let source = Cursor::new(&sample).chain(source);
     let source = io::BufReader::with_capacity(RECORD_BYTES_MAX, source);
@@ -274,7 +278,8 @@ impl<'a, S: Sink> Rows<'a, S> {
                         // The note is about backslashes, so they are shown as they are.
                         let [field, key] = [field, &key].map(|text| escape(text).replace(r"\\", r"\"));
                         format!(
-                            "line {line}: {field} is read as the key {key}, as dkc writes it; if another program wrote the file, use --plain"
+                            "line {line}: {field} is read as the key {key}, as dkc writes it; if another program \
+                             wrote the file, use --plain"
                         )
                     });
                 }
@@ -314,7 +319,9 @@ impl<'a, S: Sink> Rows<'a, S> {
     }
 
     fn add_row(&mut self, line: u64, key: &[u8], row: KeyState) -> Result<(), ReadError> {
-        let (record, length, count) = (self.record, key.len(), row.count);
+        let record = self.record;
+        let length = key.len();
+        let count = row.count;
         if length == 0 {
             return Err(anyhow!("{record} {line}: the key is empty; remove this {record}, or give it a key").into());
         }

@@ -91,8 +91,8 @@ pub(crate) struct Outcome {
     pub(crate) is_input_unknown: bool,
     /// Increments under a named session that were read but never sent.
     pub(crate) unsent: u64,
-    /// Without a named session: where a later run has to continue, if a request has failed. The other results are those of
-    /// the input before that.
+    /// Without a named session: where a later run has to continue, if a request has failed. The other results are those
+    /// of the input before that.
     pub(crate) rest: Option<ReadState>,
     /// The first error.
     pub(crate) error: Option<ClientError>,

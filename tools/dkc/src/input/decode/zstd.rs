@@ -35,7 +35,8 @@ impl<R: BufRead> Zstd<R> {
                     }
                 }
                 Err(FrameDecoderError::WindowSizeTooBig { requested, max }) => {
-                    let (requested, max) = (HumanBytes(requested), HumanBytes(max));
+                    let requested = HumanBytes(requested);
+                    let max = HumanBytes(max);
                     return Err(io::Error::other(format!(
                         "the zstd data needs a window of {requested}, and the limit is {max}: decompress it first, \
                          with zstd -d --long=31"

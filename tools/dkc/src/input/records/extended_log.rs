@@ -83,7 +83,8 @@ fn is_row(line: &[u8]) -> bool {
 
 /// Splits the rows of a log into cells.
 ///
-/// Some servers quote fields that contain spaces. IIS does not: it writes `+` for a space, and a visitor's quotes as they came.
+/// Some servers quote fields that contain spaces. IIS does not: it writes `+` for a space, and a visitor's quotes as
+/// they came.
 #[derive(Default)]
 struct Splitter {
     /// Whether a row has fitted only with quotes. In such a log, a row that does not fit with quotes is damaged.
@@ -147,7 +148,8 @@ impl Header {
     fn row<'a>(&self, line: u64, cells: &'a Cells, trims: bool) -> anyhow::Result<Row<&'a [u8]>> {
         ensure!(!cells.is_broken() && !cells.is_open(), "line {line}: {BROKEN_QUOTE}");
         let cells: Vec<&[u8]> = cells.iter().map(|cell| if trims { cell.trim_ascii() } else { cell }).collect();
-        let (named_in, width) = (self.line, self.names.len());
+        let named_in = self.line;
+        let width = self.names.len();
         ensure!(
             cells.len() == width,
             "line {line}: line {named_in} names {width} fields, but this row has {}: {}",

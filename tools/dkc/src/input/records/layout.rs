@@ -49,7 +49,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// Detects the layout.
+    /// Detects the layout. It reads the sample in each dialect (a separator, and a rule for quotes), and takes the
+    /// first reading that fits all rows.
     ///
     /// # Errors
     /// The file has several possible readings, or lacks the selected columns.
@@ -63,6 +64,7 @@ impl Layout {
         let Some(fit) = fits.iter().find(|fit| fit.is_complete()) else {
             return closest(&tables, &fits, args);
         };
+
         // Version 0.1 read no quotes between spaces. Where its keys were right, the columns keep their numbers.
         let unquoted = fits
             .iter()
@@ -71,18 +73,24 @@ impl Layout {
         let dialect = fit.table.dialect;
         let is_usual = usual.contains(&dialect);
         let is_given = hint.is_some() || args.separator.is_some();
+
+        // An ambiguous file is refused. A rival is a reading with another separator that also fits all rows.
         let mut rivals = fits.iter().filter(|other| other.is_complete() && other.rivals(fit));
-        if let Some(rival) = rivals.next().filter(|_| !is_usual || args != ColumnArgs::NONE) {
+        if let Some(rival) = rivals.next()
+            && (!is_usual || args != ColumnArgs::NONE)
+        {
             bail!("the file can be read in several ways: {}; {}; {CHOOSE}", fit.describe(), rival.describe());
         }
         if args.selected().next().is_none() && fit.may_be_reversed(is_usual || is_given) {
             bail!("both columns have numbers, and either may be the count: {}; {CHOOSE}", fit.describe());
         }
+
         let mut layout = fit.layout(args, None);
         // A file that version 0.1 could import keeps its session, or it would count again.
         if let Some(unquoted) = unquoted {
             layout.identity = unquoted.layout(args, None).identity;
         }
+
         if !is_usual && !is_given && args.selected().next().is_none() {
             let text = |(line, key)| {
                 let separator = separator_name(dialect.separator);
@@ -184,7 +192,8 @@ struct Table {
 impl Table {
     fn read(dialect: Dialect, start: Sample<'_>, first_line: u64) -> Table {
         let left = Cell::new(0);
-        let (mut reader, mut rows) = (dialect.rows(start.whole_lines(), &left), Vec::new());
+        let mut reader = dialect.rows(start.whole_lines(), &left);
+        let mut rows = Vec::new();
         // A quote that is not closed is an error only if the rest of the file does not close it.
         while let Ok(Some(row)) = reader.next_row() {
             if row.line >= first_line && !row.cells.is_empty() {
@@ -217,8 +226,8 @@ impl Table {
         let Some(row) = self.first_full_row() else { return CHOOSE.to_owned() };
         let is_pair = |pair: &[Vec<u8>]| pair.len() == 2 && looks_like_number(&pair[1]);
         if self.rows.len() == 1 && row.cells.len() > 2 && row.cells.chunks(2).all(is_pair) {
-            return "keys and counts alternate in one row, as in the output of redis-cli --csv; write one key and its count \
-                    per line: redis-cli --raw ... | paste - -"
+            return "keys and counts alternate in one row, as in the output of redis-cli --csv; write one key and its \
+                    count per line: redis-cli --raw ... | paste - -"
                 .to_owned();
         }
         format!("{}; {CHOOSE}", describe(row, self.dialect))
@@ -288,7 +297,8 @@ fn usual_width(rows: &[Row<Vec<u8>>]) -> usize {
 }
 
 fn describe(row: &Row<Vec<u8>>, dialect: Dialect) -> String {
-    let (line, separator) = (row.line, separator_name(dialect.separator));
+    let line = row.line;
+    let separator = separator_name(dialect.separator);
     format!("with {separator} as the separator, line {line} has the columns {}", list_cells(&row.cells))
 }
 
@@ -377,7 +387,8 @@ impl<'a> Fit<'a> {
     }
 
     fn layout(&self, args: &ColumnArgs, advice: Option<String>) -> Layout {
-        let (dialect, selection) = (self.table.dialect, self.selection.clone());
+        let dialect = self.table.dialect;
+        let selection = self.selection.clone();
         let names = self.header.map_or(&[][..], |header| &header.cells);
         let detected = Selection::find(ColumnArgs::NONE, names, selection.width, dialect);
         let is_detected = detected.is_some_and(|it| (&it.keys, it.count) == (&selection.keys, selection.count));
@@ -410,12 +421,17 @@ impl<'a> Fit<'a> {
                 column.index().is_some_and(|index| index < header.cells.len()) && is_also_name(&column.0)
             });
             if self.is_guessed || is_unclear {
-                let (line, key, count) = (header.line, name(self.selection.keys[0]), name(self.selection.count));
+                let line = header.line;
+                let key = name(self.selection.keys[0]);
+                let count = name(self.selection.count);
                 let text =
                     format!("line {line} is taken for a header: the keys are in column {key}, the counts in {count}");
                 notes.push((Note::Header, text));
             }
-        } else if let Some(first) = self.data.first().filter(|_| args != ColumnArgs::NONE && self.may_have_header()) {
+        } else if let Some(first) = self.data.first()
+            && args != ColumnArgs::NONE
+            && self.may_have_header()
+        {
             let text =
                 format!("line {} is read as data; if it is a header, use --header: {}", first.line, shown(first));
             notes.push((Note::Header, text));

@@ -135,5 +135,6 @@ fn position(column: &Column, header: &[Vec<u8>], width: usize) -> Option<usize> 
 /// The only column with one of the names that `dkc` uses.
 fn own_column(header: &[Vec<u8>], name: &str) -> Option<usize> {
     let mut found = (0..header.len()).filter(|&index| trim(&header[index]).eq_ignore_ascii_case(name.as_bytes()));
-    found.next().filter(|_| found.next().is_none())
+    let first = found.next()?;
+    if found.next().is_none() { Some(first) } else { None }
 }

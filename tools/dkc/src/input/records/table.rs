@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow};
 use std::cell::Cell;
 use std::io::Read;
 
+/// Reads a table of text or CSV: detects its layout in the sample `start`, and adds each row to `rows`.
 pub(super) fn read(
     source: impl Read,
     reading: ReadOptions<'_>,
@@ -27,6 +28,7 @@ pub(super) fn read(
         rows.note(note, || text);
     }
     rows.select(layout.identity.clone());
+
     let left = Cell::new(0);
     let mut reader = layout.dialect.rows(source, &left);
     while let Some(mut row) = reader.next_row()? {
@@ -34,16 +36,19 @@ pub(super) fn read(
             rows.note_legacy(LegacyResult::Refused);
             continue;
         }
+
         if reading.trim {
             row.cells.iter_mut().for_each(|cell| *cell = cell.trim_ascii());
         }
         if reading.format == FileFormat::Csv && selects_part_of_a_quote(&row, &layout) {
             let line = row.line;
             return Err(anyhow!(
-                "line {line}: a selected column is only a part of a quoted text; if quotes are plain characters, use --format text"
+                "line {line}: a selected column is only a part of a quoted text; if quotes are plain characters, use \
+                 --format text"
             )
             .into());
         }
+
         add(rows, &row, &layout, reading.columns).map_err(|error| match (error, &layout.advice) {
             (ReadError::Input(error), Some(advice)) => anyhow!("{error:#}; {advice}").into(),
             (error, _) => error,
@@ -72,7 +77,9 @@ fn compare_with_legacy(layout: &Layout, format: FileFormat, start: Sample<'_>, r
 }
 
 fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: &ColumnArgs) -> Result<(), ReadError> {
-    let (line, dialect, width) = (row.line, layout.dialect, layout.selection.width);
+    let line = row.line;
+    let dialect = layout.dialect;
+    let width = layout.selection.width;
     // An unquoted separator in a cell moves the later cells, even if the last one is empty.
     let is_shifted = args != ColumnArgs::NONE && width > 2 && row.width > width.max(layout.row_width);
     if layout.selection.is_comment(row, dialect) {
@@ -92,7 +99,7 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
         return Ok(());
     }
 
-    let pair = layout.selection.pair(row, dialect).filter(|_| !is_shifted);
+    let pair = if is_shifted { None } else { layout.selection.pair(row, dialect) };
     let Pair { key, count: cell, has_tab } = pair.ok_or_else(|| misfit(row, layout))?;
     let count = count::parse(cell).with_context(|| format!("line {line}"))?;
     if count::strict(cell).is_none() || (dialect.has_quotes && row.width > 2) || row.width > row.cells.len() {
@@ -144,7 +151,8 @@ fn hides_a_row(cell: &[u8], layout: &Layout) -> bool {
 
 /// Explains why a row does not have the columns of its table.
 fn misfit(row: &Row<&[u8]>, layout: &Layout) -> anyhow::Error {
-    let (line, selection) = (row.line, &layout.selection);
+    let line = row.line;
+    let selection = &layout.selection;
     let shown = excerpt(&layout.dialect.join(&row.cells));
     // Empty cells at the end of the row are left out.
     let empty = row.cells.len()..row.width;
