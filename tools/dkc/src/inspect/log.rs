@@ -273,9 +273,11 @@ impl Printer<'_> {
     /// Prints where the log ends and why. Returns whether it is undamaged.
     fn end(&mut self, read: &Result<Recovered, RecoveryError>) -> anyhow::Result<bool> {
         self.check()?;
+
         match (self.format, read) {
             (Format::Text, Ok(found)) => write_end(self.out, found)?,
             (Format::Text, Err(error)) => writeln!(self.out, "  DAMAGED: {error}")?,
+
             (Format::Json, Ok(found)) => {
                 let groups: Value = found.groups.iter().map(|(shard, group)| json_of_group(*shard, group)).collect();
                 let removed: Value =
@@ -302,6 +304,7 @@ impl Printer<'_> {
                 let line = json!({"type": "end", "case": case, "segment": segment, "offset": offset, "damage": damage});
                 writeln!(self.out, "{line}")?;
             }
+
             (Format::Csv, Ok(_)) => {}
             (Format::Csv, Err(error)) => crate::warn(&error.to_string()),
         }
@@ -473,6 +476,7 @@ struct RecordColumns {
 }
 
 impl RecordColumns {
+    /// The columns that all kinds of records share. A term or commit index that a kind lacks is 0.
     fn of(record: &Record) -> RecordColumns {
         let bytes = record.stream_bytes();
         match *record {
@@ -523,8 +527,10 @@ struct RecordContent<'a> {
 }
 
 impl<'a> RecordContent<'a> {
+    /// Describes what a record holds. Fails if the command of an entry cannot be decoded.
     fn of(record: &'a Record) -> Result<RecordContent<'a>, CommandError> {
         let says = |what: String| RecordContent { what, count: 0, increments: Vec::new(), operations: Vec::new() };
+
         Ok(match record {
             Record::HardState { vote, .. } => says(format!("vote {vote}")),
             Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => says(text_of_kept(kept)),
@@ -534,6 +540,8 @@ impl<'a> RecordContent<'a> {
             Record::Split { replica, children: [lower, upper], .. } => {
                 says(format!("replica {replica} continues in shards {lower} and {upper}"))
             }
+
+            // An entry of the Raft log holds a command.
             Record::Entry { payload, .. } => match command::decode(payload)? {
                 Command::Split => says("split".to_owned()),
                 Command::NoOp => says("no-op".to_owned()),
