@@ -156,6 +156,7 @@ pub(crate) fn write(
     all: bool,
 ) -> io::Result<()> {
     let nodes: Vec<&NodeStatus> = status.nodes.iter().filter(|node| all || node.state != NodeState::Removed).collect();
+
     match format {
         Format::Text => {
             write_table(out, &nodes, status, progress)?;
@@ -188,6 +189,7 @@ pub(crate) fn write(
     }
 }
 
+/// Prints a line for each node, in aligned columns. The rates are extra columns, if `progress` has them.
 fn write_table(
     out: &mut impl Write,
     nodes: &[&NodeStatus],
@@ -195,9 +197,9 @@ fn write_table(
     progress: &Progress,
 ) -> io::Result<()> {
     let row = |node: &&NodeStatus| {
-        let most = node.description.memory_bytes_max.saturating_mul(node.description.stores.into());
-        let percent = u128::from(node.memory_bytes) * 100 / u128::from(most.max(1));
-        let is_known = most > 0 && node.state != NodeState::Removed && node.silent_micros <= UNREACHABLE_MICROS;
+        let memory_limit = node.description.memory_bytes_max.saturating_mul(node.description.stores.into());
+        let percent = u128::from(node.memory_bytes) * 100 / u128::from(memory_limit.max(1));
+        let is_known = memory_limit > 0 && node.state != NodeState::Removed && node.silent_micros <= UNREACHABLE_MICROS;
         let rates = progress.rates_of(node).into_iter().flatten();
         let cells = [
             node.number.to_string(),
@@ -218,6 +220,7 @@ fn write_table(
             .chain(rates.map(|rate| rate.map_or_else(|| "-".to_owned(), |rate| HumanCount(rate).to_string())))
             .collect()
     };
+
     let titles = TITLES
         .into_iter()
         .chain(progress.rates.iter().flat_map(|_| ["incr/s", "reads/s"]))
@@ -226,10 +229,12 @@ fn write_table(
     let rows: Vec<Vec<String>> = std::iter::once(titles).chain(nodes.iter().map(row)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..rows[0].len()).map(width).collect();
+
     // The rates are left out if they would make the lines wrap.
     let line_width = widths.iter().map(|width| width + 2).sum::<usize>() - 2;
     let columns =
         if terminal::size().is_some_and(|(width, _)| width < line_width) { TITLES.len() } else { widths.len() };
+
     let align = |(column, cell): (usize, &String)| match column {
         // Address, zone and state.
         1..=3 => format!("{cell:<0$}", widths[column]),
@@ -249,7 +254,8 @@ fn write_total_rate(out: &mut impl Write, progress: &Progress) -> io::Result<()>
 
 /// Prints how many shards are under-replicated or have no leader.
 fn write_shards(out: &mut impl Write, status: &ClusterStatus, health: Option<&HealthReport>) -> io::Result<()> {
-    let (shards, factor) = (status.shards, status.settings.copies);
+    let shards = status.shards;
+    let factor = status.settings.copies;
     // The controller counts a replica as live until its node has been unreachable for the time of `--dead-after`.
     let lacking = health.map_or(0, |health| health.shards_under_replicated).max(status.shards_lacking_copies as usize);
     let is_unreachable = |node: &&NodeStatus| Condition::of(node) == Condition::Unreachable;
@@ -273,7 +279,8 @@ pub(crate) fn write_splits(out: &mut impl Write, status: &ClusterStatus) -> io::
     if pending == 0 {
         return Ok(());
     }
-    let (splits, shards) = (if pending == 1 { "split" } else { "splits" }, status.shards.saturating_add(pending));
+    let splits = if pending == 1 { "split" } else { "splits" };
+    let shards = status.shards.saturating_add(pending);
     let paused = if status.settings.balance { "" } else { "; paused until `dkc cluster set --balance on`" };
     writeln!(out, "splitting  {pending} more {splits} to reach {shards} shards{paused}")
 }
@@ -306,7 +313,8 @@ fn json_of(node: &NodeStatus, progress: &Progress) -> Value {
         "pending_bytes": node.pending_bytes,
     });
     if let Some([increments, reads]) = progress.rates_of(node) {
-        (object["increments_per_second"], object["reads_per_second"]) = (json!(increments), json!(reads));
+        object["increments_per_second"] = json!(increments);
+        object["reads_per_second"] = json!(reads);
     }
     object
 }
@@ -378,8 +386,9 @@ pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPla
             if *replicas == 0 {
                 writeln!(out, "nothing would move")?;
             } else {
-                let (bytes, busiest, rate) =
-                    (HumanBytes(*bytes), HumanBytes(*busiest_bytes), HumanBytes(CHECKPOINT_RATE_DEFAULT));
+                let bytes = HumanBytes(*bytes);
+                let busiest = HumanBytes(*busiest_bytes);
+                let rate = HumanBytes(CHECKPOINT_RATE_DEFAULT);
                 let seconds = busiest_bytes.div_ceil(CHECKPOINT_RATE_DEFAULT);
                 let time = short_time(seconds.saturating_mul(1_000_000));
                 writeln!(out, "replicas that would move  {replicas}, {bytes}")?;
@@ -387,8 +396,11 @@ pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPla
             }
             problems.iter().try_for_each(|problem| writeln!(out, "{}", printable(problem)))
         }
+
         Format::Json => {
-            let (replicas, bytes, busiest) = (json!(replicas), json!(bytes), json!(busiest_bytes));
+            let replicas = json!(replicas);
+            let bytes = json!(bytes);
+            let busiest = json!(busiest_bytes);
             let object = json!({
                 "replicas": replicas,
                 "bytes": bytes,
@@ -398,6 +410,7 @@ pub(crate) fn write_plan(out: &mut impl Write, format: Format, plan: &ClusterPla
             });
             writeln!(out, "{object}")
         }
+
         Format::Csv => writeln!(out, "{replicas},{bytes},{busiest_bytes}"),
     }
 }
