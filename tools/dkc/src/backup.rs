@@ -152,7 +152,9 @@ fn write_keys(
     progress: &ProgressBar,
 ) -> anyhow::Result<BTreeSet<PartScope>> {
     let mut walk = ReadAhead::new(Walk::everything(), Wanted::KeysAndIds(routing_seed));
-    let (mut block, mut periods, mut keys) = (Block::default(), BTreeSet::new(), 0);
+    let mut block = Block::default();
+    let mut periods = BTreeSet::new();
+    let mut keys = 0;
     while let Some(piece) = ranges::next(client, &mut walk)? {
         let (step, has_ids) = match piece {
             Piece::Keys(step) => (step, false),
@@ -184,7 +186,8 @@ fn write_keys(
 
 /// The periods that cannot be read any more. Shards may have deleted them during the backup.
 fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow::Result<Vec<(NamespaceId, u64)>> {
-    let (mut expired, tables) = (Vec::new(), Vec::from_iter(tables));
+    let mut expired = Vec::new();
+    let tables = Vec::from_iter(tables);
     for tables in tables.chunk_by(|one, next| one.namespace == next.namespace) {
         let namespace = Namespace { id: tables[0].namespace, periods: tables[0].periods, ..Namespace::default() };
         // Periods expire in order.

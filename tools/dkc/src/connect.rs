@@ -68,15 +68,16 @@ fn key_flag(matches: &ArgMatches) -> Option<&Path> {
     own.map(PathBuf::as_path).or_else(|| key_flag(matches.subcommand()?.1))
 }
 
-/// The key to send with a change of the cluster. A user who is logged in needs none: the server checks the user's rights.
+/// The key to send with a change of the cluster. A user who is logged in needs none: the server checks the user's
+/// rights.
 ///
 /// # Errors
 /// There is neither a key nor a login, or the key cannot be read.
 pub(crate) fn operator_key(options: &Options, args: &KeyArgs) -> anyhow::Result<OperatorKey> {
     let missing = || {
         UsageError(format!(
-            "changes need an admin; run `dkc-server credentials > FILE` on a node, then give --credentials FILE. Or run \
-             `dkc-server operator-key > FILE`, then give --operator-key FILE or set {KEY_VARIABLE}"
+            "changes need an admin; run `dkc-server credentials > FILE` on a node, then give --credentials FILE. Or \
+             run `dkc-server operator-key > FILE`, then give --operator-key FILE or set {KEY_VARIABLE}"
         ))
     };
     let key = given_key(args.operator_key.as_deref())?;

@@ -83,8 +83,8 @@ impl Drop for Interrupt {
     }
 }
 
-/// Starts the thread that waits for signals. The thread itself installs the handlers: without it, they would only discard
-/// signals.
+/// Starts the thread that waits for signals. The thread itself installs the handlers: without it, they would only
+/// discard signals.
 fn start_thread() -> io::Result<()> {
     let (started, result) = mpsc::channel();
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
@@ -116,7 +116,10 @@ pub(crate) fn exit_code(signal: i32) -> u8 {
 /// The exit code of a command that ended with `code` after a signal may have cancelled its calls. An unknown outcome is
 /// more important than the signal.
 pub(crate) fn exit_code_after(signal: Option<i32>, code: u8) -> u8 {
-    signal.filter(|_| code != EXIT_UNKNOWN).map_or(code, exit_code)
+    match signal {
+        Some(signal) if code != EXIT_UNKNOWN => exit_code(signal),
+        _ => code,
+    }
 }
 
 /// The name of a signal, for people.

@@ -15,7 +15,8 @@ use dkc::client::core::{Answer, AnyOp};
 use dkc::client::{ClientError, Scope};
 use periods::{in_one_period, in_scope};
 
-/// Runs a round: sends requests together, each in its scope, and waits for all. Returns their results in the same order.
+/// Runs a round: sends requests together, each in its scope, and waits for all. Returns their results in the same
+/// order.
 pub(crate) fn call_all(
     client: &mut Client,
     requests: impl Iterator<Item = (Scope, AnyOp)>,

@@ -39,7 +39,8 @@ pub(crate) fn count_known(client: &mut Client, mut ids: Vec<(TableKey, IdPositio
     // Each key has its own reads. One read of the whole range would fetch the ids of all keys in between.
     ids.sort_unstable();
     let mut waiting: Vec<_> = ids.chunk_by(|(table, id), (other, next)| (table, id.0) == (other, next.0)).collect();
-    let (scope, mut known) = (client.scope(), 0);
+    let scope = client.scope();
+    let mut known = 0;
     while !waiting.is_empty() {
         let round = waiting.split_off(waiting.len().saturating_sub(ROUND_REQUESTS_MAX));
         let reads = round.iter().map(|wanted| {

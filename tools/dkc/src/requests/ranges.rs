@@ -1,5 +1,5 @@
-//! Reads keys by hash range. Unlike a scan, this is no snapshot, but servers keep no state for it: it survives restarts,
-//! any load, and pauses of any length.
+//! Reads keys by hash range. Unlike a scan, this is no snapshot, but servers keep no state for it: it survives
+//! restarts, any load, and pauses of any length.
 
 use super::call_all;
 use dkc::backup::{Piece, Read, ReadAhead, Reply};

@@ -88,7 +88,8 @@ impl Scan {
         let mut results = call_all(client, requests.into_iter().map(|request| (scope, request.into()))).into_iter();
         let first = results.next();
 
-        // An open scan may time out before its turn. So its first piece is requested again then, and so is one that failed.
+        // An open scan may time out before its turn. So its first piece is requested again then, and so is one that
+        // failed.
         for (shard, result) in shards.into_iter().skip(1).zip(results) {
             let whole = if let Ok(Answer::Scanned(piece)) = result { Some(piece).filter(|it| it.last) } else { None };
             self.ahead.insert(shard, whole);
