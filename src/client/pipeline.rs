@@ -222,6 +222,8 @@ impl Pipeline {
         self.decode_replies().and(opened)
     }
 
+    /// Decodes all complete frames that were received, and queues each reply for its request. Fails if the server
+    /// breaks the protocol, or says why it ends the connection.
     fn decode_replies(&mut self) -> Result<(), ClientError> {
         let violation = |reason| ClientError::Protocol { reason };
         let speaks_http = !self.has_received_frame && self.transport.received().pending().starts_with(b"HTTP/");

@@ -66,6 +66,8 @@ fn write_file(client: &mut Client, args: &BackupArgs) -> anyhow::Result<Totals> 
     Ok(totals)
 }
 
+/// Writes a backup to `output`: first all keys, then the catalog of names, settings, quotas and users. The catalog is
+/// read before and after the keys, to find the named sessions that are in doubt.
 fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Result<Totals> {
     let local_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok();
     let (before, _) = read_catalog(client)?;
@@ -86,6 +88,7 @@ fn write(client: &mut Client, output: &File, args: &BackupArgs) -> anyhow::Resul
     if args.strict && in_doubt > 0 {
         bail!("--strict allows no session in doubt; let these jobs finish, or use `dkc session forget NAME`");
     }
+
     let freshness = Freshness::of_applied(applied, start);
     let last_session = before.last_session;
     let users = users::list_if_admin(client, ListUsers { with_hashes: true })?.map(|list| list.users);

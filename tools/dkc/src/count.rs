@@ -353,6 +353,7 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// Reads one file in chunks to its end, and passes the keys of its complete lines to `sink`.
     fn count_file(
         &mut self,
         file: &InputFile<'_>,

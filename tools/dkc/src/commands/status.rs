@@ -38,6 +38,7 @@ pub(crate) fn write(
 ) -> io::Result<bool> {
     let nodes = &cluster.nodes;
     let health = HealthReport::of(cluster, quotas);
+
     match format {
         Format::Text => write_text(out, cluster, disk_io, quotas, &health, details)?,
         Format::Json => {

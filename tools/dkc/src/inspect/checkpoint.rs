@@ -154,6 +154,7 @@ struct InspectedCheckpoint {
     damage: Option<String>,
 }
 
+/// Prints the checkpoint files of a folder, or `only` one of them. Returns whether no damage was found.
 fn print_folder(
     out: &mut dyn Write,
     format: Format,
@@ -200,6 +201,8 @@ fn print_folder(
     Ok(whole)
 }
 
+/// Reads the manifest of a file, and compares it with what the log refers to. With --verify, it also checks the
+/// content. Damage is a part of the result.
 fn inspect_file(
     folder: &mut ReadOnlyDir,
     file: CheckpointFile,
@@ -283,6 +286,7 @@ fn write_text(out: &mut dyn Write, found: &InspectedCheckpoint) -> io::Result<()
     }
 }
 
+/// Prints a manifest as text. That of the meta shard has sessions and names, and the others have counters.
 fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> io::Result<()> {
     let Manifest { preamble, head, contents, reference, .. } = manifest;
     let CheckpointRef { from, to, bytes, digest, .. } = reference;
@@ -367,6 +371,7 @@ fn voters_of(head: &CheckpointHeader) -> Vec<u64> {
     }
 }
 
+/// The JSON object for one checkpoint file. Its `manifest` is null if that could not be read.
 fn json_of(found: &InspectedCheckpoint) -> Value {
     let manifest = found.manifest.as_ref().map(|manifest| {
         let Manifest { preamble, head, contents, foot, reference } = manifest;

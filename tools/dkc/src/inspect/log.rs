@@ -45,6 +45,7 @@ pub(crate) fn print(out: &mut dyn Write, format: Format, args: &InspectWalArgs) 
     printer.end(&read)
 }
 
+/// Prints the segments of the log at `path`, its records, and how it ends. Returns whether it is undamaged.
 fn print_log(printer: &mut Printer<'_>, path: &Path) -> anyhow::Result<bool> {
     let mut folder = ReadOnlyDir::new(path);
     printer.log(path)?;
@@ -195,6 +196,7 @@ impl Printer<'_> {
         Ok(())
     }
 
+    /// Prints a record as one line of JSON. If keys are wanted, it also has the increments and operations.
     fn record_json(
         &mut self,
         position: RecordPosition,
@@ -570,6 +572,7 @@ impl<'a> RecordContent<'a> {
         })
     }
 
+    /// Collects the increments and conditional operations of a batch, and describes its parts in one line.
     fn of_batch(mut batch: Batch<'a>) -> Result<RecordContent<'a>, CommandError> {
         let mut parts = 0;
         let mut stamped_parts = 0;

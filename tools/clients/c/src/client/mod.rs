@@ -244,6 +244,7 @@ impl Client {
         cancelled
     }
 
+    /// Sends a request, or defers it until its namespace has been looked up.
     fn start(&mut self, request: Request<'_>, tag: Option<u64>) -> Result<(), Failure> {
         if let Some(text) = &self.broken {
             return Err(Failure::new(Status::Failed, text.as_str()));

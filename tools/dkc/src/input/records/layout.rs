@@ -404,6 +404,7 @@ impl<'a> Fit<'a> {
         }
     }
 
+    /// The guesses that the user is told about: which lines are skipped as a title, and whether there is a header.
     fn notes(&self, args: &ColumnArgs) -> Vec<(Note, String)> {
         let shown = |row: &Row<Vec<u8>>| excerpt(&self.table.dialect.join(&row.cells));
         let mut notes = Vec::new();
@@ -414,6 +415,7 @@ impl<'a> Fit<'a> {
             };
             notes.push((Note::Title, format!("{lines} skipped as a comment or title: {}", shown(first))));
         }
+
         if let Some(header) = self.header {
             let name = |index: usize| excerpt(trim(&header.cells[index]));
             let is_also_name = |column| named(&header.cells, column).iter().any(|&at| *column != (at + 1).to_string());

@@ -76,6 +76,7 @@ fn compare_with_legacy(layout: &Layout, format: FileFormat, start: Sample<'_>, r
     }
 }
 
+/// Adds the key and count of a row, or skips a comment or a row without a count. Notes what may have been misread.
 fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: &ColumnArgs) -> Result<(), ReadError> {
     let line = row.line;
     let dialect = layout.dialect;
@@ -105,6 +106,7 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
     if count::strict(cell).is_none() || (dialect.has_quotes && row.width > 2) || row.width > row.cells.len() {
         rows.note_legacy(LegacyResult::Refused);
     }
+
     if has_tab {
         rows.note(Note::Tab, || {
             format!("line {line} has more columns than the others, and is read as the key {}", excerpt(&key))

@@ -136,6 +136,7 @@ impl Rows {
         Rows { options, skip, line: 0, open_since: None, state, awaits_header, seen }
     }
 
+    /// Finds the selected field in the next line, by the format of the file, and passes the result to `sink`.
     fn take_line<E>(&mut self, text: &[u8], sink: Sink<'_, E>) -> Result<(), E> {
         self.line += 1;
 

@@ -44,6 +44,7 @@ impl Words {
         self.ended
     }
 
+    /// Splits the next chunk of the input into words. A chunk may end within a word or a character.
     pub(super) fn feed<E>(
         &mut self,
         chunk: &[u8],
