@@ -1,7 +1,11 @@
 //! Tests of which shard gets the next checkpoint.
 
+use crate::store::checkpoint::files::{FileAction, FileDone, FileOp};
+use crate::store::checkpoint::scheduler::due::CHECKPOINT_SINGLE_DIVISOR;
+use crate::store::checkpoint::scheduler::file_ops::REMOVAL_RETRY_MICROS;
 use crate::store::checkpoint::scheduler::*;
-use crate::types::ids::{ClusterId, NodeId, StoreId, Term};
+use crate::types::ids::{ClusterId, EntryId, NodeId, StoreId, Term};
+use crate::wal::DiskError;
 
 const LOG_BYTES: u64 = 1 << 20;
 const SHARD: ShardId = ShardId(1);
