@@ -22,8 +22,8 @@ pub struct CheckedRange {
     pub first: KeyHash,
     /// The last hash.
     pub last: KeyHash,
-    /// For event ids: the first digest of the first hash, and the last digest of the last hash. One hash may have millions of
-    /// ids. Needs format level 7.
+    /// For event ids: the first digest of the first hash, and the last digest of the last hash. One hash may have
+    /// millions of ids. Needs format level 7.
     pub ids: Option<[EventDigest; 2]>,
 }
 

@@ -30,9 +30,13 @@ impl<'a> IncrementPart<'a> {
             return None;
         };
         let positions = stamped.as_ref().map_or(Ok(None), Stamped::positions).ok()?;
+
+        // The prefix is what lies between the event ids and the header. Encoding the header again shows where it
+        // begins.
         let mut header = Vec::new();
         push_header(&mut header, count, stamped.as_ref(), positions.as_deref());
         let prefix = without_events(&encoded[..encoded.len() - batch.rest.0.len()])?.strip_suffix(&header[..])?;
+
         let increments: Vec<_> = (0..count).map(|_| batch.next_pair().ok()).collect::<Option<_>>()?;
         let is_valid = positions.as_ref().is_none_or(|positions| positions.len() == increments.len());
         is_valid.then_some(IncrementPart { namespace: scope.namespace, increments, prefix, events, stamped, positions })
@@ -45,11 +49,13 @@ impl<'a> IncrementPart<'a> {
     /// An offset is beyond the increments.
     #[must_use]
     pub fn select(&self, offsets: &[u32]) -> Vec<u8> {
-        let positions: Option<Vec<u32>> =
-            match self.positions.as_ref().filter(|_| !mutant!("positions-lost-in-a-split")) {
-                Some(positions) => Some(offsets.iter().map(|&offset| positions[offset as usize]).collect()),
-                None => (offsets.len() < self.increments.len()).then(|| offsets.to_vec()),
-            };
+        let positions: Option<Vec<u32>> = match &self.positions {
+            Some(positions) if !mutant!("positions-lost-in-a-split") => {
+                Some(offsets.iter().map(|&offset| positions[offset as usize]).collect())
+            }
+            _ => (offsets.len() < self.increments.len()).then(|| offsets.to_vec()),
+        };
+
         let mut encoded = Vec::new();
         if let Some(PartEvents { ttl_seconds, digests }) = self.events {
             push_events(&mut encoded, ttl_seconds, offsets.iter().map(|&offset| EventDigest(digests[offset as usize])));

@@ -81,7 +81,8 @@ impl IdSweep {
     /// The entry.
     #[must_use]
     pub fn entry(&self) -> Vec<u8> {
-        let (mut entry, (namespace, period)) = (vec![COMMAND_FORMAT, KIND_ID_SWEEP], self.table);
+        let (namespace, period) = self.table;
+        let mut entry = vec![COMMAND_FORMAT, KIND_ID_SWEEP];
         [self.time.0, namespace.0.into(), period].into_iter().for_each(|number| push_varint(&mut entry, number));
         for key in [self.range.start(), self.range.end()] {
             push_varint(&mut entry, key.hash.0);
@@ -91,7 +92,8 @@ impl IdSweep {
     }
 
     pub(super) fn read(mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
-        let (time, table) = (UnixSeconds(rest.varint()?), (NamespaceId(rest.count()?), rest.varint()?));
+        let time = UnixSeconds(rest.varint()?);
+        let table = (NamespaceId(rest.count()?), rest.varint()?);
         let sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()? };
         if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of event ids")) }
     }

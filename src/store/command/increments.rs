@@ -5,14 +5,15 @@ use super::{increment_bytes_max, push_varint, zigzag};
 /// A key up to this length is copied as a block of this size, which needs no call and no branch on its length.
 const SHORT_KEY_BYTES: usize = 32;
 
-/// Bytes to reserve for a part with `count` increments whose keys have `key_bytes` together. That is enough for small deltas.
+/// Bytes to reserve for a part with `count` increments whose keys have `key_bytes` together. That is enough for small
+/// deltas.
 #[must_use]
 pub fn part_bytes_usual(count: usize, key_bytes: usize) -> usize {
     64 + key_bytes + 4 * count + increment_bytes_max(SHORT_KEY_BYTES)
 }
 
-/// Does what [`push_increment`](super::push_increment) does, for many. Each comes as the bytes of a column from the start of its
-/// key on, the length of the key, and the delta.
+/// Does what [`push_increment`](super::push_increment) does, for many. Each comes as the bytes of a column from the
+/// start of its key on, the length of the key, and the delta.
 #[inline]
 pub fn push_increments<'a>(encoded: &mut Vec<u8>, increments: impl Iterator<Item = (&'a [u8], usize, i64)>) {
     let mut end = encoded.len();
@@ -52,7 +53,8 @@ fn write_increment(encoded: &mut Vec<u8>, start: usize, key: &[u8], delta: i64) 
 fn write_varint(out: &mut [u8], mut at: usize, mut value: u64) -> usize {
     while value >= 0x80 {
         out[at] = value as u8 | 0x80;
-        (at, value) = (at + 1, value >> 7);
+        at += 1;
+        value >>= 7;
     }
     out[at] = value as u8;
     at + 1
@@ -62,12 +64,14 @@ fn write_varint(out: &mut [u8], mut at: usize, mut value: u64) -> usize {
 pub(super) fn push_positions(part: &mut Vec<u8>, positions: &[u32]) {
     let Some((&first, rest)) = positions.split_first() else { return part.push(0) };
     let distances = || rest.iter().zip(positions).map(|(position, before)| position - before - 1);
+
     // With few shards each distance takes one byte, and both loops use vector instructions.
     if distances().fold(first, |bits, distance| bits | distance) < 0x80 {
         push_varint(part, positions.len() as u64);
         part.push(first as u8);
         return part.extend(distances().map(|distance| distance as u8));
     }
+
     let all = || [first].into_iter().chain(distances());
     push_varint(part, all().map(|distance| u64::from((distance | 1).ilog2() / 7 + 1)).sum());
     all().for_each(|distance| push_varint(part, distance.into()));

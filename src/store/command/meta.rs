@@ -98,13 +98,13 @@ impl<'a> MetaBatch<'a> {
                 MetaPart::Open { name, opening, tracks_input: kind == OPEN_TRACKING }
             }
             CLOSE => {
-                let (session, epoch, progress) = holder(rest)?;
+                let Holder { session, epoch, progress } = holder(rest)?;
                 MetaPart::Close { session, epoch, progress }
             }
             EXPIRE => MetaPart::Expire(SessionId(rest.varint()?)),
             LEVEL => MetaPart::Level(FormatLevel(rest.count()?)),
             LEAVE => {
-                let (session, epoch, progress) = holder(rest)?;
+                let Holder { session, epoch, progress } = holder(rest)?;
                 let input = match rest.byte() {
                     Some(NO_INPUT) => None,
                     Some(input @ (INPUT_SO_FAR | INPUT_COMPLETE)) => {
@@ -131,8 +131,19 @@ fn name<'a>(rest: &mut CommandReader<'a>) -> Result<&'a [u8], CommandError> {
     rest.take(bytes)
 }
 
-fn holder(rest: &mut CommandReader<'_>) -> Result<(SessionId, SessionEpoch, Sequence), CommandError> {
-    Ok((SessionId(rest.varint()?), SessionEpoch(rest.count()?), Sequence(rest.varint()?)))
+/// The client that holds a session, as it describes itself when it closes the session.
+struct Holder {
+    session: SessionId,
+    epoch: SessionEpoch,
+    /// The client has had all answers up to this request.
+    progress: Sequence,
+}
+
+fn holder(rest: &mut CommandReader<'_>) -> Result<Holder, CommandError> {
+    let session = SessionId(rest.varint()?);
+    let epoch = SessionEpoch(rest.count()?);
+    let progress = Sequence(rest.varint()?);
+    Ok(Holder { session, epoch, progress })
 }
 
 fn push_name(part: &mut Vec<u8>, name: &[u8]) {

@@ -45,7 +45,8 @@
 //! From format level 4 on:
 //!
 //! ```text
-//! limited    u8 kind: whose bounds apply (7 the request's, 8 the namespace's) │ a scoped part, or what may follow a scope
+//! limited    u8 kind: whose bounds apply (7 the request's, 8 the namespace's)
+//!            │ a scoped part, or what may follow a scope
 //! namespaces as above, with the settings of each namespace
 //! periods    an entry: varint seconds since 1970 │ varint revision of the namespaces
 //!            │ to the end, for each period to delete: varint namespace │ varint period
@@ -289,12 +290,13 @@ pub struct Original<'a> {
 /// Whose bounds apply to the increments of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BoundsFrom {
-    /// The gateway has put them into the part, and the shard records no limit. Parts below format level 4 are like this, and
-    /// so are most in the default namespace.
+    /// The gateway has put them into the part, and the shard records no limit. Parts below format level 4 are like
+    /// this, and so are most in the default namespace.
     Gateway,
     /// Those of the request, if it has any.
     Request,
-    /// Those that the namespace has when the part is applied, except for an [`OwnBound`]. A step towards them is allowed.
+    /// Those that the namespace has when the part is applied, except for an [`OwnBound`]. A step towards them is
+    /// allowed.
     Namespace,
 }
 
@@ -321,7 +323,8 @@ pub fn push_scope(part: &mut Vec<u8>, scope: PartScope) {
 /// A part that says which namespaces exist.
 #[must_use]
 pub fn namespaces_part(list: &NamespaceList) -> Vec<u8> {
-    let (mut part, encoded) = (vec![PART_NAMESPACES], list.encode());
+    let mut part = vec![PART_NAMESPACES];
+    let encoded = list.encode();
     push_varint(&mut part, encoded.len() as u64);
     part.extend(encoded);
     part
@@ -338,6 +341,7 @@ pub fn call_part(encoded: &[u8]) -> Vec<u8> {
 
 /// Starts a part of `count` increments. The caller has to append them with [`push_increment`].
 pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Option<(&RequestSeq, Original<'_>)>) {
+    // A plain addition has no update prefix.
     let kind = match update {
         Update::Add => None,
         Update::AddWithin(_) => Some(ADD_WITHIN),
@@ -354,6 +358,7 @@ pub fn begin_part(part: &mut Vec<u8>, update: Update, count: u32, stamped: Optio
         push_signed(part, minimum);
         push_signed(part, maximum);
     }
+
     match stamped {
         None => part.push(PART_PLAIN),
         Some((stamp, original)) => {
@@ -474,6 +479,8 @@ pub fn part_bytes_max(count: usize) -> usize {
 pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
     match entry {
         [COMMAND_FORMAT, KIND_NO_OP] => Ok(Command::NoOp),
+
+        // Batches. Their kind says which time they have, and whether conditional operations are applied.
         [COMMAND_FORMAT, kind @ (KIND_BATCH | KIND_TIMED | KIND_UNTIMED), content @ ..] => {
             let mut rest = CommandReader(content);
             let time = if *kind == KIND_TIMED { Some(UnixSeconds(rest.varint()?)) } else { None };
@@ -487,6 +494,7 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
             let time = Some(UnixSeconds(millis.0 / 1_000));
             Ok(Command::Batch(Batch { epoch, time, millis: Some(millis), applies_operations: true, rest }))
         }
+
         [COMMAND_FORMAT, KIND_MAP, map @ ..] => Ok(Command::Map(map)),
         _ if entry == raft::SPLIT => Ok(Command::Split),
         [COMMAND_FORMAT, KIND_EXPIRE, content @ ..] => {
@@ -511,6 +519,8 @@ pub fn decode(entry: &[u8]) -> Result<Command<'_>, CommandError> {
             let elapsed_micros = rest.varint()?;
             Ok(Command::Meta(MetaBatch::new(elapsed_micros, rest)))
         }
+
+        // The Raft group has its own encoding for configurations.
         _ => match Configuration::decode(entry) {
             Some(Ok(_)) => Ok(Command::Configuration),
             Some(Err(_)) => Err(CommandError("not a configuration")),
@@ -799,6 +809,7 @@ impl<'a> CommandReader<'a> {
         if kind == Some(DELETE) {
             return Ok(Update::Delete);
         }
+
         if let Some(kind @ (ADD_INHERITING | SATURATE_INHERITING)) = kind {
             let side = self.byte();
             let bound = self.signed()?;
@@ -809,6 +820,7 @@ impl<'a> CommandReader<'a> {
                 Update::SaturateInheriting(own)
             });
         }
+
         let bounds = Bounds { minimum: self.signed()?, maximum: self.signed()? };
         match kind {
             Some(ADD_WITHIN) => Ok(Update::AddWithin(bounds)),
@@ -829,7 +841,9 @@ impl<'a> CommandReader<'a> {
         if count > SESSION_RANGES_MAX {
             return Err(CommandError("too many ranges of sessions"));
         }
-        let (mut ranges, mut before) = (Vec::with_capacity(count), 0u64);
+
+        let mut ranges = Vec::with_capacity(count);
+        let mut before = 0u64;
         for _ in 0..count {
             let first = before.checked_add(self.varint()?).filter(|first| *first > before).ok_or(TOO_LARGE)?;
             before = first.checked_add(self.varint()?).ok_or(TOO_LARGE)?;

@@ -70,7 +70,7 @@ impl CaseListsWriter {
             }
         }
 
-        // No list is the beginning of another.
+        // Reuse an equal recent list. Comparing the start is enough, because no list is the beginning of another.
         let (earlier, new) = self.bytes.split_at(start);
         if let Some(&offset) = self.recent.iter().find(|offset| earlier[**offset..].starts_with(new)) {
             self.bytes.truncate(start);
@@ -204,6 +204,8 @@ fn push_case(out: &mut Vec<u8>, case: &Case) {
         DeadlineEffect::In(millis) => (2, Some(millis)),
         DeadlineEffect::At(at) => (3, Some(at.0)),
     };
+
+    // One byte has all kinds. Only the numbers that these kinds need follow it.
     out.push(guard | count_effect << 3 | deadline_effect << 5 | u8::from(case.until.is_some()) << 7);
     let bounds = counts.into_iter().chain(deadlines).flat_map(|bounds| [bounds.minimum, bounds.maximum]);
     let times = millis.into_iter().chain(case.until.map(|until| until.0)).map(u64::cast_signed);

@@ -28,7 +28,8 @@ impl ExpiredPeriods {
     }
 
     pub(super) fn read(mut rest: CommandReader<'_>) -> Result<ExpiredPeriods, CommandError> {
-        let (time, revision) = (UnixSeconds(rest.varint()?), Revision(rest.varint()?));
+        let time = UnixSeconds(rest.varint()?);
+        let revision = Revision(rest.varint()?);
         let mut periods = Vec::new();
         while !rest.0.is_empty() {
             if periods.len() == Self::PERIODS_MAX {
