@@ -12,7 +12,8 @@ use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWin
 
 /// Reads a table as it is, also a period that has expired and is not deleted yet.
 pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handled<ReadRange> {
-    let (tables, (_, last_hash)) = (tables_of_owner(replica, call.from.hash)?, replica.range());
+    let tables = tables_of_owner(replica, call.from.hash)?;
+    let (_, last_hash) = replica.range();
     let mut reply = RangeReply {
         shard: replica.group.shard(),
         last_hash,
@@ -21,6 +22,7 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
         next_table: tables.key_after(call.table),
         ..RangeReply::default()
     };
+
     let Some(table) = tables.get(call.table) else { return Ok(reply) };
     let RangeRead { counters, next } = keys_in_range(&table.counters, call);
     for counter in counters {
@@ -37,8 +39,10 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
 /// The tables of a replica, if its shard owns this hash.
 pub(super) fn tables_of_owner(replica: &Replica, hash: KeyHash) -> Result<&Tables, ErrorCode> {
     let (first, last) = replica.range();
-    let shard = replica.machine.counting().filter(|_| (first..=last).contains(&hash));
-    Ok(&shard.ok_or(ErrorCode::WrongShard)?.tables)
+    match replica.machine.counting() {
+        Some(shard) if (first..=last).contains(&hash) => Ok(&shard.tables),
+        _ => Err(ErrorCode::WrongShard),
+    }
 }
 
 /// The keys that a range read returns.

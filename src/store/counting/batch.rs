@@ -86,6 +86,8 @@ impl<'a> Chunk<'a> {
 }
 
 impl CountingShard {
+    /// Applies the batch at `index`, and adds the outcome of each part and increment to `results`. A *part* is what one
+    /// request has for this shard. It is *stamped* if the request belongs to a session.
     pub(super) fn apply_batch(
         &mut self,
         routing_seed: u64,
@@ -116,14 +118,10 @@ impl CountingShard {
                         _ if events.is_some() && batch.time.is_none() => Some(ErrorCode::Unavailable),
                         _ => self.tables.refusal(scope, bounds_from, batch.time),
                     };
-                    let decision = match &stamped {
-                        _ if !epoch_matches => Decision::Refuse(ErrorCode::WrongShard),
-                        // A retry gets the reply of the first attempt, even if its period is over by now.
-                        stamped if let Some(code) = refusal.filter(|_| !self.was_applied(stamped.as_ref())) => {
-                            Decision::Refuse(code)
-                        }
-                        None => Decision::Apply,
-                        Some(stamped) => self.windows.decide(&stamped.stamp, stamped.digest, index, position, count),
+                    let decision = if epoch_matches {
+                        self.decide_part(stamped.as_ref(), refusal, index, position, count)
+                    } else {
+                        Decision::Refuse(ErrorCode::WrongShard)
                     };
 
                     // A part that is not applied keeps its positions in the entry too.
@@ -139,15 +137,15 @@ impl CountingShard {
                     match decision {
                         Decision::Apply if let Some(lists) = cases => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
-                            self.apply_operations((routing_seed, index), &mut batch, &head(), lists)?
+                            self.apply_operations(routing_seed, index, &mut batch, &head(), lists)?
                         }
                         Decision::Apply if let Some(events) = events => {
                             self.end_chunk(&mut chunk, &mut results.outcomes);
-                            self.apply_events((routing_seed, index), &mut batch, &head(), events)?
+                            self.apply_events(routing_seed, index, &mut batch, &head(), events)?
                         }
                         Decision::Apply => {
-                            let target = (scope, update, bounds_from);
-                            self.select_table(&mut chunk, target, batch.time, &mut results.outcomes);
+                            let outcomes = &mut results.outcomes;
+                            self.select_table(&mut chunk, scope, update, bounds_from, batch.time, outcomes);
                             let seed = scope.namespace.routing_seed(routing_seed);
                             let mut left = count as usize;
                             while chunk.fill(&mut batch, seed, &mut left)? {
@@ -164,6 +162,7 @@ impl CountingShard {
                         Decision::Repeat => {
                             batch.skip_increments(count)?;
                             deferred.extend(stamped.map(|stamped| DeferredAnswer::Repeat(nth, stamped)));
+                            // The second pass replaces this, if the session still has the first reply.
                             PartOutcome::Refused(ErrorCode::Forgotten)
                         }
                         Decision::Refuse(code) => {
@@ -205,12 +204,37 @@ impl CountingShard {
         Ok(())
     }
 
+    /// Whether a part of `count` increments, at `position` in the entry, is applied, repeated or refused. `refusal` is
+    /// why its table cannot take it, if it cannot.
+    #[inline]
+    fn decide_part(
+        &mut self,
+        stamped: Option<&Stamped<'_>>,
+        refusal: Option<ErrorCode>,
+        index: Index,
+        position: u32,
+        count: u32,
+    ) -> Decision {
+        // A retry gets the reply of the first attempt, even if its period is over by now.
+        if let Some(code) = refusal
+            && !self.was_applied(stamped)
+        {
+            return Decision::Refuse(code);
+        }
+        match stamped {
+            None => Decision::Apply,
+            Some(stamped) => self.windows.decide(&stamped.stamp, stamped.digest, index, position, count),
+        }
+    }
+
     /// Makes the chunk take the increments of a part. If they have another target, it is flushed first.
     #[inline]
     fn select_table(
         &mut self,
         chunk: &mut Chunk<'_>,
-        (scope, update, bounds_from): (PartScope, Update, BoundsFrom),
+        scope: PartScope,
+        update: Update,
+        bounds_from: BoundsFrom,
         time: Option<UnixSeconds>,
         outcomes: &mut Vec<IncrementOutcome>,
     ) {
@@ -322,7 +346,7 @@ impl CountingShard {
                 // A retry must get the same reply. Without values and refusals, the window has all that it needs
                 // already.
                 if stamped.want_values || !refused.is_empty() {
-                    let limit = limit.filter(|_| !refused.is_empty() && !mutant!("limits-not-recorded"));
+                    let limit = if refused.is_empty() || mutant!("limits-not-recorded") { None } else { *limit };
                     let values = values(if stamped.want_values { outcomes } else { &[] }, limit);
                     let detail = PackedResults::new(stamped.encoded_positions(), &refused, values, limit);
                     self.windows.record(stamped.stamp.session, stamped.stamp.sequence, detail);

@@ -3,7 +3,7 @@
 //! | state | what the children get |
 //! |---|---|
 //! | counters, with their deadlines and event ids | each key goes by its hash, which has the seed of its namespace |
-//! | tables, the list of namespaces, marks of deleted periods | both get all, or a child would apply an old `clear` again |
+//! | tables, the list of namespaces, marks of deleted periods | both get all, or a child would repeat an old `clear` |
 //! | sessions | both get all, because the retry of one part may come as two |
 //! | replica checks | both get the verdicts, and go on with the pass |
 
@@ -32,6 +32,7 @@ impl CountingShard {
         self.finish_replay(split.index);
         let CountingShard { tables, windows, epoch, checks, inherited_up_to, .. } = self;
         let [lower, upper] = tables.begin_division(upper_first);
+
         let upper = CountingShard {
             tables: upper,
             windows: if mutant!("sessions-go-to-one-child") { DedupTable::default() } else { windows.clone() },
@@ -41,18 +42,16 @@ impl CountingShard {
             inherited_up_to: split.index,
             replay: None,
         };
-        [
-            CountingShard {
-                tables: lower,
-                windows,
-                epoch,
-                checks,
-                verdicts: Verdicts::default(),
-                inherited_up_to,
-                replay: None,
-            },
-            upper,
-        ]
+        let lower = CountingShard {
+            tables: lower,
+            windows,
+            epoch,
+            checks,
+            verdicts: Verdicts::default(),
+            inherited_up_to,
+            replay: None,
+        };
+        [lower, upper]
     }
 
     /// The outcome of a request that has been resolved. Clients add up the increments of all shards, so only one of the

@@ -28,12 +28,15 @@ pub(in crate::store) fn read_keys(replica: &Replica, call: &ReadRange) -> Handle
 /// Visits a bounded number of ids, also if all are too new. A child continues the log indexes of its parent, so a split
 /// since the range read does no harm.
 pub(in crate::store) fn read_ids(replica: &Replica, call: &ReadEventIds) -> Handled<ReadEventIds> {
-    let ((hash, digest), (_, shard_end)) = (call.from, replica.range());
+    let (hash, digest) = call.from;
+    let (_, shard_end) = replica.range();
     let table = tables_of_owner(replica, hash)?.get(call.table);
+
     let all = table.into_iter().flat_map(|table| table.ids.iter_from(IdKey { hash, digest }));
     let mut rest = all.take_while(|id| id.hash <= call.last_hash).fuse();
     let is_in_count = |id: &StoredId| !id.is_after(call.up_to) || mutant!("backups-have-later-ids");
     let ids = rest.by_ref().take(CALL_IDS_MAX).filter(is_in_count).map(|id| (id.hash, mutated(id.record))).collect();
+
     let next_shard = (shard_end < call.last_hash && !mutant!("id-reads-end-with-the-shard"))
         .then(|| (KeyHash(shard_end.0 + 1), EventDigest::default()));
     Ok(EventIdsReply { ids, next: rest.next().map(|id| (id.hash, id.record.digest)).or(next_shard) })

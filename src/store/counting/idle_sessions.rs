@@ -1,10 +1,11 @@
 //! Finds the sessions whose replies nobody will fetch, so that their memory is free for counts.
 //!
-//! A client that ends without closing its session leaves its last replies in the shards. If sessions use more than their
-//! budget, a store reports the largest idle sessions to the meta shard, which evicts them. Their retries are then refused.
+//! A client that ends without closing its session leaves its last replies in the shards. If sessions use more than
+//! their budget, a store reports the largest idle sessions to the meta shard, which evicts them. Their retries are then
+//! refused.
 //!
-//! *Largest* is judged among all sessions, also the active ones. So a small idle session stays while large sessions cause
-//! the excess. One pass over the sessions finds the size limit, and the next pass uses it.
+//! *Largest* is judged among all sessions, also the active ones. So a small idle session stays while large sessions
+//! cause the excess. One pass over the sessions finds the size limit, and the next pass uses it.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -192,8 +192,8 @@ impl MemoryUse {
             || self.defragmenter.has_work(Usage { pool: &self.pool, used_bytes: self.used_bytes(), bytes_max })
     }
 
-    /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit. Returns about
-    /// how many bytes it has handled.
+    /// Does a bounded piece of the work that frees dropped states, and keeps free memory within the limit. Returns
+    /// about how many bytes it has handled.
     pub(crate) fn reclaim(&mut self, bytes_max: u64, replicas: &mut [Replica]) -> usize {
         if !self.dropped.is_empty() {
             self.dropped.free_slice();
@@ -222,7 +222,8 @@ impl MemoryUse {
             && !mutant!("memory-of-followers-ignored")
     }
 
-    /// The room for sessions while there is no memory for new keys. New sessions are admitted until they fill a reserve.
+    /// The room for sessions while there is no memory for new keys. New sessions are admitted until they fill a
+    /// reserve.
     pub(crate) fn session_room(&self, reserve_bytes: u64) -> SessionRoom {
         let has_reserve = self.replicas.session_bytes < reserve_bytes || mutant!("session-reserve-unlimited");
         if has_reserve { SessionRoom::Reduced } else { SessionRoom::OnlyKnown }
@@ -242,43 +243,53 @@ impl CountingShard {
         let is_admitted = |session| session_room != SessionRoom::OnlyKnown || self.windows.knows(session);
         let mut batch = Batch::of_part(encoded);
         match batch.next_part() {
-            // Otherwise nothing could ever free memory.
+            // Deletes always pass. Otherwise nothing could ever free memory.
             Ok(Some(CommandPart::Increments { update: Update::Delete, .. }))
                 if !mutant!("deletes-refused-when-memory-is-full") =>
             {
                 true
             }
-            // It counts nothing. The keys of a retry may be gone by now, with their period.
+            // A part that is refused for its period, or was applied before, counts nothing. The keys of a retry may be
+            // gone by now, with their period.
             Ok(Some(CommandPart::Increments { scope, bounds_from, stamped, .. }))
                 if self.tables.refusal(scope, bounds_from, time) == Some(ErrorCode::NoPeriod)
                     || self.was_applied(stamped.as_ref()) =>
             {
                 true
             }
+
+            // Any other increments need room in their session, and must add nothing to their table.
             Ok(Some(CommandPart::Increments { scope, count, stamped, cases, events, .. })) => {
                 let seed = scope.namespace.routing_seed(routing_seed);
                 let counters = self.counters_of(scope);
-                let is_settled = |stamp: &RequestSeq| {
+                let fits_session = |stamp: &RequestSeq| {
                     let is_small = || self.windows.has_room_within(stamp, SESSION_WINDOW_BYTES_REDUCED);
                     session_room == SessionRoom::Unlimited || (is_admitted(stamp.session) && is_small())
                 };
+
+                // A new event id takes memory even if its key exists.
                 if let Some(events) = events {
-                    return stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
+                    return stamped.is_none_or(|stamped| fits_session(&stamped.stamp))
                         && self
                             .tables
                             .get(key_of(scope))
                             .is_some_and(|table| are_known(&table.ids, seed, batch, events));
                 }
+
+                // The "delta" of an operation is the offset of its cases.
                 !(cases.is_some() && mutant!("operations-refused-when-memory-is-full"))
-                    && stamped.is_none_or(|stamped| is_settled(&stamped.stamp))
+                    && stamped.is_none_or(|stamped| fits_session(&stamped.stamp))
                     && (0..count).all(|_| {
                         let increment = batch.next_increment(seed);
-                        let count =
-                            |one: Increment<'_>| counters.and_then(|counters| counters.count(one.hash, one.key));
+                        let exists = |one: Increment<'_>| {
+                            counters.and_then(|counters| counters.count(one.hash, one.key)).is_some()
+                        };
                         let creates = |one: Increment<'_>| cases.is_none_or(|lists| may_create(lists, one.delta));
-                        increment.is_ok_and(|one| count(one).is_some() || !creates(one))
+                        increment.is_ok_and(|one| exists(one) || !creates(one))
                     })
             }
+
+            // Parts without increments.
             Ok(Some(CommandPart::Attach { session, .. } | CommandPart::Resolve(RequestSeq { session, .. }))) => {
                 is_admitted(session)
             }

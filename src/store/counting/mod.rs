@@ -55,8 +55,8 @@ pub(crate) struct CountingShard {
     pub(crate) epoch: ShardEpoch,
     pub(crate) checks: CheckState,
     pub(crate) verdicts: Verdicts,
-    /// The last split at which the shard or an ancestor was the upper child; 0 if there was none. The lower child of that
-    /// split reports the increments of earlier requests.
+    /// The last split at which the shard or an ancestor was the upper child; 0 if there was none. The lower child of
+    /// that split reports the increments of earlier requests.
     pub(crate) inherited_up_to: Index,
     /// Set after a checkpoint was loaded, until all entries that the checkpoint spans have been replayed.
     replay: Option<Box<CheckpointReplay>>,
@@ -112,13 +112,15 @@ impl CountingShard {
         Ok(())
     }
 
-    /// Notes that an entry has been applied. At B the sessions are replaced by the second copy in the checkpoint: only
-    /// that one has the results of the increments that replay has skipped (rule C3).
+    /// Notes that an entry has been applied. At B, the last entry that a loaded checkpoint spans, the sessions are
+    /// replaced by the second copy in the checkpoint: only that one has the results of the increments that replay has
+    /// skipped (rule C3).
     fn finish_replay(&mut self, index: Index) {
         if let Some(replay) = self.replay.take_if(|replay| replay.until <= index)
             && !mutant!("sessions-at-the-end-ignored")
         {
-            (self.windows, self.verdicts) = (replay.windows, Verdicts::default());
+            self.windows = replay.windows;
+            self.verdicts = Verdicts::default();
             self.tables.end_replay();
         }
     }

@@ -1,8 +1,8 @@
-//! What a store does about namespaces: it puts their settings and expired periods into the logs of the shards that it leads,
-//! and decides which requests have to wait.
+//! What a store does about namespaces: it puts their settings and expired periods into the logs of the shards that it
+//! leads, and decides which requests have to wait.
 //!
-//! A request waits while a clear or a drop of its namespace is not settled (`cluster/namespaces.rs`), and until its shard
-//! knows the settings. It waits in its gateway: the store redirects it to the same leader.
+//! A request waits while a clear or a drop of its namespace is not settled (`cluster/namespaces.rs`), and until its
+//! shard knows the settings. It waits in its gateway: the store redirects it to the same leader.
 //!
 //! The gateway that got a clear or a drop settles it. In case that gateway fails, stores reply to each poll of the
 //! controller with the list that their shards know, for as long as something is unsettled.
@@ -30,16 +30,25 @@ use crate::types::namespace::{PartScope, Periods};
 /// A leader's proposals about namespaces. Not part of the replicated state.
 #[derive(Default)]
 pub(in crate::store) struct NamespaceProposals {
-    /// The term in which it has last proposed a list, and the version of that list.
-    list: (Term, (Revision, bool)),
+    /// The last list that it has proposed.
+    list: ProposedList,
     /// The newest list of format level 4 that a gateway has sent. This store may not know it otherwise.
     received: Revision,
     /// Its last entry that deletes periods or settles changes. One is under way at a time.
-    entry: (Term, Index),
+    entry_index: Index,
+    /// The term of that entry.
+    entry_term: Term,
     /// Since when it has seen each period that lies in the future.
     ahead_since: BTreeMap<TableKey, Micros>,
     /// In the meta shard: the list that each shard knows.
     known: BTreeMap<ShardId, Revision>,
+}
+
+/// A list of namespaces that a leader has proposed.
+#[derive(Default, PartialEq, Eq)]
+struct ProposedList {
+    term: Term,
+    version: (Revision, bool),
 }
 
 /// Why a read of a namespace is not answered from the present state.
@@ -92,7 +101,10 @@ impl ReadObstacle {
         scope: PartScope,
         reading: ReadConsistency,
     ) -> Option<ReadObstacle> {
-        let shard = machine.counting().filter(|_| !scope.is_default())?;
+        let shard = machine.counting()?;
+        if scope.is_default() {
+            return None;
+        }
         let known = clock.cluster.state.namespaces();
         let id = scope.namespace;
 
@@ -161,6 +173,7 @@ impl NamespaceProposals {
         if !knows_log || lacks_time || is_unsettled(known, shard, scope.namespace) {
             return Admission::Later;
         }
+
         match list.settings_of(scope.namespace) {
             // A gateway that does not know of format level 4 has put the first bounds into the part.
             Some(settings) => Admission::now_if(from != BoundsFrom::Gateway || settings.first_kept.is_none()),
@@ -179,12 +192,14 @@ impl NamespaceProposals {
         waiting: &VecDeque<WaitingPart>,
         effects: &mut Effects,
     ) -> bool {
-        let (time, known) = (clock.entry_time(), clock.cluster.state.namespaces());
-        let proposal = (group.term(), known.version());
+        let time = clock.entry_time();
+        let known = clock.cluster.state.namespaces();
+        let proposal = ProposedList { term: group.term(), version: known.version() };
         let is_known = known.last() == NamespaceId::DEFAULT || shard.tables.list.version() >= known.version();
         if is_known || self.list == proposal {
             return true;
         }
+
         let needs_time = known.has_settings() && shard.tables.needs_time_to_learn();
         // Increments that were admitted before a clear was known have to come before it.
         let is_cleared = |(scope, _): (PartScope, _)| is_unsettled(known, shard, scope.namespace);
@@ -192,8 +207,9 @@ impl NamespaceProposals {
         if would_overtake || (needs_time && time.is_none()) {
             return false;
         }
+
         let mut entry = Vec::new();
-        command::begin_batch(&mut entry, shard.epoch, time.filter(|_| needs_time));
+        command::begin_batch(&mut entry, shard.epoch, if needs_time { time } else { None });
         entry.extend(command::namespaces_part(&known.list()));
         let is_proposed = group.propose(entry, effects).is_ok();
         if is_proposed {
@@ -210,9 +226,16 @@ impl NamespaceProposals {
         shard: &CountingShard,
         effects: &mut Effects,
     ) {
-        let Some(time) = clock.entry_time().filter(|_| !self.has_entry_under_way(group)) else { return };
-        let (mut entry, mut ahead_since) = (Vec::new(), BTreeMap::new());
+        let Some(time) = clock.entry_time() else { return };
+        if self.has_entry_under_way(group) {
+            return;
+        }
+
+        let mut entry = Vec::new();
+        let mut ahead_since = BTreeMap::new();
         if !shard.tables.deletes_by_entry_time() {
+            // The entry names the periods. A period in the future goes once this leader has seen it for as long as a
+            // true one would be kept.
             let has_outlived = |key, periods: Periods| {
                 let since = self.ahead_since.get(&key).copied().unwrap_or(clock.now);
                 ahead_since.insert(key, since);
@@ -224,9 +247,11 @@ impl NamespaceProposals {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();
             }
         } else if shard.tables.expired(time).any(|(_, periods)| clock.retention_time(periods).is_some()) {
+            // At format level 3 the time of any entry deletes periods, so an empty batch is enough.
             command::begin_batch(&mut entry, shard.epoch, Some(time));
         }
         self.ahead_since = ahead_since;
+
         if !entry.is_empty()
             && let Ok(index) = group.propose(entry, effects)
         {
@@ -234,7 +259,8 @@ impl NamespaceProposals {
         }
     }
 
-    /// In the meta shard: notes which lists shards know. Returns the command that settles what all shards know, if one is due.
+    /// In the meta shard: notes which lists shards know. Returns the command that settles what all shards know, if one
+    /// is due.
     pub(crate) fn settle(
         &mut self,
         group: &Group,
@@ -246,6 +272,7 @@ impl NamespaceProposals {
             let known = self.known.entry(shard).or_default();
             *known = revision.max(*known);
         }
+
         // If the state lacks a split, the parent's last report counts: its children know at least as much.
         let by_all = state.shards(map).map(|shard| self.known.get(&shard).copied().unwrap_or_default()).min();
         let by_all = by_all.unwrap_or_default();
@@ -255,11 +282,12 @@ impl NamespaceProposals {
 
     /// An entry that deletes periods or settles changes was proposed.
     pub(crate) fn note_entry(&mut self, group: &Group, index: Index) {
-        self.entry = (group.term(), index);
+        self.entry_term = group.term();
+        self.entry_index = index;
     }
 
     fn has_entry_under_way(&self, group: &Group) -> bool {
-        self.entry.0 == group.term() && group.applied() < self.entry.1
+        self.entry_term == group.term() && group.applied() < self.entry_index
     }
 }
 

@@ -1,5 +1,5 @@
-//! Applies a part of conditional operations. Each one depends only on its key, the time of its entry and the bounds of its
-//! namespace, so replay over a fuzzy checkpoint can skip it like an increment.
+//! Applies a part of conditional operations. Each one depends only on its key, the time of its entry and the bounds of
+//! its namespace, so replay over a fuzzy checkpoint can skip it like an increment.
 
 use crate::counters::Increment;
 use crate::mutant::mutant;
@@ -33,22 +33,29 @@ impl CountingShard {
     #[inline(never)]
     pub(super) fn apply_operations(
         &mut self,
-        (routing_seed, index): (u64, Index),
+        routing_seed: u64,
+        index: Index,
         batch: &mut Batch<'_>,
         head: &PartHead<'_>,
         lists: CaseLists<'_>,
     ) -> Result<PartOutcome, CommandError> {
         let PartHead { scope, bounds_from, count, .. } = *head;
-        let (seed, time) = (scope.namespace.routing_seed(routing_seed), batch.millis.unwrap_or_default());
+        let seed = scope.namespace.routing_seed(routing_seed);
+        let time = batch.millis.unwrap_or_default();
         let bounds = self.limit(scope, Update::Add, bounds_from).map_or(Bounds::NONE, |limit| limit.bounds);
         let Table { counters, applied, .. } = self.tables.enter(scope, index, batch.time);
         let mut replay = self.replay.as_mut().zip(applied.as_ref());
-        let (mut values, mut refused) = (Vec::new(), Vec::new());
+
+        let mut values = Vec::new();
+        let mut refused = Vec::new();
         let mut lists = lists.reader();
         for nth in 0..count {
+            // In place of a delta, an operation has the offset of its cases in `lists`.
             let Increment { hash, key, delta: offset } = batch.next_increment(seed)?;
             let operation = lists.read(offset)?;
-            // The outcome of a skipped operation is never read: the sessions are replaced after the replay.
+
+            // A replay skips the operation if the checkpoint has it already. Then its outcome is never read: the
+            // sessions are replaced after the replay.
             let mut outcome = Outcome { before: None, time, verdict: Verdict::NoCase };
             if let Some((replay, applied)) = &mut replay
                 && counters.already_includes(applied, hash, key, index)
@@ -65,6 +72,7 @@ impl CountingShard {
             values.extend(outcome.to_words());
             refused.extend(outcome.is_refused().then_some(nth));
         }
+
         self.tables.charge(count as usize * OPERATION_WORK);
         self.tables.account(key_of(scope));
         Ok(self.record_results(head, refused, values))

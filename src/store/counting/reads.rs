@@ -12,8 +12,14 @@ use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::totals::{TopWindow, Totals};
 
-/// The state that a read sees: the applied index, and the replica lag in microseconds.
-type ReadAt = (Index, u64);
+/// The state that a read sees.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadAt {
+    /// The applied index.
+    pub(crate) index: Index,
+    /// The replica lag.
+    pub(crate) age_micros: u64,
+}
 
 /// A read of trending keys that has begun, and the state that it shows.
 pub(crate) struct TrendProgress {
@@ -30,10 +36,11 @@ impl CountingShard {
     #[inline]
     pub(crate) fn get(
         &self,
-        (routing_seed, owns): (u64, RangeInclusive<KeyHash>),
+        routing_seed: u64,
+        owns: RangeInclusive<KeyHash>,
         scope: PartScope,
         keys: &PackedKeys,
-        (index, age_micros): ReadAt,
+        ReadAt { index, age_micros }: ReadAt,
     ) -> PartResult {
         if self.tables.list.was_dropped(scope.namespace) {
             return NO_NAMESPACE;
@@ -65,7 +72,7 @@ impl CountingShard {
     }
 
     /// One bounded step of a read of the highest counts. `None` if the read needs more steps.
-    pub(crate) fn top(&mut self, scope: PartScope, k: u32, (index, age_micros): ReadAt) -> Option<PartResult> {
+    pub(crate) fn top(&mut self, scope: PartScope, k: u32, ReadAt { index, age_micros }: ReadAt) -> Option<PartResult> {
         if self.tables.list.was_dropped(scope.namespace) {
             return Some(NO_NAMESPACE);
         }
@@ -90,7 +97,8 @@ impl CountingShard {
     pub(crate) fn top_recent(
         &mut self,
         scope: PartScope,
-        (k, window): (u32, RangeInclusive<UnixSeconds>),
+        k: u32,
+        window: RangeInclusive<UnixSeconds>,
         at: ReadAt,
         progress: &mut Option<TrendProgress>,
     ) -> Option<PartResult> {
@@ -120,7 +128,7 @@ impl CountingShard {
 }
 
 /// The reply to a read of `k` trending keys.
-fn trends(top: TrendingTop, k: u32, (index, age_micros): ReadAt, totals: Totals, expiring: u64) -> PartResult {
+fn trends(top: TrendingTop, k: u32, ReadAt { index, age_micros }: ReadAt, totals: Totals, expiring: u64) -> PartResult {
     let TrendingTop { keys, rises, errors, unlisted_max, since, total } = top;
     PartResult::Top {
         index,

@@ -8,7 +8,8 @@ use crate::types::ids::Index;
 use crate::types::limits::APPLY_CHUNK_KEYS;
 use crate::types::update::Update;
 
-/// What a shard that was loaded from a checkpoint needs until it has applied B, the last entry that the checkpoint spans.
+/// What a shard that was loaded from a checkpoint needs until it has applied B, the last entry that the checkpoint
+/// spans.
 pub(super) struct CheckpointReplay {
     /// The index of B.
     pub(super) until: Index,
@@ -36,17 +37,20 @@ impl CheckpointReplay {
         counters: &mut Counters,
         outcomes: &mut Vec<IncrementOutcome>,
     ) {
-        let mut past = [false; APPLY_CHUNK_KEYS];
+        let mut is_included = [false; APPLY_CHUNK_KEYS];
         if !mutant!("replay-over-newer-pages") {
-            counters.already_include(applied, increments, index, &mut past);
+            counters.already_include(applied, increments, index, &mut is_included);
         }
+
         let mut left = Vec::with_capacity(increments.len());
-        left.extend(increments.iter().zip(&past).filter(|(_, past)| !**past).map(|(increment, _)| *increment));
+        left.extend(increments.iter().zip(&is_included).filter(|(_, skip)| !**skip).map(|(increment, _)| *increment));
         self.skipped += (increments.len() - left.len()) as u64;
         self.outcomes.clear();
         counters.update(update, &left, &mut self.outcomes);
+
+        // Callers find outcomes by position, so each skipped increment gets one too.
         let mut applied = self.outcomes.drain(..);
-        outcomes.extend(past[..increments.len()].iter().map(|past| match past {
+        outcomes.extend(is_included[..increments.len()].iter().map(|skip| match skip {
             true => IncrementOutcome::Applied(0),
             false => applied.next().expect("an outcome for each that was applied"),
         }));

@@ -5,8 +5,8 @@
 //! slots for scans. A new scan gets a slot unless all are busy: it replaces one that is finished, or whose connection
 //! has ended, or else the one that was idle longest. So clients that were killed or that pause do not block others.
 //!
-//! When a connection ends, its gateway reports the scans that it was reading, by asking for the piece [`ABANDONED`]. Such an
-//! abandoned scan is kept for a short while, because a client whose connection broke continues on another one.
+//! When a connection ends, its gateway reports the scans that it was reading, by asking for the piece [`ABANDONED`].
+//! Such an abandoned scan is kept for a short while, because a client whose connection broke continues on another one.
 
 use crate::counters::ScanProgress;
 use crate::store::counting::CountingShard;
@@ -87,8 +87,9 @@ impl Scans {
         request: &ScanRequest,
     ) -> Result<ScanReply, ErrorCode> {
         let &ScanRequest { scan: id, piece, cursor, .. } = request;
-        // A late copy of the request for piece 0 may have begun the scan again.
-        // The retention may change between two pieces.
+
+        // Find the scan, or begin it. The retention is not compared, because it may change between two pieces. The
+        // cursor is compared, because a late copy of the request for piece 0 may have begun the scan again.
         let scope = PartScope { periods: None, ..scope };
         let is_this = |scan: &ClientScan| (scan.id, scan.scope) == (id, scope) && (piece == 0 || scan.cursor == cursor);
         let position = match self.scans.iter().position(is_this) {
@@ -99,22 +100,30 @@ impl Scans {
             Some(position) => position,
             None if piece == 0 && shard.counters_of(scope).is_none() => {
                 // Nothing was counted there yet.
-                let (shard, applied_index) = (context.shard, context.applied);
+                let ScanContext { shard, applied: applied_index, .. } = context;
                 return Ok(ScanReply { shard, applied_index, last: true, ..ScanReply::default() });
             }
             None if piece == 0 => self.begin(context, shard, scope, id)?,
             None => return Err(ErrorCode::ScanLost),
         };
+
         let scan = &mut self.scans[position];
-        (scan.last_asked_at, scan.deadline, scan.is_abandoned) =
-            (context.now, context.now.plus(SCAN_IDLE_MICROS_MAX), false);
+        scan.last_asked_at = context.now;
+        scan.deadline = context.now.plus(SCAN_IDLE_MICROS_MAX);
+        scan.is_abandoned = false;
+
+        // A client may ask for the next piece, or again for the last one, whose answer may have been lost.
         let is_over = scan.last_piece.as_ref().is_some_and(|answer| answer.last);
         match &scan.last_piece {
             Some(answer) if piece.checked_add(1) == Some(scan.next) => return Ok(answer.clone()),
             _ if piece != scan.next || is_over => return Err(ErrorCode::ScanLost),
             _ => {}
         }
-        let (mut keys, mut counts, mut deadlines) = (PackedKeys::default(), Vec::new(), Vec::new());
+
+        // Read pages until the piece is full, or the scan ends.
+        let mut keys = PackedKeys::default();
+        let mut counts = Vec::new();
+        let mut deadlines = Vec::new();
         let mut scanned = ScanProgress::Partly;
         for _ in 0..SCAN_PAGES_MAX {
             let counters = shard.counters_of_mut(scan.scope);
@@ -130,6 +139,8 @@ impl Scans {
             self.end(position, shard);
             return Err(ErrorCode::ScanLost);
         }
+
+        // After the last piece the counters release their snapshot. The slot stays, so that the answer can be repeated.
         let last = scanned == ScanProgress::Whole;
         if last {
             shard.counters_of_mut(scan.scope).into_iter().for_each(|counters| counters.end_scan(scan.cursor));
@@ -152,6 +163,8 @@ impl Scans {
         id: u64,
     ) -> Result<usize, ErrorCode> {
         let ScanContext { now, replica, applied: index, .. } = context;
+
+        // Finished and abandoned scans go first, and among equals the scan that was idle longest.
         if self.scans.len() >= SHARD_SCANS_MAX {
             let may_go =
                 |scan: &ClientScan| scan.is_replaceable() || scan.last_asked_at.plus(SCAN_REPLACED_MICROS_MIN) <= now;
@@ -160,20 +173,21 @@ impl Scans {
                 .min_by_key(|&position| (!self.scans[position].is_replaceable(), self.scans[position].last_asked_at));
             self.end(position.ok_or(ErrorCode::Overloaded)?, shard);
         }
+
         self.begun += 1;
         // Another replica may have the same counters in other pages, and so may this one after a restart.
         let cursor = mix(now.0 ^ mix(replica.0 ^ mix(index.0 ^ mix(self.begun))));
         let counters = shard.counters_of_mut(scope).ok_or(ErrorCode::ScanLost)?;
         counters.begin_scan(cursor);
-        let (keys_total, next, last_piece) = (counters.len(), 0, None);
+
         let scan = ClientScan {
             id,
             cursor,
             scope,
             index,
-            keys_total,
-            next,
-            last_piece,
+            keys_total: counters.len(),
+            next: 0,
+            last_piece: None,
             last_asked_at: now,
             deadline: now,
             is_abandoned: false,

@@ -1,12 +1,13 @@
-//! The tables of a shard: one for each namespace and period that has keys in it. The default namespace is table 0. It always
-//! exists, and is otherwise a table like any other.
+//! The tables of a shard: one for each namespace and period that has keys in it. The default namespace is table 0. It
+//! always exists, and is otherwise a table like any other.
 //!
 //! Parts say which table they are about. A table is made for its first key. It goes when its namespace is dropped or
-//! cleared, and when its period has expired. All this depends on log entries alone, and so do the settings of namespaces.
+//! cleared, and when its period has expired. All this depends on log entries alone, and so do the settings of
+//! namespaces.
 //!
-//! **Periods.** The gateway decides to which period an increment belongs, so that a client that counts and then reads sees
-//! its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a moment
-//! ago. `retention` has the rules for deleting periods.
+//! **Periods.** The gateway decides to which period an increment belongs, so that a client that counts and then reads
+//! sees its own count even if a period ends in between. So an entry may name a period that has ceased to be readable a
+//! moment ago. `retention` has the rules for deleting periods.
 
 mod division;
 mod dropped;
@@ -37,7 +38,8 @@ use retention::{EXTRA_PERIODS, late_seconds, newest_period, unreadable_seconds};
 use summary::Marks;
 pub(crate) use summary::Sizes;
 
-/// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can leave outside it.
+/// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can
+/// leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
 
 /// Namespace and period.
@@ -202,21 +204,28 @@ impl Tables {
         if self.list.was_dropped(scope.namespace) && !mutant!("dropped-namespaces-come-back") {
             return Some(ErrorCode::NoNamespace);
         }
+
         let settings = self.list.settings_of(scope.namespace);
         // The leader puts the settings into the log first.
         if from != BoundsFrom::Gateway && settings.is_none() {
             return Some(ErrorCode::Unavailable);
         }
+
         // The leader lost the cluster's clock after it had queued the part, so the period cannot be checked. Parts of
         // format level 3 count as they always did.
         let lacks_time = from != BoundsFrom::Gateway && scope.periods.is_some() && time.is_none();
         if lacks_time && !mutant!("periods-unchecked-without-a-time") {
             return Some(ErrorCode::Unavailable);
         }
+
         if self.others.len() >= NAMESPACE_TABLES_MAX && self.get(key_of(scope)).is_none() {
             return Some(ErrorCode::Overloaded);
         }
-        let (asked, time) = (scope.periods?, time?);
+
+        // The period must not be over, in the future, or deleted. The shard's own settings take precedence over the
+        // part's.
+        let asked = scope.periods?;
+        let time = time?;
         let periods = settings.and_then(|settings| settings.periods).unwrap_or(asked);
         let late = if mutant!("expired-periods-begin-again") { u64::MAX } else { late_seconds(periods) };
         let is_over = unreadable_seconds(periods, scope.period, time).is_some_and(|over| over >= late);
@@ -245,16 +254,19 @@ impl Tables {
             let routing_seed = scope.namespace.routing_seed(self.setup.routing_seed);
             let counters = Counters::new(CountersConfig { routing_seed, ..self.setup.clone() });
             self.insert(key, Table::new(counters, IdMap::new(&self.setup), scope.periods, index, None));
-            if let Some(periods) = scope.periods.filter(|_| self.deletes_by_entry_time()) {
+            if let Some(periods) = scope.periods
+                && self.deletes_by_entry_time()
+            {
                 let present = time.map_or(scope.period, |time| periods.number(time));
                 self.limit_periods(scope.namespace, periods, present, key);
             }
         }
+
         let millis = self.entry_millis;
         let table = self.get_mut(key).expect("it was there, or has just been created");
         // Periodic tables track no trends.
-        table.counters.begin_entry(index, time.filter(|_| table.periods.is_none()));
-        table.counters.set_entry_millis(millis.filter(|_| !mutant!("namespaces-keep-due-keys")));
+        table.counters.begin_entry(index, if table.periods.is_none() { time } else { None });
+        table.counters.set_entry_millis(if mutant!("namespaces-keep-due-keys") { None } else { millis });
         table
     }
 
@@ -368,9 +380,14 @@ impl Tables {
         if list.version() <= self.list.version() {
             return;
         }
-        if let Some(time) = time.filter(|_| self.list.settings.is_none()) {
+        if let Some(time) = time
+            && self.list.settings.is_none()
+        {
             self.note_earlier_deletions(&list, time);
         }
+
+        // Namespaces that were dropped or cleared since the last list lose their tables, and their marks of deleted
+        // periods.
         let before = std::mem::replace(&mut self.list, list);
         let cleared = |list: &NamespaceList, id| list.cleared(id).unwrap_or_default();
         let is_emptied = |id| self.list.was_dropped(id) || cleared(&self.list, id) > cleared(&before, id);
@@ -489,8 +506,8 @@ impl Tables {
         self.iter().map(|(_, table)| table.counters.page_count() + table.ids.page_count()).sum()
     }
 
-    /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is more to do,
-    /// besides a large step of upkeep that is not allowed.
+    /// Does one slice of background work, and adds the keys that it scans to `scanned_keys`. Returns whether there is
+    /// more to do, besides a large step of upkeep that is not allowed.
     pub(crate) fn run_maintenance_slice(&mut self, allows_large_step: bool, scanned_keys: &mut u64) -> bool {
         if !self.dropped.is_empty() {
             self.work += self.dropped.free_slice();
@@ -499,6 +516,7 @@ impl Tables {
         if ((allows_large_step || !self.has_large_step()) && self.run_upkeep_step()) || self.repack_page() {
             return true;
         }
+
         let default = self.default.counters.needs_maintenance().then_some(DEFAULT_TABLE);
         let Some(key) = default.or(self.marks.scanning.first().copied()) else { return self.run_trend_step() };
         if let Some(table) = self.get_mut(key) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use crate::counters::Counters;
-use crate::store::counting::reads::TrendProgress;
+use crate::store::counting::reads::{ReadAt, TrendProgress};
 use crate::store::counting::scans::ScanContext;
 use crate::store::part::PartResult;
 use crate::store::replica::Replica;
@@ -36,13 +36,15 @@ impl Replica {
     /// The counts of keys.
     pub(crate) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartResult {
         let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
-        shard.get((routing_seed, self.first_hash..=self.last_hash), scope, keys, (self.group.applied(), age_micros))
+        let at = ReadAt { index: self.group.applied(), age_micros };
+        shard.get(routing_seed, self.first_hash..=self.last_hash, scope, keys, at)
     }
 
     /// The highest counts. `None` if the read continues in a later step.
     pub(crate) fn top(&mut self, scope: PartScope, k: u32, age_micros: u64) -> Option<PartResult> {
         let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
-        shard.top(scope, k, (self.group.applied(), age_micros))
+        let at = ReadAt { index: self.group.applied(), age_micros };
+        shard.top(scope, k, at)
     }
 
     /// The trending keys of a window that ends now. `None` if the read continues later, with the same `progress`.
@@ -54,7 +56,9 @@ impl Replica {
         progress: &mut Option<TrendProgress>,
     ) -> Option<PartResult> {
         let Some(shard) = self.machine.counting_mut() else { return Some(WRONG_SHARD) };
-        shard.top_recent(scope, asked, (self.group.applied(), age_micros), progress)
+        let at = ReadAt { index: self.group.applied(), age_micros };
+        let (k, window) = asked;
+        shard.top_recent(scope, k, window, at, progress)
     }
 
     /// A piece of a scan.

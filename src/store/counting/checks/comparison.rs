@@ -35,13 +35,15 @@ impl Comparison {
         self.diverged.contains(&replica)
     }
 
-    /// Adds the checksum of a replica. Returns the replicas that are now known to differ from a majority of the `voters`.
+    /// Adds the checksum of a replica. Returns the replicas that are now known to differ from a majority of the
+    /// `voters`.
     pub(super) fn add(&mut self, index: Index, from: ReplicaId, checksum: u64, voters: &[ReplicaId]) -> Vec<ReplicaId> {
         let Ok(at) = self.open.binary_search_by_key(&index, |check| check.index) else { return Vec::new() };
         let checksums = &mut self.open[at].checksums;
         if checksums.iter().all(|(replica, _)| *replica != from) {
             checksums.push((from, checksum));
         }
+
         // A diverged replica has no say. So a majority always stays in service, whatever is wrong with it.
         checksums.retain(|(replica, _)| !self.diverged.contains(replica));
         let is_agreed = |sum: &u64| {
@@ -49,6 +51,7 @@ impl Comparison {
             2 * agreeing.count() > voters.len()
         };
         let Some(agreed) = checksums.iter().map(|(_, sum)| *sum).find(is_agreed) else { return Vec::new() };
+
         let differing: Vec<ReplicaId> =
             checksums.iter().filter(|(_, sum)| *sum != agreed).map(|(replica, _)| *replica).collect();
         self.diverged.extend(&differing);

@@ -6,17 +6,17 @@
 //! leader ── entry: replica N diverged ─► every replica; N is quarantined
 //! ```
 //!
-//! The leader walks all tables of its shard once per `--scrub-every`, about a page at a time. The check is an entry so that
-//! all replicas sum the same state, whatever the load. The sum is taken from the counters themselves: a running sum would
-//! miss a bit that has flipped in memory. The event ids of a table follow its counters.
+//! The leader walks all tables of its shard once per `--scrub-every`, about a page at a time. The check is an entry so
+//! that all replicas sum the same state, whatever the load. The sum is taken from the counters themselves: a running
+//! sum would miss a bit that has flipped in memory. The event ids of a table follow its counters.
 //!
-//! A replica has *diverged* if its checksum differs from one that a majority of the voters agree on; the leader's own counts
-//! like any other. Without such a majority a mismatch is only reported. A missing checksum is not a mismatch.
+//! A replica has *diverged* if its checksum differs from one that a majority of the voters agree on; the leader's own
+//! counts like any other. Without such a majority a mismatch is only reported. A missing checksum is not a mismatch.
 //!
-//! A diverged replica is *quarantined* for good, because the verdict is part of the shard's state. It replies to no read or
-//! increment, and sends no snapshots. It still votes and stores the log, so the shard tolerates as many failures as before.
-//! It campaigns only if no other replica does, because its log may be the only one with the last committed entries. Then
-//! it hands over the leadership as soon as another replica has them.
+//! A diverged replica is *quarantined* for good, because the verdict is part of the shard's state. It replies to no
+//! read or increment, and sends no snapshots. It still votes and stores the log, so the shard tolerates as many
+//! failures as before. It campaigns only if no other replica does, because its log may be the only one with the last
+//! committed entries. Then it hands over the leadership as soon as another replica has them.
 //!
 //! A shard with a known mismatch is not split. If a verdict comes during a split, both children inherit it.
 //!
@@ -88,8 +88,8 @@ struct LeaderChecks {
 }
 
 impl ReplicaChecks {
-    /// For a replica that has just been created or recovered. A verdict counts even if it is not known to be committed yet:
-    /// local reads would not wait for that.
+    /// For a replica that has just been created or recovered. A verdict counts even if it is not known to be committed
+    /// yet: local reads would not wait for that.
     pub(crate) fn new(group: &Group, machine: &StateMachine) -> ReplicaChecks {
         let verdict = Ok(Command::Check(CheckEntry::Diverged(group.replica())));
         let mut unapplied = (group.applied().0 + 1..=group.last().0).filter_map(|index| group.entry(Index(index)));
@@ -104,7 +104,8 @@ impl ReplicaChecks {
         group.is_leader() && self.leader.term == group.term()
     }
 
-    /// As a leader: reports undecided checks, and proposes verdicts. Returns when the next check is due, unless one is under way.
+    /// As a leader: reports undecided checks, and proposes verdicts. Returns when the next check is due, unless one is
+    /// under way.
     pub(crate) fn tick(
         &mut self,
         now: Micros,
@@ -135,7 +136,8 @@ impl ReplicaChecks {
         effects: &mut Effects,
     ) -> Option<ReplicaEvent> {
         let index = group.propose(CheckEntry::Range(range).encode(), effects).ok()?;
-        (self.leader.next_at, self.leader.proposed_at) = (None, now);
+        self.leader.next_at = None;
+        self.leader.proposed_at = now;
         self.leader.comparison.begin(now, index);
         self.leader.warning_passes = self.leader.warning_passes.saturating_sub(has_pass_ended.into());
         has_pass_ended.then(|| ReplicaEvent::CheckPassEnded { shard: group.shard() })
@@ -154,11 +156,13 @@ impl ReplicaChecks {
         if !self.leads(group) || locate(sum.replica) != Some(sum.from) {
             return;
         }
+
         let members = configuration.members().iter().map(|member| member.replica);
         let mut voters: Vec<ReplicaId> = members.filter(|member| configuration.votes(*member)).collect();
         if mutant!("the-leader-is-always-right") {
             voters = vec![group.replica()];
         }
+
         for id in self.leader.comparison.add(sum.index, sum.replica, sum.checksum, &voters) {
             self.leader.unlogged.push(id);
             events.push(ReplicaEvent::Mismatch { shard: group.shard(), diverged: locate(id) });
@@ -193,9 +197,13 @@ impl Replica {
             CheckEntry::Range(range) => {
                 let is_consistent = self.machine.is_consistent() || mutant!("unfinished-states-are-summed");
                 // No leader waits for the check of an earlier term.
-                let shard = self.machine.counting().filter(|_| is_consistent && entry.term == self.group.term());
-                let sum = shard.map(|shard| shard.sum_range(range, self.range()));
-                self.checks.applied.extend(sum.map(|sum| AppliedCheck::Summed(entry.index, range, sum)));
+                if let Some(shard) = self.machine.counting()
+                    && is_consistent
+                    && entry.term == self.group.term()
+                {
+                    let sum = shard.sum_range(range, self.range());
+                    self.checks.applied.push(AppliedCheck::Summed(entry.index, range, sum));
+                }
             }
             CheckEntry::Diverged(replica) if replica == self.group.replica() => {
                 self.checks.is_quarantined = true;
@@ -217,8 +225,9 @@ impl Replica {
             )
         } else if self.checks.leads(&self.group) && self.checks.leader.warning_passes > 0 {
             format!(
-                "the replicas of shard {shard} differ, and no majority shows which one is right: start unreachable nodes, \
-                 and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` on any"
+                "the replicas of shard {shard} differ, and no majority shows which one is right: start unreachable \
+                 nodes, and see \"Replica checks\" in docs/operating/recovery.md before you run `dkc-server rebuild` \
+                 on any"
             )
         } else {
             return None;
@@ -235,11 +244,14 @@ impl Replica {
         effects: &mut Effects,
         output: &mut Output,
     ) {
-        let (shard, replica) = (self.shard, self.group.replica());
+        let shard = self.shard;
+        let replica = self.group.replica();
         if !self.group.is_leader() {
             let message = PeerMessage::Checksum { shard, replica, index, checksum };
             return output.peers.extend(self.leader_location().map(|to| (to, message)));
         }
+
+        // The leader's own result also says how large the range was, and so when the next check is due.
         let pass_weight = self.machine.counting().map_or(1, |shard| shard.pass_weight());
         let next_at = self.checks.pause(config.scrub_every_micros, weight, pass_weight);
         self.maintenance_at = self.maintenance_at.min(next_at);

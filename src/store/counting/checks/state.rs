@@ -47,9 +47,12 @@ impl CheckState {
         let CheckedRange { table: (namespace, period), first, last, ids } = self.last?;
         // The piece has no digests. It says that the counters are done, until the next check tells the position again.
         let last = ids.map_or(last, |_| KeyHash(u64::MAX));
-        let diverged =
-            self.diverged.iter().map(|replica| replica.0).filter(|_| !mutant!("divergence-not-in-checkpoints"));
-        Some(ChecksPiece { namespace: namespace.0, period, range: [first.0, last.0], diverged: diverged.collect() })
+        let diverged = if mutant!("divergence-not-in-checkpoints") {
+            Vec::new()
+        } else {
+            self.diverged.iter().map(|replica| replica.0).collect()
+        };
+        Some(ChecksPiece { namespace: namespace.0, period, range: [first.0, last.0], diverged })
     }
 
     /// The opposite of [`CheckState::piece`].
@@ -63,12 +66,14 @@ impl CheckState {
 }
 
 impl CountingShard {
-    /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the hashes
-    /// from `start` to `end`.
+    /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the
+    /// hashes from `start` to `end`.
     pub(crate) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
         if let Some(range) = self.next_id_check(end, keys_max) {
             return (range, false);
         }
+
+        // `None` before the first check, and `Some(None)` after the last table. Then a pass begins with table 0.
         let next = self.checks.last.map(|CheckedRange { table, last, ids, .. }| match self.tables.get(table) {
             // The last check may have been one of the parent, before the shard's first hash.
             Some(_) if last < end && ids.is_none() => Some((table, KeyHash(last.0 + 1).max(start))),
@@ -80,8 +85,8 @@ impl CountingShard {
         (CheckedRange { table, first, last, ids: None }, next == Some(None))
     }
 
-    /// The next range of event ids, if the pass has finished the counters of a table but not its ids. Neighbouring ranges share
-    /// one id, so they leave no gap.
+    /// The next range of event ids, if the pass has finished the counters of a table but not its ids. Neighbouring
+    /// ranges share one id, so they leave no gap.
     fn next_id_check(&self, end: KeyHash, ids_max: usize) -> Option<CheckedRange> {
         let CheckedRange { table, last: hash, ids: digests, .. } = self.checks.last?;
         let first = match digests {
@@ -93,24 +98,28 @@ impl CountingShard {
         Some(CheckedRange { table, first: first.hash, last: last.hash, ids: Some([first.digest, last.digest]) })
     }
 
-    /// Sums the counters or the event ids in a range. Replicas of different versions compare the result, so it must never change.
+    /// Sums the counters or the event ids in a range. Replicas of different versions compare the result, so it must
+    /// never change.
     pub(crate) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
         let ids = self.tables.get(range.table).map(|table| &table.ids);
         if let Some([first, last]) = range.ids {
-            let (first, last) = (IdKey { hash: range.first, digest: first }, IdKey { hash: range.last, digest: last });
+            let first = IdKey { hash: range.first, digest: first };
+            let last = IdKey { hash: range.last, digest: last };
             let ids = ids.into_iter().flat_map(|ids| ids.iter_from(first)).take_while(|id| id.key() <= last);
             let (checksum, weight) = ids.fold((0u64, 0), |(sum, len), id| (sum.wrapping_add(id.checksum()), len + 1));
             return RangeSum { checksum, weight };
         }
+
         let hashes = range.first.max(start)..=range.last.min(end);
-        let table = self.tables.get(range.table).filter(|_| !hashes.is_empty());
+        let table = if hashes.is_empty() { None } else { self.tables.get(range.table) };
         let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes.clone()));
         let (sum, keys) =
             counters.fold((0u64, 0), |(sum, keys), counter| (sum.wrapping_add(counter.digest()), keys + 1));
+
         // A leader that has lost all ids would check none.
         let sum = sum.wrapping_add(ids.map_or(0, |ids| ids.len()));
         // The leader walks its own tables. One that only the leader lacks shows here, in the table before it.
-        let following = self.tables.key_after(range.table).filter(|_| !mutant!("missing-tables-not-noticed"));
+        let following = if mutant!("missing-tables-not-noticed") { None } else { self.tables.key_after(range.table) };
         let following = following.map_or(0, |(namespace, period)| mix(period ^ mix(namespace.0.into())));
         RangeSum { checksum: sum.wrapping_add(following), weight: keys + u64::from(range.first == start) }
     }

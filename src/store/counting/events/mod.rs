@@ -6,8 +6,9 @@
 //! | known, also after its deadline | changes nothing | the first verdict, and the present count |
 //! | known with another delta | changes nothing | `OtherContent` |
 //!
-//! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id. Deleting a
-//! key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of another entry.
+//! Sessions decide first, so a client's own retry is no duplicate. A part that is refused as a whole leaves no id.
+//! Deleting a key keeps its ids. They go with their table, or by a sweep entry (`sweep`), and never by the time of
+//! another entry.
 
 mod sweep;
 #[cfg(test)]
@@ -50,9 +51,13 @@ struct EventWriter<'a> {
 }
 
 impl EventWriter<'_> {
-    /// During a replay the result may be wrong. It is never read, because the sessions are replaced afterwards.
+    /// Applies one event, as the table at the top of this file says.
+    ///
+    /// During the replay over a checkpoint the result may be wrong. It is never read, because the sessions are replaced
+    /// afterwards.
     fn apply(&mut self, increment: Increment<'_>, digest: EventDigest) -> EventOutcome {
-        let (Increment { hash, key, delta }, index) = (increment, self.index);
+        let Increment { hash, key, delta } = increment;
+        let index = self.index;
         let Table { counters, ids, applied, .. } = &mut *self.table;
         let id_hash = if mutant!("ids-without-their-key") { KeyHash(0) } else { hash };
         let entry = ids.entry(IdKey { hash: id_hash, digest });
@@ -60,9 +65,14 @@ impl EventWriter<'_> {
             !(mutant!("entry-times-expire-ids") && u64::from(first.deadline) < self.time.0
                 || mutant!("deletes-forget-ids") && is_deleted(counters, increment, *first))
         });
+
+        // A replay follows the effect that the checkpoint has saved (`verdicts`). The key's page may have been copied
+        // after this entry. Then it has the event already, and its count must not change again.
         let saved = self.verdicts.saved(index);
         let is_in_page = applied.as_ref().is_some_and(|applied| counters.already_includes(applied, hash, key, index))
             && !mutant!("events-replayed-over-newer-pages");
+
+        // A duplicate gets the first verdict, and the present count.
         if saved.map_or(known.is_some(), |effect| effect == Effect::Nothing) {
             self.verdicts.record(index, Effect::Nothing);
             // Like every write, it deletes a due key. Hiding the key would not be linearizable.
@@ -71,6 +81,8 @@ impl EventWriter<'_> {
             let code = same.map_or(ErrorCode::OtherContent, |first| first.verdict.code());
             return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
         }
+
+        // The id is new, so the increment is applied or refused.
         if !is_in_page && saved.is_some_and(|effect| effect != Effect::New(EventVerdict::Counted)) {
             // The refusal holds even if salvage has lost the count that caused it. Only a due key is deleted.
             counters.operate(hash, key, |state| state);
@@ -81,6 +93,8 @@ impl EventWriter<'_> {
             };
             counters.update(update, &[increment], &mut self.outcomes);
         }
+
+        // The id remembers the verdict, also a refusal. Only a replay can leave `outcomes` empty.
         let (verdict, count) = match (self.outcomes.pop(), saved) {
             (Some(IncrementOutcome::Applied(count)), _) => (EventVerdict::Counted, count),
             (Some(IncrementOutcome::OutOfBounds(count)), _) => (EventVerdict::OutOfBounds, count),
@@ -111,42 +125,47 @@ impl CountingShard {
     #[inline(never)]
     pub(super) fn apply_events(
         &mut self,
-        (routing_seed, index): (u64, Index),
+        routing_seed: u64,
+        index: Index,
         batch: &mut Batch<'_>,
         head: &PartHead<'_>,
         events: PartEvents<'_>,
     ) -> Result<PartOutcome, CommandError> {
-        self.tables
-            .new_ids
-            .note(UnixSeconds(batch.time.unwrap_or_default().0.saturating_add(events.ttl_seconds.into())));
+        // The sweep begins a pass only if an id may be due, so it has to know the deadline of the new ids.
+        let time = batch.time.unwrap_or_default();
+        self.tables.new_ids.note(UnixSeconds(time.0.saturating_add(events.ttl_seconds.into())));
+
         let mut writer = EventWriter {
             bounds: self.limit(head.scope, Update::Add, head.bounds_from).map_or(Bounds::NONE, |limit| limit.bounds),
             table: self.tables.enter(head.scope, index, batch.time),
             verdicts: &mut self.verdicts,
             index,
-            time: batch.time.unwrap_or_default(),
+            time,
             ttl_seconds: events.ttl_seconds,
             update: head.update,
             outcomes: Vec::new(),
         };
         let seed = head.scope.namespace.routing_seed(routing_seed);
-        let (mut values, mut refused) = (Vec::with_capacity(head.count as usize * EventOutcome::WORDS), Vec::new());
+        let mut values = Vec::with_capacity(head.count as usize * EventOutcome::WORDS);
+        let mut refused = Vec::new();
         for (nth, digest) in (0..).zip(events.digests()) {
             let outcome = writer.apply(batch.next_increment(seed)?, digest);
             values.extend(outcome.to_words());
             refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
         }
+
         self.tables.charge(head.count as usize * EVENT_ID_WORK);
         self.tables.account(key_of(head.scope));
         Ok(self.record_results(head, refused, values))
     }
 
-    /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they are only
-    /// passed over.
+    /// Inserts the ids of a backup that a table does not know, as part of the entry at `index`. Without a table they
+    /// are only passed over.
     pub(super) fn restore_ids(&mut self, index: Index, key: Option<TableKey>, ids: impl Iterator<Item = StoredId>) {
         let Some((key, table)) = key.and_then(|key| Some((key, self.tables.get_mut(key)?))) else {
             return self.verdicts.skip(index, ids.count() as u32);
         };
+
         let mut count = 0;
         for id in ids {
             count += 1;
@@ -158,6 +177,8 @@ impl CountingShard {
                 entry.set(id, EVENT_TTL_SECONDS_MAX);
             }
         }
+
+        // The deadlines of these ids are not noted, so the sweep has to look for them.
         self.tables.new_ids = EarliestDeadline::default();
         self.tables.charge(count * EVENT_ID_WORK);
         self.tables.account(key);

@@ -1,9 +1,9 @@
 //! The leader's search for expired event ids. A pass over all tables begins at a maintenance tick if an id may be due,
 //! and runs in slices.
 //!
-//! Ids are spread by their hashes, so under a steady load every page has a few due ids all the time. A page gets an entry
-//! when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass repeats a
-//! lost entry.
+//! Ids are spread by their hashes, so under a steady load every page has a few due ids all the time. A page gets an
+//! entry when enough of it is due, or when an id has waited long enough. Nothing here is replicated: the next pass
+//! repeats a lost entry.
 
 use crate::counters::event_ids::{DueIds, IdKey, IdMap};
 use crate::mutant::mutant;
@@ -80,7 +80,7 @@ impl IdSweeper {
         *self = IdSweeper::default();
     }
 
-    /// Runs one slice.
+    /// Runs one slice: looks at the next range of ids of the pass, and proposes its sweep if that is worthwhile.
     pub(crate) fn run(
         &mut self,
         conditions: &SweepConditions<'_>,
@@ -91,8 +91,13 @@ impl IdSweeper {
     ) {
         self.run_at = None;
         let may_run = conditions.is_readable && !conditions.is_stopping && self.entries.len() < ENTRIES_MAX;
-        let Some((table, from)) = self.next.filter(|_| may_run && !mutant!("event-ids-never-swept")) else { return };
-        let (mut run_at, mut next) = (conditions.time.now, None);
+        let Some((table, from)) = self.next else { return };
+        if !may_run || mutant!("event-ids-never-swept") {
+            return;
+        }
+
+        let mut run_at = conditions.time.now;
+        let mut next = None;
         // Full memory is no reason to trust the clock: an id that goes early lets its event count twice.
         if let Some(ids) = tables.get(table).map(|table| &table.ids)
             && let ttl_seconds = if mutant!("id-sweeps-ignore-ttls") { 0 } else { ids.ttl_seconds_max() }
@@ -113,11 +118,15 @@ impl IdSweeper {
                     totals.ids_swept_by = totals.ids_swept_by.max(Some(time));
                 }
             }
+
+            // Only the search through ranges with few due ids is rate limited.
             if !is_dense {
                 run_at = totals.book(run_at, len);
             }
             next = after;
         }
+
+        // At the end of a table, the pass goes on with the next table that has ids.
         self.next = next.map(|key| (table, key)).or_else(|| first_ids(tables, tables.key_after(table)));
         self.run_at = self.next.map(|_| run_at);
     }

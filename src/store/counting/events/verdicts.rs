@@ -1,7 +1,8 @@
-//! The verdicts of the events between A and B of a checkpoint.
+//! The verdicts of the events that are applied while a checkpoint is written: after its entry A, up to its entry B.
 //!
-//! Replay cannot decide these events again. A refusal depends on a count that replay may skip, and a duplicate on an id that
-//! may have been swept before it was copied. So a checkpoint saves two bits for each event, and replay follows them.
+//! Replay cannot decide these events again. A refusal depends on a count that replay may skip, and a duplicate on an id
+//! that may have been swept before it was copied. So a checkpoint saves two bits for each event, and replay follows
+//! them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -33,8 +34,10 @@ pub(crate) type Recording = Rc<RefCell<Vec<VerdictsPiece>>>;
 pub(crate) struct Verdicts {
     recording: RefCell<Weak<RefCell<Vec<VerdictsPiece>>>>,
     saved: VecDeque<VerdictsPiece>,
-    /// The entry that is being replayed, and how many of its verdicts were taken.
-    cursor: (Index, u32),
+    /// The entry that is being replayed.
+    replayed: Index,
+    /// How many of its verdicts were taken.
+    taken: u32,
 }
 
 impl Verdicts {
@@ -64,10 +67,17 @@ impl Verdicts {
     /// The saved effect of the next event of an entry. `None` after B, and if salvage has lost it.
     pub(super) fn saved(&mut self, index: Index) -> Option<Effect> {
         while self.saved.pop_front_if(|piece| piece.indexes.last() < Some(&index.0)).is_some() {}
-        let piece = self.saved.front().filter(|_| !mutant!("replay-decides-events-again"))?;
+        let piece = self.saved.front()?;
+        if mutant!("replay-decides-events-again") {
+            return None;
+        }
+
         let entry = piece.indexes.binary_search(&index.0).ok()?;
-        let taken = if self.cursor.0 == index { self.cursor.1 } else { 0 };
-        self.cursor = (index, taken + 1);
+        let taken = if self.replayed == index { self.taken } else { 0 };
+        self.replayed = index;
+        self.taken = taken + 1;
+
+        // A byte has the codes of four events.
         let start = entry.checked_sub(1).map_or(0, |before| piece.ends[before]);
         let at = (start..piece.ends[entry]).nth(taken as usize)? as usize;
         Some(EventVerdict::of_number(piece.codes[at / 4] >> (at % 4 * 2) & 3).map_or(Effect::Nothing, Effect::New))
@@ -77,6 +87,8 @@ impl Verdicts {
     pub(super) fn record(&mut self, index: Index, effect: Effect) {
         let Some(recording) = self.recording.get_mut().upgrade() else { return };
         let mut pieces = recording.borrow_mut();
+
+        // All events of an entry go into one piece.
         let has_entry = |piece: &VerdictsPiece| piece.indexes.last() == Some(&index.0);
         let mut piece = pieces.pop_if(|last| has_entry(last) || event_count(last) < PIECE_EVENTS).unwrap_or_default();
         let at = event_count(&piece);
@@ -86,6 +98,7 @@ impl Verdicts {
             piece.indexes.push(index.0);
         }
         piece.ends.push(at + 1);
+
         piece.codes.resize(at as usize / 4 + 1, 0);
         if let Effect::New(verdict) = effect {
             piece.codes[at as usize / 4] |= (verdict as u8) << (at % 4 * 2);

@@ -1,29 +1,31 @@
 //! Expiry: how due keys go, and what reads see of them.
 //!
-//! **Only log entries delete keys.** Each increment and each operation first deletes its own key if that is due at the time
-//! of the entry. A *sweep* is a part of operations without cases, so it does only that. The leader looks for due keys and
-//! names them. A key that was renewed meanwhile stays, and replay over a fuzzy checkpoint needs no rule for expiry.
+//! **Only log entries delete keys.** Each increment and each operation first deletes its own key if that is due at the
+//! time of the entry. A *sweep* is a part of operations without cases, so it does only that. The leader looks for due
+//! keys and names them. A key that was renewed meanwhile stays, and replay over a fuzzy checkpoint needs no rule for
+//! expiry.
 //!
-//! **A linearizable read never hides a key.** An entry with an earlier time could still renew it, and the key would be back.
-//! Instead the read notes its time once, and is answered from a state in which no key that it covers is due at that time:
+//! **A linearizable read never hides a key.** An entry with an earlier time could still renew it, and the key would be
+//! back. Instead the read notes its time once, and is answered from a state in which no key that it covers is due at
+//! that time:
 //!
 //! ```text
 //! read ─► nothing due ───────────────────────────────────────────────► reply
 //!     └─► follower: redirect ─► leader: waits ─► sweep is applied ──┘
 //! ```
 //!
-//! A get and a range read cover the keys that they return. A TopK and a scan cover the table: they wait until no page has
-//! a bound at or before their time. A local get hides due keys, and a local TopK may count them. A TopK with a floor
-//! needs no exact totals, and covers only the highest keys (`expiry/top.rs`).
+//! A get and a range read cover the keys that they return. A TopK and a scan cover the table: they wait until no page
+//! has a bound at or before their time. A local get hides due keys, and a local TopK may count them. A TopK with a
+//! floor needs no exact totals, and covers only the highest keys (`expiry/top.rs`).
 //!
-//! **A size read waits only briefly.** It is a TopK of no keys, for Redis `DBSIZE` and `INFO`. If the sweep is slow or blocked,
-//! its totals include due keys. An older program treats it like any TopK.
+//! **A size read waits only briefly.** It is a TopK of no keys, for Redis `DBSIZE` and `INFO`. If the sweep is slow or
+//! blocked, its totals include due keys. An older program treats it like any TopK.
 //!
-//! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys with
-//! their deadlines. Other reads of due keys are refused.
+//! **A backup needs no log write.** While disks keep sweeps from being committed, scans and range reads return due keys
+//! with their deadlines. Other reads of due keys are refused.
 //!
-//! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one only to
-//! local reads. Other keys are not affected (`expiry/untimed.rs`).
+//! **Only the cluster's time counts.** A store that does not know it sets no deadline, and serves a key that has one
+//! only to local reads. Other keys are not affected (`expiry/untimed.rs`).
 
 mod sweep;
 mod top;
@@ -121,8 +123,9 @@ impl ConfirmedRead {
             }
             return self.due_at(table, counters, seed, UnixMillis(u64::MAX)).map(|_| Due::Unknown);
         };
+
         // If the time moved on, a table whose keys expire all the time would never be read.
-        let noted = self.time.filter(|_| !mutant!("read-time-moves-on"));
+        let noted = if mutant!("read-time-moves-on") { None } else { self.time };
         let time = *self.time.insert(noted.map_or(now, |noted| noted.min(now)));
         self.due_at(table, counters, seed, time)
     }
@@ -182,12 +185,16 @@ impl ConfirmedRead {
         if mutant!("replicas-expire-by-their-clocks") {
             delete_without_entry(time, replica, self.scope, &keys);
         }
+
         let seed = time.cluster.map().routing_seed;
         let mut body = replica.get(seed, self.scope, &keys, replica.age_micros(time.now, reading));
+
+        // Hide the keys that are due at the noted time. A linearizable get has waited until there are none.
         if let PartResult::Counts { counts, deadlines, time: read_at, .. } = &mut body {
             for (count, deadline) in counts.iter_mut().zip(deadlines.iter_mut()) {
                 if deadline.zip(noted).is_some_and(|(deadline, noted)| deadline <= noted) {
-                    (*count, *deadline) = (None, None);
+                    *count = None;
+                    *deadline = None;
                 }
             }
             omit_if_none(deadlines);

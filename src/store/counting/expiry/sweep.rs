@@ -1,10 +1,10 @@
 //! The leader's sweep. It runs in slices on the replica's timer, and waits for each entry before it makes the next one.
-//! But an entry waits in the log behind the parts of clients, which may set deadlines. So while more bytes of such parts are
-//! under way than of the sweep, the pass goes on with further entries. Otherwise a bulk load would outrun it.
+//! But an entry waits in the log behind the parts of clients, which may set deadlines. So while more bytes of such
+//! parts are under way than of the sweep, the pass goes on with further entries. Otherwise a bulk load would outrun it.
 //!
 //! A *pass* goes through the tables that may have due keys, and skips pages by their bounds. Passes begin at each
-//! maintenance tick, so keys go without any request. The table of a waiting read comes first. Nothing here is replicated:
-//! if an entry is lost, the bounds still show its keys to the next pass.
+//! maintenance tick, so keys go without any request. The table of a waiting read comes first. Nothing here is
+//! replicated: if an entry is lost, the bounds still show its keys to the next pass.
 
 use super::{ConfirmedRead, Due, ReadOutcome};
 use crate::counters::PageCursor;
@@ -45,8 +45,26 @@ const RETRY_MICROS: u64 = 5_000;
 /// An entry that is not applied after this time counts as blocked, if the disk of another replica is full.
 const BLOCKED_MICROS_MIN: u64 = 1_000_000;
 
-/// A read that waits for a sweep, and since when.
-type WaitingRead = (Micros, ConfirmedRead);
+/// A read that waits for a sweep.
+pub(crate) struct WaitingRead {
+    since: Micros,
+    read: ConfirmedRead,
+}
+
+/// A table that waiting reads cover as a whole.
+#[derive(Clone, Copy)]
+struct WantedTable {
+    table: TableKey,
+    /// The latest time of these reads.
+    time: UnixMillis,
+}
+
+/// What one slice of a search has seen, in keys.
+#[derive(Default)]
+struct Searched {
+    visited: usize,
+    due: usize,
+}
 
 /// The conditions under which a slice runs.
 pub(crate) struct SweepConditions<'a> {
@@ -87,7 +105,8 @@ impl SweepConditions<'_> {
 /// The state that the sweeps of a store share.
 #[derive(Default)]
 pub(crate) struct SweepTotals {
-    /// The slices so far have used the rate limit up to this time. Each shard pauses behind the other shards, so they take turns.
+    /// The slices so far have used the rate limit up to this time. Each shard pauses behind the other shards, so they
+    /// take turns.
     booked_until: Micros,
     /// How many keys their entries have named.
     pub(crate) keys: u64,
@@ -128,8 +147,10 @@ pub(crate) struct Sweeper {
     passed: Option<TableKey>,
     /// Its search does not continue before this time, unless a read waits for it.
     paused_until: Micros,
-    /// The last entry of clients' parts that the replica has proposed with a time, and that time.
-    last_timed: (Index, UnixMillis),
+    /// The last entry of clients' parts that the replica has proposed with a time.
+    last_timed: Index,
+    /// The time of that entry.
+    last_time: UnixMillis,
 }
 
 /// The search for the due keys of one table.
@@ -155,15 +176,22 @@ impl SweepEntry {
         self.keys >= ENTRY_KEYS_MAX || self.parts.len() >= self.bytes_max
     }
 
-    /// Adds a part with the keys from position `first` on, as far as they fit. Returns the position of the first key left.
+    /// Adds a part with the keys from position `first` on, as far as they fit. Returns the position of the first key
+    /// left.
     fn add(&mut self, (namespace, period): TableKey, keys: &PackedKeys, first: usize) -> usize {
-        let (mut lists, mut pairs, mut end) = (CaseListsWriter::default(), Vec::new(), first);
+        // An operation without cases only deletes its key if that is due.
+        let mut lists = CaseListsWriter::default();
         let deletion = [Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)];
         let offset = lists.add(if mutant!("sweeps-delete") { &deletion } else { &[] });
+
+        let mut pairs = Vec::new();
+        let mut end = first;
         while end < keys.len() && self.keys < ENTRY_KEYS_MAX && self.parts.len() + pairs.len() < self.bytes_max {
             command::push_increment(&mut pairs, keys.key(end), offset);
-            (end, self.keys) = (end + 1, self.keys + 1);
+            end += 1;
+            self.keys += 1;
         }
+
         if end > first {
             lists.lists().push_to(&mut self.parts);
             // Tables with periods have no deadlines.
@@ -190,22 +218,22 @@ impl Sweeper {
         };
     }
 
-    /// Notes that the entry at `index` is about to be proposed. Returns its time: the present one, even if the clock has gone
-    /// back. Otherwise one wrong time would postpone all later deadlines.
+    /// Notes that the entry at `index` is about to be proposed. Returns its time: the present one, even if the clock
+    /// has gone back. Otherwise one wrong time would postpone all later deadlines.
     #[inline]
     pub(crate) fn stamp(&mut self, index: Index, time: UnixMillis) -> UnixMillis {
-        self.last_timed =
-            (index, if mutant!("entry-time-never-goes-back") { time.max(self.last_timed.1) } else { time });
-        self.last_timed.1
+        self.last_timed = index;
+        self.last_time = if mutant!("entry-time-never-goes-back") { time.max(self.last_time) } else { time };
+        self.last_time
     }
 
     /// The last entry of this term that may have set a deadline.
     pub(super) fn last_timed(&self) -> Index {
-        self.last_timed.0
+        self.last_timed
     }
 
-    /// Keeps a read if it has to wait for a sweep. Otherwise returns it, with its time. A read `may_skip` a blocked sweep if it
-    /// copies deadlines.
+    /// Keeps a read if it has to wait for a sweep. Otherwise returns it, with its time. A read `may_skip` a blocked
+    /// sweep if it copies deadlines.
     #[inline]
     pub(crate) fn admit(
         &mut self,
@@ -215,7 +243,8 @@ impl Sweeper {
         mut read: ConfirmedRead,
         may_skip: bool,
     ) -> Option<(ConfirmedRead, ReadOutcome)> {
-        let (has_waited, is_full) = (read.time.is_some(), self.reads.len() >= WAITING_READS_MAX);
+        let has_waited = read.time.is_some();
+        let is_full = self.reads.len() >= WAITING_READS_MAX;
         let outcome = match read.find_due(shard, time.cluster.map().routing_seed, time.entry_millis()) {
             None => ReadOutcome::Ready,
             Some(due) if matches!(due, Due::Unknown) || !group.is_leader() => ReadOutcome::Postponed,
@@ -228,7 +257,7 @@ impl Sweeper {
                 } else if read.is_size() {
                     self.run_at = self.run_at.into_iter().chain([time.now.plus(SIZE_WAIT_MICROS_MAX)]).min();
                 }
-                self.reads.push((time.now, read));
+                self.reads.push(WaitingRead { since: time.now, read });
                 return None;
             }
         };
@@ -236,6 +265,9 @@ impl Sweeper {
     }
 
     /// Runs one slice. Afterwards [`Sweeper::take_released`] has the reads that no longer wait.
+    ///
+    /// A *size read* wants only the totals of a table, and a *copy* is a read for a backup or an export. Both may be
+    /// answered although keys are due.
     pub(crate) fn run(
         &mut self,
         conditions: &SweepConditions<'_>,
@@ -246,24 +278,35 @@ impl Sweeper {
     ) {
         let SweepConditions { time, is_readable, .. } = *conditions;
         let now = time.now;
-        let wait_ends =
-            self.reads.iter().filter(|(_, read)| read.is_size()).map(|(since, _)| since.plus(SIZE_WAIT_MICROS_MAX));
+
+        // The next slice runs at the next maintenance tick at the latest, or when the wait of a size read ends.
+        let size_reads = self.reads.iter().filter(|waiting| waiting.read.is_size());
+        let wait_ends = size_reads.map(|waiting| waiting.since.plus(SIZE_WAIT_MICROS_MAX));
         let tick = wait_ends.filter(|end| *end > now).fold(now.next_tick(MAINTENANCE_MICROS), Micros::min);
         self.run_at = (group.is_leader() && (shard.tables.has_deadlines() || self.has_reads())).then_some(tick);
-        let Some(millis) = time.entry_millis().filter(|_| group.is_leader() && is_readable) else {
-            return self.release(ReadOutcome::Postponed, |_| true);
+
+        // Only a leader that knows the time and may read its state can sweep. Otherwise the gateways try again.
+        let millis = match time.entry_millis() {
+            Some(millis) if group.is_leader() && is_readable => millis,
+            _ => return self.release(ReadOutcome::Postponed, |_| true),
         };
-        self.release(ReadOutcome::Ready, |(since, read)| read.is_size() && since.plus(SIZE_WAIT_MICROS_MAX) <= now);
-        let has_timed_out = |(since, _): &WaitingRead| since.plus(REQUEST_WAIT_MICROS_MAX) <= now;
+
+        // Release the reads that have waited long enough, or that need not wait for a blocked sweep.
+        self.release(ReadOutcome::Ready, |WaitingRead { since, read }| {
+            read.is_size() && since.plus(SIZE_WAIT_MICROS_MAX) <= now
+        });
+        let has_timed_out = |waiting: &WaitingRead| waiting.since.plus(REQUEST_WAIT_MICROS_MAX) <= now;
         self.release(ReadOutcome::Refused(ErrorCode::Unavailable), has_timed_out);
         if conditions.is_blocked {
             // A backup must be possible without a log write.
-            self.release(ReadOutcome::Ready, |(_, read)| read.is_copy() || read.is_size());
+            self.release(ReadOutcome::Ready, |WaitingRead { read, .. }| read.is_copy() || read.is_size());
         }
+
+        // An entry is *further* if an earlier one is not applied yet.
         let is_further = self.entry.is_some();
         if is_further {
             // On a read-only log the entry would keep the reads waiting until they time out.
-            self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| {
+            self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |WaitingRead { read, .. }| {
                 conditions.is_read_only && !read.is_size()
             });
             if !self.may_propose_further(conditions) {
@@ -277,6 +320,7 @@ impl Sweeper {
         let routing_seed = time.cluster.map().routing_seed;
         let wanted = if is_further { None } else { self.resume_reads(shard, routing_seed, &mut entry) };
         let mut continue_at = self.continue_pass(conditions, totals, &mut shard.tables, wanted, &mut entry);
+
         if entry.keys > 0 {
             // Full memory does not stop the entry, because it frees memory.
             let mut payload = Vec::new();
@@ -285,18 +329,24 @@ impl Sweeper {
             let bytes = payload.len();
             let has_room = (conditions.log_accepts)(bytes + RECORD_HEADER_BYTES);
             if !has_room && !conditions.log_can_grow {
-                self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |(_, read)| !read.is_size());
+                self.release(ReadOutcome::Refused(ErrorCode::DiskFull), |WaitingRead { read, .. }| !read.is_size());
             }
+
             if let Some(Ok(index)) = has_room.then(|| group.propose(payload, effects)) {
                 if !is_further {
-                    (self.entry, self.proposed_at, self.proposed_bytes) = (Some(index), now, 0);
+                    self.entry = Some(index);
+                    self.proposed_at = now;
+                    self.proposed_bytes = 0;
                 }
                 self.proposed_bytes += bytes;
                 totals.keys += entry.keys as u64;
-                self.run_at = continue_at.filter(|_| self.may_propose_further(conditions)).or(self.run_at);
+                if continue_at.is_some() && self.may_propose_further(conditions) {
+                    self.run_at = continue_at;
+                }
                 self.run_at = self.run_at.map(|at| at.min(tick));
                 return;
             }
+
             // The search has passed the keys of the refused entry, so it has to begin again.
             self.search = None;
             continue_at = self.has_reads().then(|| now.plus(RETRY_MICROS));
@@ -319,19 +369,20 @@ impl Sweeper {
 
     /// Ends the wait of the chosen reads.
     pub(crate) fn release(&mut self, outcome: ReadOutcome, is_chosen: impl Fn(&WaitingRead) -> bool) {
-        self.released.extend(self.reads.extract_if(.., |read| is_chosen(read)).map(|(_, read)| (read, outcome)));
+        let chosen = self.reads.extract_if(.., |waiting| is_chosen(waiting));
+        self.released.extend(chosen.map(|waiting| (waiting.read, outcome)));
     }
 
-    /// Releases the reads without due keys, and adds the due keys of the other reads to the entry. Returns the first table that
-    /// a read covers as a whole, with the latest time of its reads.
+    /// Releases the reads without due keys, and adds the due keys of the other reads to the entry. Returns the first
+    /// table that a read covers as a whole, with the latest time of its reads.
     fn resume_reads(
         &mut self,
         shard: &CountingShard,
         routing_seed: u64,
         entry: &mut SweepEntry,
-    ) -> Option<(TableKey, UnixMillis)> {
-        let mut wanted = None;
-        let is_ready = |(_, read): &mut WaitingRead| {
+    ) -> Option<WantedTable> {
+        let mut wanted: Option<WantedTable> = None;
+        let is_ready = |WaitingRead { read, .. }: &mut WaitingRead| {
             if entry.is_full() {
                 return false;
             }
@@ -342,40 +393,46 @@ impl Sweeper {
                 Some(Due::Table(table, time, keys)) => {
                     entry.add(table, &keys, 0);
                     match &mut wanted {
-                        None => wanted = Some((table, time)),
-                        Some((first, latest)) if *first == table => *latest = time.max(*latest),
+                        None => wanted = Some(WantedTable { table, time }),
+                        Some(first) if first.table == table => first.time = time.max(first.time),
                         Some(_) => {}
                     }
                 }
             }
             false
         };
-        self.released.extend(self.reads.extract_if(.., is_ready).map(|(_, read)| (read, ReadOutcome::Ready)));
+
+        self.released.extend(self.reads.extract_if(.., is_ready).map(|waiting| (waiting.read, ReadOutcome::Ready)));
         wanted
     }
 
-    /// Does one slice of the search for due keys, if one is due or a read `wanted` it. Returns when the next one is due,
-    /// unless the pass has ended.
+    /// Does one slice of the search for due keys, if one is due or a read `wanted` it. Returns when the next one is
+    /// due, unless the pass has ended.
     fn continue_pass(
         &mut self,
         conditions: &SweepConditions<'_>,
         totals: &mut SweepTotals,
         tables: &mut Tables,
-        wanted: Option<(TableKey, UnixMillis)>,
+        wanted: Option<WantedTable>,
         entry: &mut SweepEntry,
     ) -> Option<Micros> {
-        let (now, time) = (conditions.time.now, wanted.map_or(entry.time, |(_, time)| time));
+        let now = conditions.time.now;
+        let time = wanted.map_or(entry.time, |wanted| wanted.time);
+
+        // The pauses apply only if no read waits for the search.
         if wanted.is_none() && now < self.paused_until {
             return Some(self.paused_until);
         }
         if wanted.is_none() && (conditions.is_stopping || conditions.pause_passes(tables, time)) {
             return None;
         }
-        if !self.choose_table(tables, time, wanted.map(|(table, _)| table)) {
+
+        if !self.choose_table(tables, time, wanted.map(|wanted| wanted.table)) {
             self.paused_until = now.next_tick(MAINTENANCE_MICROS);
             return None;
         }
-        let (visited, due) = self.search(tables, time, entry);
+
+        let Searched { visited, due } = self.search(tables, time, entry);
         totals.scanned_keys += visited as u64;
         if wanted.is_none() && due * DUE_DIVISOR <= visited {
             self.paused_until = totals.book(now, visited);
@@ -400,32 +457,38 @@ impl Sweeper {
         self.search.is_some()
     }
 
-    /// Continues the search. Keys go into the entry once there are enough for one, and at the end of the table. Returns how
-    /// many keys were visited, and how many of them are due.
-    fn search(&mut self, tables: &mut Tables, time: UnixMillis, entry: &mut SweepEntry) -> (usize, usize) {
-        let Some(search) = &mut self.search else { return (0, 0) };
-        let (mut visited, before) = (0, search.found.len());
+    /// Continues the search. Keys go into the entry once there are enough for one, and at the end of the table.
+    fn search(&mut self, tables: &mut Tables, time: UnixMillis, entry: &mut SweepEntry) -> Searched {
+        let Some(search) = &mut self.search else { return Searched::default() };
+        let before = search.found.len();
+        let mut visited = 0;
         for _ in 0..SLICE_PAGES_MAX {
-            let Some(from) = search.next.filter(|_| search.found.len() < ENTRY_KEYS_MAX) else { break };
+            let Some(from) = search.next else { break };
+            if search.found.len() >= ENTRY_KEYS_MAX {
+                break;
+            }
             let slice =
                 tables.get_mut(search.table).map(|table| table.counters.find_due(time, from, &mut search.found));
             search.next = slice.and_then(|slice| slice.next);
             visited += slice.map_or(0, |slice| slice.visited);
         }
         let due = search.found.len() - before;
+
         if search.next.is_none() || search.found.len() >= ENTRY_KEYS_MAX {
             search.named = entry.add(search.table, &search.found, search.named);
         }
         if search.named == search.found.len() {
-            (search.found, search.named) = (PackedKeys::default(), 0);
+            search.found = PackedKeys::default();
+            search.named = 0;
             self.search.take_if(|search| search.next.is_none());
         }
-        (visited, due)
+        Searched { visited, due }
     }
 }
 
 impl Replica {
-    /// Entries were applied. Schedules the sweep if its entry was among them, or if the shard has got its first deadline.
+    /// Entries were applied. Schedules the sweep if its entry was among them, or if the shard has got its first
+    /// deadline.
     #[inline]
     pub(crate) fn schedule_sweep(&mut self, now: Micros) {
         let applied = self.group.applied();

@@ -22,7 +22,9 @@ impl Store {
     ) {
         let replica = &mut self.replicas[position];
         let shard = replica.shard;
-        if let Some(counting) = replica.machine.counting_mut().filter(|_| !mutant!("top-lists-due-keys")) {
+        if let Some(counting) = replica.machine.counting_mut()
+            && !mutant!("top-lists-due-keys")
+        {
             read.awaited = counting.omit_due_keys(self.cluster.map().routing_seed, &read, &mut answer);
         }
 

@@ -1,8 +1,9 @@
 //! Which writes a leader may log while it does not know the cluster's time.
 //!
-//! An entry without a time deletes no due key. It could add to one, and the next sweep would delete that increment. So it must
-//! touch no key that has a deadline when it is applied. The applied state shows that once no unapplied entry can set a deadline
-//! (`Replica::may_get_deadlines`). Entries without a time set none, so they do not wait for each other.
+//! An entry without a time deletes no due key. It could add to one, and the next sweep would delete that increment. So
+//! it must touch no key that has a deadline when it is applied. The applied state shows that once no unapplied entry
+//! can set a deadline (`Replica::may_get_deadlines`). Entries without a time set none, so they do not wait for each
+//! other.
 
 use crate::mutant::mutant;
 use crate::store::command::{Batch, CaseLists, CommandError, CommandPart};
@@ -41,6 +42,7 @@ impl Replica {
     }
 }
 
+/// Whether an encoded part may only be logged in an entry with a time.
 fn needs_time(
     shard: &CountingShard,
     routing_seed: u64,
@@ -51,6 +53,8 @@ fn needs_time(
     let Some(CommandPart::Increments { scope, count, cases: lists, events, .. }) = batch.next_part()? else {
         return Ok(false);
     };
+
+    // Most parts can be decided without reading their keys.
     let expiring = shard
         .counters_of(scope)
         .filter(|counters| counters.deadline_count() > 0 && !mutant!("deadlines-served-without-a-time"));
@@ -61,6 +65,8 @@ fn needs_time(
         Some(_) if level < FormatLevel::UNTIMED_OPERATIONS || scope.periods.is_some() => return Ok(true),
         _ => {}
     }
+
+    // One key with a deadline, or one operation that needs the time, decides for the whole part.
     let seed = scope.namespace.routing_seed(routing_seed);
     let mut lists = lists.map(CaseLists::reader);
     for _ in 0..count {

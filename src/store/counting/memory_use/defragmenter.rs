@@ -1,9 +1,9 @@
 //! Keeps the free memory of a store's pool within the store's limit.
 //!
-//! The limit counts only memory in use. Free memory may not suit what comes next: it may be too scattered for indexes, and
-//! sessions live on the heap. So used and free memory together can pass the limit. Only then does the defragmenter
-//! work. A *pass* lets each page of the store move towards the front of the pool, and empty frames at the end go back to the
-//! system. No key, offset or answer changes.
+//! The limit counts only memory in use. Free memory may not suit what comes next: it may be too scattered for indexes,
+//! and sessions live on the heap. So used and free memory together can pass the limit. Only then does the defragmenter
+//! work. A *pass* lets each page of the store move towards the front of the pool, and empty frames at the end go back
+//! to the system. No key, offset or answer changes.
 
 use super::RECLAIM_BYTES_USUAL;
 use crate::counters::{FRAME_BYTES, Pool};
@@ -96,6 +96,7 @@ impl Defragmenter {
             // An empty page takes time too.
             bytes += self.step(usage, replicas).max(BLOCK_BYTES);
         }
+
         if let Some(stuck) = &mut self.stuck {
             stuck.free_bytes = stuck.free_bytes.min(usage.free_bytes());
             stuck.held_bytes = stuck.held_bytes.min(usage.held_bytes());
@@ -109,6 +110,7 @@ impl Defragmenter {
         if usage.has_excess() && usage.pool.shrink() {
             return FRAME_BYTES;
         }
+
         let pass = self.pass.get_or_insert_with(|| {
             self.stuck = Some(Stuck { free_bytes: usage.free_bytes(), held_bytes: usage.held_bytes() });
             Pass { shard: ShardId(0), table: DEFAULT_TABLE, page: 0, moved_before: usage.pool.moved_bytes() }
@@ -116,6 +118,8 @@ impl Defragmenter {
         if let Some(bytes) = pass.step(replicas) {
             return bytes;
         }
+
+        // The pass has ended. Unless it was futile, the next one may begin at once.
         if usage.pool.moved_bytes() - pass.moved_before > usage.bytes_max / FUTILE_DIVISOR {
             self.stuck = None;
         }
@@ -125,8 +129,8 @@ impl Defragmenter {
 }
 
 impl Pass {
-    /// Defragments a page and returns its size, or advances to the next table. `None` at the end. Replicas and tables may come
-    /// and go between steps.
+    /// Defragments a page and returns its size, or advances to the next table. `None` at the end. Replicas and tables
+    /// may come and go between steps.
     fn step(&mut self, replicas: &mut [Replica]) -> Option<usize> {
         let mut position = replicas.partition_point(|replica| replica.shard < self.shard);
         if let Some(replica) = replicas.get_mut(position).filter(|replica| replica.shard == self.shard) {
@@ -137,13 +141,17 @@ impl Pass {
                     return Some(bytes);
                 }
                 if let Some(next) = shard.tables.key_after(self.table) {
-                    (self.table, self.page) = (next, 0);
+                    self.table = next;
+                    self.page = 0;
                     return Some(0);
                 }
             }
             position += 1;
         }
-        (self.shard, self.table, self.page) = (replicas.get(position)?.shard, DEFAULT_TABLE, 0);
+
+        self.shard = replicas.get(position)?.shard;
+        self.table = DEFAULT_TABLE;
+        self.page = 0;
         Some(0)
     }
 }

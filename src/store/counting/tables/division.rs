@@ -1,8 +1,8 @@
 //! Divides the tables of a shard between its children, a table at a time.
 //!
-//! A split divides only table 0. The children share the other tables of their parent, and each takes its halves in steps.
-//! Until it has all of them its state is not consistent: it applies no entry, and is not read. Its Raft group runs
-//! meanwhile. The undivided tables do not change, so the result does not depend on when the steps run.
+//! A split divides only table 0. The children share the other tables of their parent, and each takes its halves in
+//! steps. Until it has all of them its state is not consistent: it applies no entry, and is not read. Its Raft group
+//! runs meanwhile. The undivided tables do not change, so the result does not depend on when the steps run.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -51,8 +51,8 @@ impl Table {
 }
 
 impl Parent {
-    /// Divides the next table, or does a step of a merge of its trends, which needs the counts of both children. Returns
-    /// the work.
+    /// Divides the next table, or does a step of a merge of its trends, which needs the counts of both children.
+    /// Returns the work.
     fn run_step(&mut self) -> usize {
         let Some(mut next) = self.undivided.first_entry() else { return 0 };
         if next.get().counters.is_merging_trends() {
@@ -68,7 +68,8 @@ impl Parent {
 }
 
 impl Division {
-    /// As [`Tables::visit_sizes`], for the tables that the child has yet to take. It will get about half of an undivided one.
+    /// As [`Tables::visit_sizes`], for the tables that the child has yet to take. It will get about half of an
+    /// undivided one.
     pub(super) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
         let parent = self.parent.borrow();
         parent.undivided.iter().for_each(|((namespace, _), table)| visit(*namespace, table.sizes.bytes / 2));
@@ -133,7 +134,7 @@ impl Tables {
             self.new_ids = EarliestDeadline::default();
             self.insert(key, table);
         }
-        if let Some(division) = self.division.take_if(|_| is_finished) {
+        if is_finished && let Some(division) = self.division.take() {
             division.leave(&mut self.dropped);
         }
         true

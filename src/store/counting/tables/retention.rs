@@ -3,14 +3,16 @@
 //! From format level 4 on, only an entry that names them deletes periods ([`ExpiredPeriods`]). The leader chooses them:
 //!
 //! - A period goes when it has expired by a clock that is trusted. After a start or a jump, the clock is not.
-//! - A period of the future was counted by a wrong clock, or the clock is wrong now. It goes when as much time has passed as
-//!   a true one would have been kept.
-//! - If too many wait for one of these, the last that were made go. So a wrong clock can only delete what it has counted.
+//! - A period of the future was counted by a wrong clock, or the clock is wrong now. It goes when as much time has
+//!   passed as a true one would have been kept.
+//! - If too many wait for one of these, the last that were made go. So a wrong clock can only delete what it has
+//!   counted.
 //!
 //! A shard remembers the newest period that it has deleted. If the retention is raised, that one and the older ones are
 //! refused: they would look empty, and a limit would apply from 0 again.
 //!
-//! Until a shard has learned a list of format level 4, the time of any entry deletes periods. Old logs need those rules.
+//! Until a shard has learned a list of format level 4, the time of any entry deletes periods. Old logs need those
+//! rules.
 
 use super::{TableKey, Tables, key_of};
 use crate::mutant::mutant;
@@ -22,8 +24,8 @@ use crate::types::namespace::{NamespaceList, PartScope, Periods};
 pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
 /// How long after a period has ceased to be readable late increments still count in it; at most one period.
 pub(super) const LATE_INCREMENT_SECONDS: u64 = 40;
-/// How long after that moment its table goes; at most two periods. That is later, because the clock of the next leader may
-/// be a little behind.
+/// How long after that moment its table goes; at most two periods. That is later, because the clock of the next leader
+/// may be a little behind.
 pub(super) const PERIOD_GRACE_SECONDS: u64 = 50;
 /// Tables that a namespace has besides the periods that it keeps: the present one, the next one, and two in their grace
 /// period.
@@ -50,8 +52,8 @@ fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
 }
 
 impl Tables {
-    /// Whether the period of a part is outside the retention `periods`, or was deleted. A gateway has checked the retention
-    /// that is in its part, so only a higher one is checked again: the period may have ended on the way.
+    /// Whether the period of a part is outside the retention `periods`, or was deleted. A gateway has checked the
+    /// retention that is in its part, so only a higher one is checked again: the period may have ended on the way.
     pub(in crate::store) fn lacks(&self, scope: PartScope, periods: Periods, time: UnixSeconds) -> bool {
         let is_checked = scope.periods.is_none_or(|asked| asked.kept <= periods.kept);
         if !is_checked && unreadable_seconds(periods, scope.period, time).is_some() {
@@ -85,6 +87,7 @@ impl Tables {
                     waiting.push((table.born, key));
                 }
             }
+
             // There is room for the periods from before a long stop, and for those since.
             waiting.sort_unstable();
             due.extend(waiting.into_iter().skip(2 * (periods.kept as usize + EXTRA_PERIODS)).map(|(_, key)| key));
@@ -109,8 +112,8 @@ impl Tables {
         }
     }
 
-    /// Whether the next list is the first of format level 4, and the shard may have deleted periods without a mark. Its entry
-    /// needs a time then.
+    /// Whether the next list is the first of format level 4, and the shard may have deleted periods without a mark. Its
+    /// entry needs a time then.
     pub(in crate::store) fn needs_time_to_learn(&self) -> bool {
         self.list.settings.is_none() && self.list.last != NamespaceId::DEFAULT
     }
