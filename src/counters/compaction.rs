@@ -61,6 +61,8 @@ impl CandidateSet {
     pub(super) fn compact_slice(&mut self, table: &mut Table, members: usize) {
         match self.compaction.take() {
             None => {}
+
+            // Step 1: copy the count and key of the next members.
             Some(Compaction::Gathering { at, mut pairs }) => {
                 // Deletes may have shortened the list.
                 pairs.truncate(at);
@@ -78,7 +80,9 @@ impl CandidateSet {
                     self.begin_raising(pairs)
                 };
             }
-            // A larger read, or the growth of the table, has raised the target meanwhile.
+
+            // Step 2: select the new boundary. That begins again if a larger read, or the growth of the table, has
+            // raised the target meanwhile.
             Some(Compaction::Raising(search)) if search.m() != self.target => {
                 self.compaction = self.begin_raising(search.into_pairs());
             }
@@ -87,6 +91,8 @@ impl CandidateSet {
                 table.charge(comparisons / COMPARISONS_PER_WORK);
                 self.compaction = Some(self.raise_if_found(search));
             }
+
+            // Step 3: drop the members below the boundary, from the end of the list.
             Some(Compaction::Dropping { left, pairs }) => {
                 let from = left.saturating_sub(members);
                 self.drop_slice(table, &pairs, from, left);

@@ -231,6 +231,8 @@ impl Configuration {
                 if voters.iter().any(|voter| self.member(*voter).is_none()) {
                     return Err(ConfigurationError::NotAMember);
                 }
+
+                // The result is a joint configuration: the present voters become its outgoing set.
                 for member in &mut to.members {
                     member.outgoing = member.incoming;
                     member.incoming = voters.contains(&member.replica);

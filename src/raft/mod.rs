@@ -445,15 +445,19 @@ impl Group {
         true
     }
 
+    /// Passes a message to its handler, after `check_term` has accepted it.
     fn dispatch(&mut self, now: Micros, envelope: Envelope, effects: &mut Effects) {
         let Envelope { from, message, .. } = envelope;
         match message {
+            // Elections.
             Message::PreVoteRequest { campaign, last } => self.on_pre_vote_request(now, from, campaign, last, effects),
             Message::PreVoteReply { campaign, granted } => {
                 self.on_pre_vote_reply(now, from, campaign, granted, effects);
             }
             Message::VoteRequest { last, transfer } => self.on_vote_request(now, from, last, transfer, effects),
             Message::VoteReply { granted } => self.on_vote_reply(now, from, granted, effects),
+
+            // From the leader to a follower.
             Message::Append { number, previous, commit, entries } => {
                 if self.accept_leader(now, from, effects) {
                     if !entries.is_empty() {
@@ -474,6 +478,8 @@ impl Group {
                 }
             }
             Message::TimeoutNow { last, round } => self.on_timeout_now(now, from, last, round, effects),
+
+            // From a follower to the leader.
             Message::Appended { matched } => self.on_appended(now, from, matched, effects),
             Message::Rejected { number, previous, hint, last } => {
                 self.on_rejected(now, from, number, previous, hint, last, effects);
@@ -484,8 +490,11 @@ impl Group {
             Message::ChunkReply { checkpoint, wanted, is_bad, window_bytes } => {
                 self.on_chunk_reply(now, from, ChunkAck { checkpoint, wanted, is_bad, window_bytes }, effects);
             }
+
+            // Reads at a follower.
             Message::ReadRequest { number } => self.on_read_request(now, from, number, effects),
             Message::ReadReply { number, index } => self.on_read_reply(now, number, index, effects),
+
             // `check_term` has adopted the higher term.
             Message::StaleTerm => {}
         }
