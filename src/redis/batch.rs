@@ -1,15 +1,16 @@
-//! A batch: the commands of a connection that were read together. Sends their requests, and writes their replies in order.
+//! A batch: the commands of a connection that were read together. Sends their requests, and writes their replies in
+//! order.
 //!
 //! The commands run wave by wave (`order`). Within a wave they run in *rounds*: each unfinished command makes its next
 //! call, equal calls share a request, and the next round begins when all are answered. Most commands need one round.
 //!
-//! **Memory.** A batch has a limited number of commands and keys. A reply is held while an earlier command has none, so a
-//! command whose reply can be long runs only when it is the oldest.
+//! **Memory.** A batch has a limited number of commands and keys. A reply is held while an earlier command has none, so
+//! a command whose reply can be long runs only when it is the oldest.
 //!
 //! **Failures.** If a request finds no leader or gets no answer, the commands that were not sent yet are refused.
 //! Otherwise each wave would wait again, until the library sends the whole pipeline once more. And a later write could
-//! overtake one that is still under way. A lookup of namespaces is the exception: it changes nothing, and needs only the
-//! meta shard. If it fails, so do the commands that need it, and no others.
+//! overtake one that is still under way. A lookup of namespaces is the exception: it changes nothing, and needs only
+//! the meta shard. If it fails, so do the commands that need it, and no others.
 //!
 //! **Time.** A command may need many rounds, so the limit is on the time between two replies, not on a request.
 
@@ -51,10 +52,11 @@ pub(super) enum Answer<'a> {
 }
 
 impl Answer<'_> {
-    /// The result for the key at a position of the request.
+    /// The result for the key at a position of the request. It is `Unknown` if the answer has none.
     fn of_key(self, call: &Call, position: usize) -> KeyResult {
         let found = |is_found| if is_found { ErrorCode::Ok } else { ErrorCode::NoKey };
         let result = match self {
+            // An operation reports the state of its key before it. The command computes its reply from that.
             Answer::Written(reply) if matches!(call, Call::Operate(_)) => match reply.outcome(position) {
                 ErrorCode::Ok => reply.operation(position).map(|outcome| {
                     let KeyState { count, deadline } = outcome.before.unwrap_or_default();
@@ -65,12 +67,17 @@ impl Answer<'_> {
                     Some(KeyResult::of(code, before.unwrap_or_default().count))
                 }
             },
+
             Answer::Written(reply) => {
                 reply.values.get(position).map(|value| KeyResult::of(reply.outcome(position), *value))
             }
+
             Answer::Other(Reply::Get(reply)) => {
                 reply.found.get(position).zip(reply.counts.get(position)).map(|(is_found, count)| {
-                    let (deadline, left) = (reply.deadline(position), reply.time_left(position).unwrap_or(0));
+                    let deadline = reply.deadline(position);
+                    let left = reply.time_left(position).unwrap_or(0);
+                    // The time of the read follows from the deadline. Without one, only the read of a period has a
+                    // time.
                     let time = UnixMillis(match deadline {
                         Some(deadline) => deadline.0.saturating_sub(left),
                         None => reply.time.unwrap_or_default().0.saturating_mul(1_000),
@@ -133,7 +140,8 @@ pub(super) struct Batch {
     /// The oldest command whose reply is not written.
     oldest: usize,
     wave: u32,
-    /// Waves and positions of the commands that have not begun, the next one last. Those with long replies are left out.
+    /// Waves and positions of the commands that have not begun, the next one last. Those with long replies are left
+    /// out.
     planned: Vec<(u32, u32)>,
     /// The commands of the next round.
     continuing: Vec<u32>,
@@ -142,7 +150,8 @@ pub(super) struct Batch {
     sent: BTreeMap<u64, Request>,
     /// Since when the client has had no reply.
     silent_since: Micros,
-    /// Whether replies were written since the last wait for an answer. Until the client reads them, the batch may be paused.
+    /// Whether replies were written since the last wait for an answer. Until the client reads them, the batch may be
+    /// paused.
     has_just_replied: bool,
     /// Whether the namespaces were looked up since the commands were read.
     has_looked_up: bool,
@@ -223,12 +232,14 @@ impl Batch {
         if self.has_operations {
             self.convert_writes_to_operations(cache);
         }
+
+        // The usual pipelines repeat one command, and need no locks.
         let mut works = self.entries.iter().filter_map(|entry| match entry {
             Entry::Unfinished(command) => Some(&command.task.work),
             Entry::Finished(_) => None,
         });
-        // The usual pipelines repeat one command, and need no locks.
         let is_one_wave = works.next().is_none_or(|first| works.all(|work| work.never_conflicts_with(first)));
+
         let mut waves = Waves::default();
         self.planned.reserve(self.entries.len());
         for (position, entry) in self.entries.iter_mut().enumerate() {
@@ -241,6 +252,8 @@ impl Batch {
                 self.planned.push((command.wave, position as u32));
             }
         }
+
+        // Descending, because rounds take their commands from the end.
         self.planned.sort_unstable_by(|one, other| other.cmp(one));
     }
 
@@ -266,6 +279,7 @@ impl Batch {
         if !self.is_ready() {
             return None;
         }
+
         if self.unsent.is_empty() {
             self.begin_round(node, out);
         }
@@ -273,13 +287,17 @@ impl Batch {
         if self.silent_since.plus(REDIS_REPLY_MICROS_MAX) <= now {
             self.abandon(now);
         }
+
         while let Some(request) = self.unsent.pop_front() {
             if let Some(failure) = self.refusal_of(&request.call) {
                 self.deliver(&request, &Err(failure), out);
                 continue;
             }
+
+            // Gather the keys in the order of the commands. `deliver` hands out the results in the same order.
             scratch.clear();
-            for position in request.commands.iter().filter(|_| request.call.has_keys()) {
+            let with_keys: &[u32] = if request.call.has_keys() { &request.commands } else { &[] };
+            for position in with_keys {
                 let Entry::Unfinished(command) = &self.entries[*position as usize] else { continue };
                 let work = &command.task.work;
                 let keys = command.arguments(&self.words, self.login_namespace.as_deref()).valid_keys();
@@ -291,6 +309,7 @@ impl Batch {
                     scratch.ids.push(id);
                 }
             }
+
             *last_request += 1;
             let next = scratch.encode(*last_request, &request.call);
             self.sent.insert(*last_request, request);
@@ -334,11 +353,15 @@ impl Batch {
                 task.call(&arguments, &context, replies)
             });
             let Some(call) = call else { continue };
+
+            // None of its keys can exist, so they are all missing without a request.
             if call.has_keys() && !has_keys {
                 let nothing = IncrementReply::default();
                 self.deliver(&Request { call, commands: vec![position] }, &Ok(Answer::Written(&nothing)), out);
                 continue;
             }
+
+            // Equal calls share a request.
             let next = self.unsent.len();
             // The first request is not in the map, because most rounds have no other.
             let at = match self.unsent.front() {
@@ -360,11 +383,15 @@ impl Batch {
             Some(Entry::Unfinished(oldest)) if oldest.task.work.has_long_reply() => Some(oldest.wave),
             _ => None,
         };
+
+        // The next wave begins only when no command of this one continues.
         if round.is_empty() {
             self.wave = self.planned.last().map(|(wave, _)| *wave).into_iter().chain(long).min().unwrap_or(self.wave);
             let later = self.planned.partition_point(|(wave, _)| *wave > self.wave);
             round.extend(self.planned.drain(later..).rev().map(|(_, position)| position));
         }
+
+        // A command with a long reply is not planned. It runs when it is the oldest.
         if long == Some(self.wave) {
             round.push(self.oldest as u32);
         }
@@ -381,16 +408,20 @@ impl Batch {
         step: impl FnOnce(&mut Task, Arguments<'_>, &mut Replies<'_>) -> Option<T>,
     ) -> Option<T> {
         let Entry::Unfinished(command) = &mut self.entries[position as usize] else { return None };
+
+        // Replies keep the order of the commands, so only the oldest command writes to `out`.
         let mut held = Vec::new();
         let target = if position as usize == self.oldest { &mut *out } else { &mut held };
         let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
         let version = command.version;
         let result = step(&mut command.task, arguments, &mut Replies { out: target, version });
+
         if result.is_none() {
             self.entries[position as usize] = Entry::Finished(held);
             while let Some(Entry::Finished(reply)) = self.entries.get_mut(self.oldest) {
                 out.extend_from_slice(&mem::take(reply));
-                (self.oldest, self.has_just_replied) = (self.oldest + 1, true);
+                self.oldest += 1;
+                self.has_just_replied = true;
             }
         }
         result
@@ -399,6 +430,8 @@ impl Batch {
     /// Handles the answer to a request, unless it has had one.
     pub(super) fn answered(&mut self, now: Micros, id: u64, answer: &Result<Answer<'_>, Failure>, out: &mut Vec<u8>) {
         let Some(request) = self.sent.remove(&id) else { return };
+
+        // After a stall no more requests are sent. A stalled lookup stops only further lookups.
         let is_stalled = |code: ErrorCode| matches!(code, ErrorCode::Unavailable | ErrorCode::Unknown);
         let has_stalled = match answer {
             Err(Failure::Code(code)) => is_stalled(*code),
@@ -412,6 +445,8 @@ impl Batch {
             self.abandoned.get_or_insert(Failure::Skipped);
         }
         self.has_looked_up |= request.call == Call::Lookup && answer.is_ok();
+
+        // Only a reply to the client restarts the time limit.
         self.has_just_replied = false;
         self.deliver(&request, answer, out);
         if self.has_just_replied {
@@ -419,8 +454,8 @@ impl Batch {
         }
     }
 
-    /// The client has waited too long for a reply: gives up all requests. If no reply comes of that, there is no time for
-    /// further ones.
+    /// The client has waited too long for a reply: gives up all requests. If no reply comes of that, there is no time
+    /// for further ones.
     pub(super) fn time_out(&mut self, now: Micros, out: &mut Vec<u8>) {
         let oldest = self.oldest;
         while let Some((&id, _)) = self.sent.first_key_value() {
@@ -440,6 +475,7 @@ impl Batch {
                 let outcome = match *answer {
                     Err(ref failure) => Outcome::Failed(failure),
                     Ok(answer) if request.call.has_keys() => {
+                        // An empty key stands for one that cannot exist. It was not sent.
                         let of_key = |key: &[u8]| {
                             let position = if key.is_empty() { None } else { key_positions.next() };
                             position.map_or(KeyResult::MISSING, |position| answer.of_key(&request.call, position))

@@ -79,7 +79,8 @@ pub(super) const COMMANDS: &[CommandEntry] = &[
         -3,
         Write(One),
         "string",
-        "key, count, [NX], [XX], [GET], [KEEPTTL], [EX seconds], [PX milliseconds], [EXAT unix-seconds], [PXAT unix-milliseconds]",
+        "key, count, [NX], [XX], [GET], [KEEPTTL], [EX seconds], [PX milliseconds], [EXAT unix-seconds], \
+         [PXAT unix-milliseconds]",
         "Sets a count.",
     ),
     entry("setnx", 3, Write(One), "string", "key, count", "Sets a count if the key is missing."),
@@ -316,6 +317,7 @@ impl CommandEntry {
             Write(keys) => (Some("write"), keys),
             Other => (None, No),
         };
+
         replies.array(10);
         replies.string(self.name.as_bytes());
         replies.integer(self.arity);
@@ -349,6 +351,7 @@ fn write_flags(flags: &[Option<&str>], replies: &mut Replies<'_>) {
     flags.iter().flatten().for_each(|flag| replies.simple(flag));
 }
 
+/// Writes the field `arguments` of `COMMAND DOCS`. See [`CommandEntry::arguments`] for their notation.
 fn write_arguments(arguments: &[&str], replies: &mut Replies<'_>) {
     replies.string(b"arguments");
     replies.array(arguments.len());
@@ -362,6 +365,7 @@ fn write_arguments(arguments: &[&str], replies: &mut Replies<'_>) {
             [value] => (value, "string"),
             _ => (token.unwrap_or("data"), "block"),
         };
+
         replies.map(3 + usize::from(token.is_some()) + usize::from(values.len() > 1));
         write_field("name", name, replies);
         write_field("type", kind, replies);

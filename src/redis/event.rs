@@ -1,12 +1,12 @@
 //! `DKC.INCR`: an increment with an id.
 //!
-//! Each event of a pipeline has its own time. A request has only the start of the period, so the events of one period share
-//! it, and are applied in order. The order between periods does not matter: they have separate counts.
+//! Each event of a pipeline has its own time. A request has only the start of the period, so the events of one period
+//! share it, and are applied in order. The order between periods does not matter: they have separate counts.
 //!
 //! An event may be sent again, but gets no `LOADING`: a library would also repeat the plain increments of its pipeline.
 //!
-//! `NoPeriod` means too old or too early. So a refused event reads the present period, whose reply has the cluster's time. An
-//! event that was only a little early gets `UNAVAILABLE`, and the client sends it again.
+//! `NoPeriod` means too old or too early. So a refused event reads the present period, whose reply has the cluster's
+//! time. An event that was only a little early gets `UNAVAILABLE`, and the client sends it again.
 
 use std::ops::ControlFlow;
 

@@ -51,23 +51,29 @@ impl ConfigQuery {
 fn matches_glob(mut pattern: &[u8], name: &[u8]) -> bool {
     // Bit n: the pattern so far matches the first n bytes of the name.
     let mut reached = 1_u32;
+    // Bit n: byte n of the name is in this range of characters.
     let within = |low: u8, high: u8| {
-        let (low, high) = (low.to_ascii_lowercase(), high.to_ascii_lowercase());
+        let low = low.to_ascii_lowercase();
+        let high = high.to_ascii_lowercase();
         let is_within = |at: &usize| (low.min(high)..=low.max(high)).contains(&name[*at]);
         (0..name.len()).filter(is_within).fold(0_u32, |bits, at| bits | 1 << at)
     };
+
     while reached != 0 {
         // The bytes of the name that the next element matches.
         let accepted;
         (accepted, pattern) = match pattern {
             [] => return reached >> name.len() & 1 == 1,
             [b'*', rest @ ..] => {
-                (reached, pattern) = (u32::MAX << reached.trailing_zeros(), rest);
+                // A star extends the shortest match to every greater length.
+                reached = u32::MAX << reached.trailing_zeros();
+                pattern = rest;
                 continue;
             }
             [b'?', rest @ ..] => (u32::MAX, rest),
             [b'[', rest @ ..] => {
-                let (mut class, mut bits) = (rest.strip_prefix(b"^").unwrap_or(rest), 0);
+                let mut class = rest.strip_prefix(b"^").unwrap_or(rest);
+                let mut bits = 0;
                 let is_negated = class.len() < rest.len();
                 loop {
                     (bits, class) = match class {
@@ -82,6 +88,8 @@ fn matches_glob(mut pattern: &[u8], name: &[u8]) -> bool {
             }
             [b'\\', byte, rest @ ..] | [byte, rest @ ..] => (within(*byte, *byte), rest),
         };
+
+        // Each match whose next byte is accepted grows by that byte.
         reached = (reached & accepted) << 1;
     }
     false
@@ -90,14 +98,23 @@ fn matches_glob(mut pattern: &[u8], name: &[u8]) -> bool {
 const SECTIONS: [&str; 8] =
     ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "Commandstats", "Keyspace"];
 
+/// The numbers of the section `Keyspace`.
+#[derive(Clone, Copy, Debug)]
+struct KeyTotals {
+    /// What `DBSIZE` returns.
+    keys: u64,
+    /// How many of these keys expire.
+    expiring: u64,
+}
+
 /// An `INFO`, and what is known for its reply.
 #[derive(Debug)]
 pub(super) struct InfoQuery {
     is_wanted: [bool; SECTIONS.len()],
     /// Whether the number of counters has still to be read.
     pub(super) lacks_keys: bool,
-    /// What `DBSIZE` returns, and how many of these keys expire. Without it the rest is still answered.
-    keys: Option<(u64, u64)>,
+    /// Without it the other sections are still answered.
+    keys: Option<KeyTotals>,
     statistics: Statistics,
 }
 
@@ -129,7 +146,9 @@ impl InfoQuery {
     /// Takes the outcome of its call. Breaks if it has written its reply.
     pub(super) fn take(&mut self, call: &Call, outcome: Outcome<'_>, replies: &mut Replies<'_>) -> ControlFlow<()> {
         match outcome {
-            Outcome::Reply(Reply::TopK(top)) => self.keys = top.totals.map(|totals| (totals.keys, top.expiring)),
+            Outcome::Reply(Reply::TopK(top)) => {
+                self.keys = top.totals.map(|totals| KeyTotals { keys: totals.keys, expiring: top.expiring });
+            }
             Outcome::Reply(Reply::Status(status)) => replies.string(self.text(status).as_bytes()),
             _ if *call != Call::Status => {}
             Outcome::Failed(failure) => replies.error(&failure.text(Effect::Reads)),
@@ -152,14 +171,17 @@ impl InfoQuery {
 }
 
 /// The lines of each of the [`SECTIONS`].
-fn fields(status: &Status, statistics: &Statistics, keys: Option<(u64, u64)>) -> [Vec<String>; SECTIONS.len()] {
+fn fields(status: &Status, statistics: &Statistics, keys: Option<KeyTotals>) -> [Vec<String>; SECTIONS.len()] {
     let sum = |of: fn(&StoreStatus) -> u64| -> u64 { status.stores.iter().map(of).sum() };
     let memory = sum(|store| store.memory_bytes);
     let uptime = status.uptime_micros / 1_000_000;
     let refused = |(name, count): (&&str, &u64)| {
         format!("cmdstat_{name}:calls=0,usec=0,usec_per_call=0.00,rejected_calls={count},failed_calls=0")
     };
+    let database = |KeyTotals { keys, expiring }: &KeyTotals| format!("db0:keys={keys},expires={expiring},avg_ttl=0");
+
     [
+        // Server
         vec![
             format!("redis_version:{REDIS_VERSION}"),
             format!("dkc_version:{}", status.server_version),
@@ -168,20 +190,27 @@ fn fields(status: &Status, statistics: &Statistics, keys: Option<(u64, u64)>) ->
             format!("uptime_in_seconds:{uptime}"),
             format!("uptime_in_days:{}", uptime / 86_400),
         ],
+        // Clients
         vec![format!("connected_clients:{}", sum(|store| store.connections.into())), "blocked_clients:0".into()],
+        // Memory
         vec![
             format!("used_memory:{memory}"),
             format!("used_memory_human:{:.2}M", memory as f64 / f64::from(1 << 20)),
             format!("maxmemory:{}", sum(|store| store.memory_bytes_max)),
         ],
+        // Persistence
         vec!["loading:0".into(), "aof_enabled:1".into()],
+        // Stats
         vec![
             format!("total_connections_received:{}", statistics.connections),
             format!("total_commands_processed:{}", statistics.commands),
             format!("total_commands_refused:{}", statistics.refused.values().sum::<u64>()),
         ],
+        // Replication
         vec!["role:master".into(), "connected_slaves:0".into()],
+        // Commandstats
         statistics.refused.iter().map(refused).collect(),
-        keys.iter().map(|(keys, expiring)| format!("db0:keys={keys},expires={expiring},avg_ttl=0")).collect(),
+        // Keyspace
+        keys.iter().map(database).collect(),
     ]
 }

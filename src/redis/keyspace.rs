@@ -1,8 +1,8 @@
 //! `DEL` and `EXISTS`, whose keys may name counters or sorted sets.
 //!
 //! A name means its counter if there is one, and else its set. As in Redis, a set without members does not exist; `DEL`
-//! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses it
-//! before it deletes any key, and the meta shard checks that again.
+//! still drops its namespace, which frees the place. A set with periods or bounds belongs to an operator. `DEL` refuses
+//! it before it deletes any key, and the meta shard checks that again.
 //!
 //! Sets that the user may not read do not exist here. For a user without counters, names mean only sets. So does the
 //! name of the login namespace, unless the command has other keys.
@@ -51,8 +51,14 @@ enum Stage {
 
 impl Keyspace {
     pub(super) fn exists() -> Keyspace {
-        let (stage, unmatched) = (Stage::Counters, Vec::new());
-        Keyspace { deletes: false, is_operation: false, has_deleted: false, stage, found: 0, unmatched }
+        Keyspace {
+            deletes: false,
+            is_operation: false,
+            has_deleted: false,
+            stage: Stage::Counters,
+            found: 0,
+            unmatched: Vec::new(),
+        }
     }
 
     /// With a single key, nothing is deleted before its set is looked at. So it needs no check.
@@ -80,21 +86,27 @@ impl Keyspace {
             false => Call::Read(namespace, None),
         };
         let right = if self.deletes { Right::Count } else { Right::Read };
+
         match self.stage {
+            // The user may not read counters, so all keys can only be sets.
             Stage::Check | Stage::Counters
                 if namespace == NamespaceId::DEFAULT && !context.node.may(Right::Read, None) =>
             {
                 let failure = match arguments.keys().all(|key| context.may(right, key)) {
                     true if !context.has_looked_up => return Some(Call::Lookup),
-                    true => arguments.keys().find_map(refusal_of).filter(|_| self.deletes),
+                    true if self.deletes => arguments.keys().find_map(refusal_of),
+                    true => None,
                     false => Some(Failure::lacks(right)),
                 };
                 if let Some(failure) = failure {
                     self.fail(&failure, replies);
                     return None;
                 }
-                (self.unmatched, self.stage) = ((0..arguments.keys.len() as u32).collect(), Stage::Sets);
+                self.unmatched = (0..arguments.keys.len() as u32).collect();
+                self.stage = Stage::Sets;
             }
+
+            // Before anything is deleted: a key that names a protected set must have a counter, which it then means.
             Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
             Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
                 return Some(Call::Read(namespace, None));
@@ -105,6 +117,7 @@ impl Keyspace {
                 self.fail(&why, replies);
                 return None;
             }
+
             Stage::Check | Stage::Verify | Stage::Counters => {
                 self.stage = Stage::Counters;
                 return Some(counters);
@@ -113,14 +126,19 @@ impl Keyspace {
             Stage::Sets if !context.has_looked_up => return Some(Call::Lookup),
             Stage::Sets => {}
         }
+
+        // The keys without a counter may be sets. One call reads the size of one set.
         while let Some(position) = self.unmatched.pop() {
             let Some(set) = context.set(arguments.key(position as usize)) else { continue };
-            let Some(why) = refusal(set, context).filter(|_| self.deletes) else {
-                return Some(Call::size_of(set.id, None));
-            };
-            self.fail(&why, replies);
-            return None;
+            if self.deletes
+                && let Some(why) = refusal(set, context)
+            {
+                self.fail(&why, replies);
+                return None;
+            }
+            return Some(Call::size_of(set.id, None));
         }
+
         replies.integer(self.found.into());
         None
     }
@@ -134,26 +152,37 @@ impl Keyspace {
         replies: &mut Replies<'_>,
     ) -> ControlFlow<()> {
         match (call, outcome) {
+            // The counters were read or deleted.
             (_, Outcome::Keys(results, _)) if self.stage == Stage::Check => {
-                (self.unmatched, self.stage) = (unmatched(results, arguments), Stage::Verify);
+                self.unmatched = unmatched(results, arguments);
+                self.stage = Stage::Verify;
             }
             (_, Outcome::Keys(results, _)) => match reply::deleted(results) {
                 Ok(found) => {
-                    (self.found, self.has_deleted) = (found as u32, self.deletes && found > 0);
-                    (self.unmatched, self.stage) = (unmatched(results, arguments), Stage::Sets);
+                    self.found = found as u32;
+                    self.has_deleted = self.deletes && found > 0;
+                    self.unmatched = unmatched(results, arguments);
+                    self.stage = Stage::Sets;
                 }
                 Err(text) => {
                     replies.error(&text);
                     return ControlFlow::Break(());
                 }
             },
+
+            // A set counts as found only if it has members. `DEL` drops it in any case.
             (Call::Top { namespace, .. }, Outcome::Reply(Reply::TopK(top))) => {
                 self.found += u32::from(!top.counts.is_empty());
                 self.stage = if self.deletes { Stage::Drop(*namespace) } else { Stage::Sets };
             }
             // Another client has deleted the set.
             (Call::Top { .. }, Outcome::Failed(Failure::Code(ErrorCode::NoNamespace))) => {}
-            (Call::Drop(_), Outcome::Reply(_)) => (self.has_deleted, self.stage) = (true, Stage::Sets),
+            (Call::Drop(_), Outcome::Reply(_)) => {
+                self.has_deleted = true;
+                self.stage = Stage::Sets;
+            }
+
+            // The call has failed. The error must say whether anything may have been deleted.
             (_, outcome) => {
                 let failure = if let Outcome::Failed(failure) = outcome { failure } else { &Failure::Late };
                 // A drop takes two steps, and the first may have been done.
@@ -165,6 +194,7 @@ impl Keyspace {
                 return ControlFlow::Break(());
             }
         }
+
         if self.stage == Stage::Sets && self.unmatched.is_empty() {
             replies.integer(self.found.into());
             return ControlFlow::Break(());
@@ -201,8 +231,8 @@ fn refusal(set: &Namespace, context: &Context<'_>) -> Option<Failure> {
         Some(Failure::lacks(Right::Manage))
     } else if !set.is_plain() {
         Some(Failure::Refused(format!(
-            "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, `dkc namespace \
-             clear` or `dkc namespace drop`"
+            "this is a sorted set with periods or limits, which DEL does not delete: '{name}'; use ZREM, \
+             `dkc namespace clear` or `dkc namespace drop`"
         )))
     } else if context.node.level() < FormatLevel::NAMESPACE_SETTINGS {
         Some(Failure::Refused(format!(

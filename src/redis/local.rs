@@ -20,14 +20,15 @@ pub(super) struct ConnectionState {
     pub(super) version: RespVersion,
     /// The client's name, cut to [`CLIENT_NAME_BYTES_MAX`].
     name: Vec<u8>,
-    /// `SELECT` has failed, because only database 0 exists. Some clients ignore that error, so their commands are refused.
+    /// `SELECT` has failed, because only database 0 exists. Some clients ignore that error, so their commands are
+    /// refused.
     has_other_database: bool,
     /// From `MULTI` until `EXEC` or `DISCARD`.
     pub(super) transaction: Option<Transaction>,
     /// The port is secure, and the client has not logged in.
     pub(super) lacks_login: bool,
-    /// See [`Node::login_namespace`](super::Node::login_namespace). The rights of a user never change, so it holds until the
-    /// next login.
+    /// See [`Node::login_namespace`](super::Node::login_namespace). The rights of a user never change, so it holds
+    /// until the next login.
     pub(super) login_namespace: Option<Arc<str>>,
 }
 
@@ -59,6 +60,7 @@ impl ConnectionState {
 
     /// Runs a command, and writes its reply.
     pub(super) fn run(&mut self, local: Local<'_>, is_cut_off: bool, out: &mut Vec<u8>) {
+        // The state changes first: the reply to `HELLO` has the new version of the protocol already.
         let was_in_transaction = self.transaction.is_some();
         match local {
             Local::Reset => *self = ConnectionState::new(self.id),
@@ -71,6 +73,7 @@ impl ConnectionState {
         if let Local::SetName(name) | Local::Hello { name: Some(name), .. } = local {
             self.name = name[..name.len().min(CLIENT_NAME_BYTES_MAX)].to_vec();
         }
+
         let mut replies = Replies { out, version: self.version };
         match local {
             // Pools and proxies check a node's health with it.

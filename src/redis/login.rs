@@ -10,8 +10,8 @@ use crate::types::user::{LoginError, Token};
 
 pub(super) const NO_LOGIN: &str = "NOAUTH Authentication required. Send AUTH with the token of a user";
 const WRONG: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you sure \
-                           your configuration is correct?";
+const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
+                           sure your configuration is correct?";
 
 /// What a client has sent to log in.
 #[derive(Clone, Copy, Debug)]

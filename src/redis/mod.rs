@@ -1,5 +1,5 @@
-//! The Redis protocol: translates the commands of one connection into requests of the client protocol, and the gateway's
-//! answers into replies.
+//! The Redis protocol: translates the commands of one connection into requests of the client protocol, and the
+//! gateway's answers into replies.
 //!
 //! ```text
 //!  bytes ─► commands ─► batch ─► waves ─► requests ─► gateway     the requests of a wave share log writes
@@ -24,18 +24,19 @@
 //! | `local`, `facts` | the state of the connection, and what the server says about itself |
 //!
 //! **One batch at a time.** The commands that have arrived become a batch, and the next ones wait until it is answered.
-//! If all of them are plain increments, or all are `GET`, they become one request at once, without any state for each command.
+//! If all of them are plain increments, or all are `GET`, they become one request at once, without any state for each
+//! command.
 //!
-//! **A login can select the namespace.** Counters are in the default namespace, unless the user has only one other. Then its
-//! commands find that *login namespace* by name, as those on sorted sets do, so they never take the fast path.
+//! **A login can select the namespace.** Counters are in the default namespace, unless the user has only one other.
+//! Then its commands find that *login namespace* by name, as those on sorted sets do, so they never take the fast path.
 //!
 //! **No reply may make a library repeat what was counted.** Many libraries send a whole pipeline again after an error
-//! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain commands
-//! get errors that no library knows, and the time between two replies is limited. A bad command closes the
+//! that they know, such as `LOADING`, after some seconds without a reply, or when the connection closes. So plain
+//! commands get errors that no library knows, and the time between two replies is limited. A bad command closes the
 //! connection only if the next one cannot be found. Numbered increments may be sent again, and get `LOADING`.
 //!
-//! **Not a web server.** Any web page can make a browser send a request to this port, with commands in its body. An HTTP
-//! request line at the start closes the connection. So do `POST` and `Host:` in any line, as in Redis.
+//! **Not a web server.** Any web page can make a browser send a request to this port, with commands in its body. An
+//! HTTP request line at the start closes the connection. So do `POST` and `Host:` in any line, as in Redis.
 
 mod batch;
 mod command;
@@ -131,8 +132,7 @@ pub struct Session {
     farewell: Option<Vec<u8>>,
     /// The next command needs at least this many bytes.
     wanted: usize,
-    /// The rest and the name of an oversized command that is being skipped.
-    skipping: Option<(Skip, &'static str)>,
+    skipping: Option<Skipping>,
     /// Whether the last command for the cluster was refused because the node is cut off.
     is_refusing: bool,
     last_request: u64,
@@ -152,6 +152,20 @@ enum Running {
         deadline: Micros,
     },
     Batch(Box<Batch>),
+}
+
+/// An oversized command that is being skipped.
+#[derive(Clone, Copy, Debug)]
+struct Skipping {
+    rest: Skip,
+    name: &'static str,
+}
+
+/// The commands that the fast path has gathered.
+struct Gathered {
+    /// Their size in the client's bytes.
+    bytes: usize,
+    effect: Effect,
 }
 
 /// What the next bytes of the client are.
@@ -199,13 +213,17 @@ impl Session {
         progress: &mut Progress,
     ) -> (usize, Next<'s>) {
         let Scratch { words, request, shared } = scratch;
+
+        // The gateway wants `Hello` as the first request of every connection.
         if !mem::replace(&mut self.has_greeted, true) {
             self.connection.lacks_login = node.requires_login();
             return (0, request.hello());
         }
+
+        // New commands are read only when all earlier ones have their replies.
         let mut taken = 0;
         if matches!(self.running, Running::Nothing) && self.can_read(bytes) {
-            if let Some((taken, effect)) = self.gather_plain(bytes, node, words, request) {
+            if let Some(Gathered { bytes: taken, effect }) = self.gather_plain(bytes, node, words, request) {
                 let count = request.len();
                 progress.commands += count as u64;
                 self.last_request += 1;
@@ -216,14 +234,17 @@ impl Session {
                 };
                 return (taken, next);
             }
-            taken = self.read_batch(now, bytes, node, (words, shared), progress);
+            taken = self.read_batch(now, bytes, node, words, shared, progress);
         }
+
         if let Running::Batch(batch) = &mut self.running {
             if let Some(next) = batch.next_request(now, node, &mut self.last_request, request, &mut progress.replies) {
                 return (taken, next);
             }
             self.end_batch();
         }
+
+        // There is no request to send. The connection closes only after the replies to all commands that were read.
         let can_read = self.can_read(&bytes[taken..]);
         match (&self.running, &mut self.farewell) {
             (Running::Nothing, Some(farewell)) => {
@@ -240,15 +261,15 @@ impl Session {
         bytes.len() >= self.wanted && self.farewell.is_none()
     }
 
-    /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request. Returns
-    /// their size in bytes, and what they do.
+    /// The fast path: if all whole commands are plain increments, or all are `GET`, gathers them for one request.
     fn gather_plain(
         &mut self,
         bytes: &[u8],
         node: &impl Node,
         words: &mut Words,
         request: &mut RequestScratch,
-    ) -> Option<(usize, Effect)> {
+    ) -> Option<Gathered> {
+        // These cases need the checks of `read_batch`. For example, the first command may be an HTTP request.
         if !self.has_commands
             || self.skipping.is_some()
             || !self.connection.counts_in_default_namespace()
@@ -256,8 +277,11 @@ impl Session {
         {
             return None;
         }
+
+        // Any other command, or a mix of both kinds, leaves all commands to `read_batch`.
         request.clear();
-        let (mut taken, mut shared) = (0, None);
+        let mut taken = 0;
+        let mut common_effect = None;
         let wanted = loop {
             let rest = &bytes[taken..];
             let length = match resp::parse(rest, words) {
@@ -272,7 +296,7 @@ impl Session {
                 }
                 None => return None,
             };
-            if *shared.get_or_insert(effect) != effect {
+            if *common_effect.get_or_insert(effect) != effect {
                 return None;
             }
             if !request.has_room_for(key) {
@@ -281,9 +305,11 @@ impl Session {
             request.push(key, delta);
             taken += length;
         };
-        let effect = shared?;
-        (self.wanted, self.is_refusing) = (wanted, false);
-        Some((taken, effect))
+
+        let effect = common_effect?;
+        self.wanted = wanted;
+        self.is_refusing = false;
+        Some(Gathered { bytes: taken, effect })
     }
 
     /// Reads commands until none is left or the batch is full. Returns their size in bytes.
@@ -292,11 +318,14 @@ impl Session {
         now: Micros,
         bytes: &[u8],
         node: &mut impl Node,
-        (words, shared): (&mut Words, &mut Shared),
+        words: &mut Words,
+        shared: &mut Shared,
         progress: &mut Progress,
     ) -> usize {
         let is_cut_off = node.is_cut_off();
-        let (mut batch, mut taken, mut steps) = (Batch::new(now, is_cut_off), 0, 0);
+        let mut batch = Batch::new(now, is_cut_off);
+        let mut taken = 0;
+        let mut steps = 0;
         while self.can_read(&bytes[taken..])
             && progress.replies.len() + batch.held_bytes() < REPLY_BYTES_AHEAD_MAX
             && steps < BATCH_STEPS_MAX
@@ -309,6 +338,8 @@ impl Session {
                 }
                 Read::Nothing => break,
             };
+
+            // Scripts, queued commands and most commands on one counter become plans here. That work counts in `steps`.
             let mut preparer = Preparer { node: &*node, shared, steps: &mut steps };
             let command = match (command, &mut self.connection.transaction) {
                 (Command::Unprepared(entry, rest), _) => preparer.command(entry, rest).unwrap_or_else(Command::Refused),
@@ -318,14 +349,17 @@ impl Session {
                 }
                 (command, _) => command,
             };
+
             // A command without room is read again, for the next batch.
             if !self.reserve(&mut batch, &command, taken) {
                 break;
             }
-            (taken, self.wanted) = (taken + length, 1);
+            taken += length;
+            self.wanted = 1;
             if matches!(command, Command::Nothing) {
                 continue;
             }
+
             self.has_commands = true;
             progress.commands += 1;
             if command.needs_cluster() {
@@ -336,6 +370,7 @@ impl Session {
             }
             self.add(command, &mut batch, node, &mut progress.replies);
         }
+
         self.steps = self.steps.saturating_add(steps);
         if !batch.is_empty() {
             // The user changes only while the batch is empty, so all its commands have the last login.
@@ -368,6 +403,8 @@ impl Session {
             }
             Command::Plan(plan) => batch.push_plan(plan, version),
             Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
+
+            // The queued commands become one plan, so that a shard applies them in one log entry.
             Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {
                 match transaction.end() {
                     Ok(plan) if mutant!("transactions-sent-in-pieces") => {
@@ -382,6 +419,7 @@ impl Session {
                     Err(text) => batch.reply(out, |out| Replies { out, version }.error(&text)),
                 }
             }
+
             Command::Local(local) => batch.reply(out, |out| self.run_local(local, node, out)),
             Command::Refused(text) => {
                 if let Some(transaction) = &mut self.connection.transaction {
@@ -414,6 +452,7 @@ impl Session {
                 }
             }
         }
+
         self.connection.run(local, node.is_cut_off(), out);
         match local {
             Local::Quit => self.farewell = Some(Vec::new()),
@@ -427,13 +466,14 @@ impl Session {
 
     /// Reads the next command, or a part of an oversized one.
     fn read<'a>(&mut self, bytes: &'a [u8], words: &'a mut Words) -> Read<'a> {
-        if let Some((skip, name)) = self.skipping {
-            return self.skip(bytes, skip, name);
+        if let Some(Skipping { rest, name }) = self.skipping {
+            return self.skip(bytes, rest, name);
         }
         if !self.has_commands && bytes[0] != b'*' && resp::begins_with_binary(bytes) {
             self.close("ERR Protocol error: neither a command nor a frame");
             return Read::Nothing;
         }
+
         let parsed = match resp::parse(bytes, words) {
             Ok(Parsed::Incomplete(wanted)) => {
                 self.wanted = wanted;
@@ -442,11 +482,14 @@ impl Session {
             Ok(parsed) => parsed,
             Err(error) => return self.fail(error),
         };
+
+        // A web page must not be able to count: see "Not a web server" above.
         let words: &'a Words = words;
         if words.is_inline && parse::is_http(bytes, words.of(bytes), !self.has_commands) {
             self.farewell = Some(NOT_HTTP.into());
             return Read::Nothing;
         }
+
         let name = words.of(bytes).next().unwrap_or_default();
         match parsed {
             Parsed::Command(length) if self.connection.transaction.is_some() => {
@@ -455,7 +498,8 @@ impl Session {
             Parsed::Command(length) => Read::Command(parse::command(words.of(bytes)), name, length),
             Parsed::Unbalanced(length) => Read::Command(Command::Refused(parse::UNBALANCED.into()), name, length),
             Parsed::Oversized(length, skip) => {
-                (self.skipping, self.wanted) = (Some((skip, unsupported::known_name(name))), 1);
+                self.skipping = Some(Skipping { rest: skip, name: unsupported::known_name(name) });
+                self.wanted = 1;
                 Read::Skipped(length)
             }
             Parsed::Incomplete(_) => Read::Nothing,
@@ -470,7 +514,8 @@ impl Session {
                 Read::Command(Command::Refused(parse::oversized(skip)), name.as_bytes(), length)
             }
             Ok((length, false)) => {
-                (self.skipping, self.wanted) = (Some((skip, name)), bytes.len() - length + 1);
+                self.skipping = Some(Skipping { rest: skip, name });
+                self.wanted = bytes.len() - length + 1;
                 Read::Skipped(length)
             }
             Err(error) => self.fail(error),

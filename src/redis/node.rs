@@ -25,7 +25,8 @@ pub trait Node {
     fn requires_login(&self) -> bool;
     /// Whether a user has this token.
     fn knows(&self, token: Token) -> bool;
-    /// Logs the connection in. `name` is the user that the client claims to be; `token` is `None` for any other password.
+    /// Logs the connection in. `name` is the user that the client claims to be; `token` is `None` for any other
+    /// password.
     ///
     /// # Errors
     /// Why the login stays as it was.
@@ -71,7 +72,8 @@ pub(super) struct Context<'a> {
 impl Context<'_> {
     /// The set with this name, if the user may read it.
     pub(super) fn set(&self, name: &[u8]) -> Option<&Namespace> {
-        self.node.namespace(std::str::from_utf8(name).ok()?).filter(|_| self.may(Right::Read, name))
+        let namespace = self.node.namespace(std::str::from_utf8(name).ok()?)?;
+        if self.may(Right::Read, name) { Some(namespace) } else { None }
     }
 
     /// Whether the user has a right in the set with this name.

@@ -15,8 +15,8 @@
 //! Writes of one kind to one key stay in one wave: they travel in one request, and a shard applies its keys in order.
 //! All operations on counters are of one kind. In a batch that has any, increments and deletes become operations, too.
 //!
-//! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an earlier
-//! one would show an older count. Two reads that cover one key share a request, or the later one waits.
+//! Unlike in a database, reads conflict with each other: other clients go on writing, so a read that overtakes an
+//! earlier one would show an older count. Two reads that cover one key share a request, or the later one waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,16 +106,20 @@ pub(super) struct Waves<'a> {
     highest: u32,
     /// The waves that need a log write.
     writing: BTreeSet<u32>,
-    /// The wave of the last numbered increment, and how many it has.
-    numbered: (u32, usize),
+    /// The wave of the last numbered increment.
+    numbered_wave: u32,
+    /// How many numbered increments that wave has.
+    numbered_count: usize,
 }
 
 impl<'a> Waves<'a> {
     /// The wave of the next command.
     pub(super) fn assign(&mut self, work: &Work, arguments: &Arguments<'a>) -> u32 {
+        // The earliest wave is the first in which it can hold all its locks.
         self.list_locks(work, arguments);
         let request_of = |lock: &(Resource<'a>, Mode)| SharedRequest::of(work, arguments, lock);
         let mut wave = self.locks.iter().map(|lock| self.first_free(lock, request_of(lock))).max().unwrap_or(0);
+
         if work.has_long_reply() {
             // It is sent when all earlier commands have their replies.
             wave = wave.max(self.highest);
@@ -127,10 +131,12 @@ impl<'a> Waves<'a> {
         }
         if matches!(work, Work::Numbered { .. }) {
             // Each acknowledges the numbers far below its own, so it must not overtake them.
-            let (last, count) = self.numbered;
-            wave = wave.max(last + u32::from(count == NUMBERED_MAX));
-            self.numbered = (wave, if wave == last { count + 1 } else { 1 });
+            wave = wave.max(self.numbered_wave + u32::from(self.numbered_count == NUMBERED_MAX));
+            self.numbered_count = if wave == self.numbered_wave { self.numbered_count + 1 } else { 1 };
+            self.numbered_wave = wave;
         }
+
+        // Record its locks for the commands that follow.
         for (resource, mode) in self.locks.drain(..) {
             let holders = self.holders.entry(resource).or_default();
             holders.free_from[mode as usize] = holders.free_from[mode as usize].max(wave + 1);
@@ -152,9 +158,11 @@ impl<'a> Waves<'a> {
         mode.conflicts().iter().map(free_from).max().unwrap_or(0)
     }
 
+    /// Fills `locks` with the locks of a command.
     fn list_locks(&mut self, work: &Work, arguments: &Arguments<'a>) {
         let table = Resource::Table(arguments.namespace());
         let (intent, mode) = match work {
+            // Commands on keys. Their locks are added below.
             Work::Read(..) => (Mode::IntentRead, Mode::Read),
             Work::Add(_)
             | Work::Bounded { .. }
@@ -164,17 +172,20 @@ impl<'a> Waves<'a> {
             | Work::Throttle(_)
             | Work::SetScores(_) => (Mode::IntentWrite, Mode::Write),
             Work::Plan(plan) => {
-                let sets = arguments.valid_keys().filter(|_| plan.applies_to_sets());
-                self.locks.extend(sets.map(|name| (Resource::Table(Some(name)), Mode::Name)));
+                if plan.applies_to_sets() {
+                    self.locks.extend(arguments.valid_keys().map(|name| (Resource::Table(Some(name)), Mode::Name)));
+                }
                 if plan.writes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) }
             }
             Work::Keyspace(keyspace) => {
-                let modes =
+                let (intent, mode) =
                     if keyspace.deletes { (Mode::IntentWrite, Mode::Write) } else { (Mode::IntentRead, Mode::Read) };
                 // Each key may be the name of a set, too.
-                self.locks.extend(arguments.valid_keys().map(|name| (Resource::Table(Some(name)), modes.1)));
-                modes
+                self.locks.extend(arguments.valid_keys().map(|name| (Resource::Table(Some(name)), mode)));
+                (intent, mode)
             }
+
+            // Commands on a whole table, or on none.
             Work::Top { .. } | Work::Size(_) | Work::Range(_) | Work::Rank(_) => {
                 return self.locks.push((table, Mode::Read));
             }
@@ -183,6 +194,7 @@ impl<'a> Waves<'a> {
             Work::Resolve { .. } => return self.locks.push((table, Mode::Write)),
             Work::OpenSession | Work::Info(_) | Work::Config(_) | Work::Commands(_) => return,
         };
+
         self.locks.push((table, intent));
         self.locks.extend(arguments.valid_keys().map(|key| (Resource::Key(key, arguments.namespace()), mode)));
     }

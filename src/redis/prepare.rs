@@ -101,17 +101,19 @@ impl Transaction {
         *steps += next.plan.steps();
         scripts.add(next.plan.invocations());
         queued.append(next);
+
         let plan = &queued.plan;
         let is_too_large = !queued.size().fits()
             || plan.held_bytes + scripts.bytes > REQUEST_BYTES_MAX
             || *steps > TRANSACTION_STEPS_MAX;
         if is_too_large || plan.operations().len() > TRANSACTION_COMMANDS_MAX {
             return Err(format!(
-                "UNSUPPORTED the transaction is too large: it has at most {TRANSACTION_COMMANDS_MAX} commands, and fewer \
-                 with long keys or scripts; {USE_A_PIPELINE}"
+                "UNSUPPORTED the transaction is too large: it has at most {TRANSACTION_COMMANDS_MAX} commands, and \
+                 fewer with long keys or scripts; {USE_A_PIPELINE}"
             )
             .into());
         }
+
         if permit.is_none() && plan.memory_bytes() + scripts.bytes > SMALL_TRANSACTION_BYTES_MAX {
             *permit = Some(large.permit()?);
         }
@@ -144,7 +146,10 @@ pub(super) struct Preparer<'a> {
 impl Preparer<'_> {
     /// What a command outside a transaction does. `rest` are the words behind its name.
     pub(super) fn command<'w>(&mut self, entry: &CommandEntry, rest: WordsOf<'w>) -> Result<Command<'w>, Refusal> {
-        let (keys, words) = (Some(rest.first_only()), rest.collect::<Vec<_>>());
+        let keys = Some(rest.first_only());
+        let words: Vec<_> = rest.collect();
+
+        // Below the level that has operations, an `INCREX` that keeps the deadline is an update with bounds.
         if self.node.level() < FormatLevel::DEADLINES && entry.name == "increx" {
             let (_, command) = syntax::parse(entry.name, &words).map_err(Rejection::into_text)?;
             if let KeyCommand::AddWithin { delta, bounds, saturates, renewal: Renewal::Keep } = command {
@@ -153,6 +158,7 @@ impl Preparer<'_> {
             }
         }
         self.check_level()?;
+
         if entry.name == "script" {
             let flushes = words.first().is_some_and(|word| word.eq_ignore_ascii_case(b"FLUSH"));
             if flushes {
@@ -162,6 +168,7 @@ impl Preparer<'_> {
             self.check_right(Right::Read, self.node.login_namespace())?;
             return Ok(Command::Reply(self.shared.scripts.command(&words)?));
         }
+
         match self.plan(entry, &words) {
             Ok(plan) => Ok(Command::Plan(plan)),
             // Libraries expect `NOSCRIPT`, so it is not counted and logged as a refusal.
@@ -183,16 +190,19 @@ impl Preparer<'_> {
             return Err(wrong_arity(name));
         }
         self.check_level()?;
+
         let plan = match (entry.name, rest) {
             ("ping", []) => Ok(KeyedPlan::constant(Returned::Status("PONG".into()))),
             ("ping" | "echo", [text]) => Ok(KeyedPlan::constant(Returned::Text(text.to_vec()))),
             _ => self.plan(entry, rest),
         };
+        // An error that Redis has too becomes this command's reply in `EXEC`. Any other fails the whole transaction.
         let plan = match plan {
             Ok(plan) => plan,
             Err(Rejection::Invalid(error)) => KeyedPlan::constant(Returned::Error(error)),
             Err(Rejection::Unsupported(error)) => return Err(error),
         };
+
         transaction.append(plan, &self.shared.large_transactions)?;
         Ok(Command::Reply(Returned::Status("QUEUED".into())))
     }
@@ -211,7 +221,8 @@ impl Preparer<'_> {
         self.shared.operations.script(&call, self.steps).map_err(Rejection::Unsupported)
     }
 
-    /// Refuses work that the format level lacks. Otherwise it would share a request with other commands, and fail them too.
+    /// Refuses work that the format level lacks. Otherwise it would share a request with other commands, and fail them
+    /// too.
     #[inline]
     pub(super) fn check_level_of(&self, work: &Work) -> Result<(), Refusal> {
         let (name, level) = match work {

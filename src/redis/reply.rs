@@ -113,7 +113,8 @@ impl Failure {
         }
     }
 
-    /// The error. Libraries send a command again after some errors that they know, so only numbered increments get these.
+    /// The error. Libraries send a command again after some errors that they know, so only numbered increments get
+    /// these.
     pub(super) fn text(&self, effect: Effect) -> Cow<'static, str> {
         let is_unknown = matches!(self, Failure::Code(ErrorCode::Unknown));
         let Some(cause) = self.passing_cause() else {
@@ -150,8 +151,8 @@ fn lasting_refusal(code: ErrorCode) -> Cow<'static, str> {
     let text = match code {
         ErrorCode::Overflow => "ERR increment or decrement would overflow",
         ErrorCode::MemoryFull => {
-            "OOM the memory limit or a memory quota is reached: there is no room for new keys or event ids; `dkc status` \
-             says which"
+            "OOM the memory limit or a memory quota is reached: there is no room for new keys or event ids; \
+             `dkc status` says which"
         }
         ErrorCode::DiskFull => {
             "MISCONF the log's disk is full or not writable; free space and try again, or see `dkc status`"
@@ -191,7 +192,8 @@ pub(super) fn partly_deleted(failure: &Failure) -> Cow<'static, str> {
     format!("UNKNOWN some keys may have been deleted: {}", failure.cause()).into()
 }
 
-/// The number of keys that existed. Shards decide one by one, so the error of one says nothing about the keys of others.
+/// The number of keys that existed. Shards decide one by one, so the error of one says nothing about the keys of
+/// others.
 pub(super) fn deleted(results: &[KeyResult]) -> Result<i64, Cow<'static, str>> {
     let codes = || results.iter().map(|result| result.code);
     let found = codes().filter(|code| *code == ErrorCode::Ok).count();

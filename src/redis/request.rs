@@ -162,7 +162,8 @@ impl Call {
         Call::Top { namespace, at, k: 1, last_seconds: None, keys_only: false }
     }
 
-    /// The call for `DBSIZE` and `INFO`. Its number may include due keys, so that monitors get replies while many keys expire.
+    /// The call for `DBSIZE` and `INFO`. Its number may include due keys, so that monitors get replies while many keys
+    /// expire.
     pub(super) fn counters_in(namespace: NamespaceId) -> Call {
         Call::Top { namespace, at: None, k: 0, last_seconds: None, keys_only: false }
     }
@@ -221,8 +222,12 @@ impl RequestScratch {
 
     /// The first request of a connection. Its id is 0.
     pub(super) fn hello(&mut self) -> Next<'_> {
-        let (protocol_min, protocol_max) = (PROTOCOL_VERSION, PROTOCOL_VERSION);
-        let hello = Hello { protocol_min, protocol_max, cluster_id: None, client_name: "Redis protocol" };
+        let hello = Hello {
+            protocol_min: PROTOCOL_VERSION,
+            protocol_max: PROTOCOL_VERSION,
+            cluster_id: None,
+            client_name: "Redis protocol",
+        };
         self.clear();
         self.encoder.hello(&mut self.frame, 0, &hello);
         Next::Request(whole(&self.frame))
@@ -246,13 +251,16 @@ impl RequestScratch {
             _ => Scope::default(),
         };
         let deltas = || -> Vec<i64> { self.deltas.iter().copied().map(i64::from_le_bytes).collect() };
+        // The client sends no acknowledgements. So a stamp acknowledges all but the last `unacknowledged` numbers.
         let stamp = |credentials, number: u64, unacknowledged| {
             let acked_up_to = Sequence(number.saturating_sub(unacknowledged));
             SessionStamp { credentials, sequence: Sequence(number), acked_up_to }
         };
+
         let encoder = self.encoder.within(scope);
         let frame = &mut self.frame;
         match *call {
+            // The gateway takes these without a frame.
             Call::Write(namespace, Update::Add) => return self.increments(id, namespace),
             Call::Lookup => return Next::Namespaces(id, NamespacesRequest::List),
             Call::Drop(namespace) => return Next::Namespaces(id, NamespacesRequest::DropPlain(namespace)),
@@ -260,6 +268,8 @@ impl RequestScratch {
                 let namespace = Namespace { name: name.clone(), ..Namespace::default() };
                 return Next::Namespaces(id, NamespacesRequest::Create(namespace));
             }
+
+            // All others are encoded as a native client would send them.
             Call::Read(..) => encoder.get(frame, id, &self.keys, Linearizable),
             Call::Write(_, update) => encoder.update(frame, id, (&self.keys, &deltas()), update, None),
             Call::Operate(_) => encoder.operate(frame, id, &self.operations, OperateOptions::default()),

@@ -1,8 +1,8 @@
 //! Sorted sets. Each is a namespace: its keys are the members, and their counts the scores.
 //!
-//! Redis returns equal scores in descending byte order of the members, and TopK in ascending order. So a range ends behind
-//! the last of its equal scores before it is turned around; see [`RankRange`]. Only if these are not all among the 10,000 highest,
-//! they stay in ascending order.
+//! Redis returns equal scores in descending byte order of the members, and TopK in ascending order. So a range ends
+//! behind the last of its equal scores before it is turned around; see [`RankRange`]. Only if these are not all among
+//! the 10,000 highest, they stay in ascending order.
 
 use super::reply::{Effect, Failure, KeyResult, NO_TOTALS, Outcome};
 use super::request::Call;
@@ -17,8 +17,8 @@ use std::ops::ControlFlow;
 const TIES_EXPECTED: usize = 32;
 /// If there are more ties, the next request fetches this many times as many rows.
 const WIDENING_FACTOR: u32 = 8;
-/// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key of
-/// the maximum size in each row.
+/// Rows to fetch first if only the size of the set limits a range, as in `0 -1`. The gateway reserves memory for a key
+/// of the maximum size in each row.
 const OPEN_RANGE_ROWS: u32 = 256;
 
 /// The members from one position to another, the highest score first. Positions below 0 count from the end.
@@ -60,8 +60,9 @@ impl RankRange {
         top_call(namespace, period, self.rows, self.start < 0 || !(0..TOP_KEYS_MAX as i64).contains(&self.stop))
     }
 
-    /// The part of the highest counts that it is about.
+    /// Cuts the range out of the highest counts, or asks for more of them.
     pub(super) fn of(self, top: &TopKReply) -> Ranked<'_> {
+        // Positions below 0 count from the end, so they need the size of the set.
         let found = top.counts.len();
         let is_whole = has_all_members(top, self.rows);
         let members = match (is_whole, top.totals) {
@@ -70,11 +71,13 @@ impl RankRange {
             (false, None) => return Ranked::Refused(NO_TOTALS),
         };
         let position = |at: i64| if at < 0 { at.saturating_add(members) } else { at };
-        let (start, stop) = (position(self.start).max(0), position(self.stop).min(members - 1));
+        let start = position(self.start).max(0);
+        let stop = position(self.stop).min(members - 1);
         if start > stop {
             return Ranked::Members(Vec::new());
         }
         let (start, stop) = (start as usize, stop as usize);
+
         // Members with the last score may follow those that were found.
         let is_complete = is_whole || (stop < found && top.counts[stop] > top.counts[found - 1]);
         match (is_complete, self.rows as usize) {
@@ -88,14 +91,17 @@ impl RankRange {
                 return Ranked::Wider(RankRange { rows, ..self });
             }
         }
+
+        // Turn each group of equal scores into the order of Redis. A group that may be incomplete stays as it is.
         let end = stop + top.counts[stop..].partition_point(|count| *count == top.counts[stop]);
         let mut ranked: Vec<(&[u8], i64)> = top.keys.iter().zip(top.counts[..end].iter().copied()).collect();
-        let unfinished = top.counts.last().copied().filter(|_| !is_complete);
+        let unfinished = if is_complete { None } else { top.counts.last().copied() };
         for ties in ranked.chunk_by_mut(|(_, one), (_, other)| one == other) {
             if unfinished != Some(ties[0].1) {
                 ties.reverse();
             }
         }
+
         ranked.truncate(stop + 1);
         ranked.drain(..start);
         Ranked::Members(ranked)
@@ -150,9 +156,11 @@ impl MemberRank {
         }
     }
 
+    /// Looks for the member among the highest counts. Continues if more rows are needed.
     fn search(&mut self, member: &[u8], top: &TopKReply, rows: u32, replies: &mut Replies<'_>) -> ControlFlow<()> {
         let is_whole = has_all_members(top, rows);
         match top.keys.iter().position(|key| key == member).map(|position| (position, top.counts[position])) {
+            // All members with its score are there. Redis has them in the reverse order.
             Some((position, score)) if is_whole || top.counts.last() != Some(&score) => {
                 let higher = top.counts.partition_point(|count| *count > score);
                 let later_ties = top.counts[position + 1..].partition_point(|count| *count == score);
@@ -192,7 +200,8 @@ mod tests {
     use super::{Call, NamespaceId, RankRange, Ranked, TOP_KEYS_MAX, TopKReply};
     use crate::types::totals::Totals;
 
-    /// Reads a range of a set without ties. Returns the `k` of each request, and the number of members unless it is refused.
+    /// Reads a range of a set without ties. Returns the `k` of each request, and the number of members unless it is
+    /// refused.
     fn read(members: u32, start: i64, stop: i64) -> (Vec<u32>, Option<usize>) {
         let (mut range, mut requests) = (RankRange::new(start, stop, false), Vec::new());
         loop {

@@ -1,9 +1,10 @@
 //! A task: one command that needs the gateway. It makes one call after another, until it can write its reply.
 //!
 //! A command names a sorted set, and requests name a namespace by its number. If this node knows no namespace with that
-//! name, another node may have created it a moment ago, so the namespaces are looked up first. `ZINCRBY` and `ZADD` then
-//! create the namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing was applied, and the
-//! task starts again with a lookup. Commands on counters find a login namespace in the same way, but never create it.
+//! name, another node may have created it a moment ago, so the namespaces are looked up first. `ZINCRBY` and `ZADD`
+//! then create the namespace, as Redis would create the set. If a shard says that the namespace was dropped, nothing
+//! was applied, and the task starts again with a lookup. Commands on counters find a login namespace in the same way,
+//! but never create it.
 
 use std::ops::ControlFlow;
 
@@ -54,7 +55,8 @@ impl Task {
         arguments.set.or_else(|| arguments.login_namespace.filter(needs_counters))
     }
 
-    /// Finds the namespace with this name. Otherwise breaks with the call that comes first, or with `None` after its reply.
+    /// Finds the namespace with this name. Otherwise breaks with the call that comes first, or with `None` after its
+    /// reply.
     fn find_namespace<'c>(
         &self,
         name: &[u8],
@@ -209,8 +211,8 @@ impl Task {
         ControlFlow::Break(())
     }
 
-    /// A full shard refuses all its operations of a request if any needs room. Those that create no key are sent once more,
-    /// without the others. Otherwise a pipeline could neither free memory nor let a key expire.
+    /// A full shard refuses all its operations of a request if any needs room. Those that create no key are sent once
+    /// more, without the others. Otherwise a pipeline could neither free memory nor let a key expire.
     fn retries_without_room(&mut self, outcome: Outcome<'_>) -> bool {
         let is_full = |code| matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull);
         // A command that was applied in part cannot be sent again: its reply would miss the first changes.
@@ -234,7 +236,8 @@ impl Task {
             (_, Outcome::Keys(results, _)) if results.iter().all(|key| key.code == ErrorCode::NoNamespace) => true,
             _ => return false,
         };
-        (self.is_stale, self.restarts) = (is_stale, self.restarts + 1);
+        self.is_stale = is_stale;
+        self.restarts += 1;
         self.restarts <= RESTARTS_MAX
     }
 }
@@ -242,6 +245,7 @@ impl Task {
 /// Writes the reply to a command whose last request was answered.
 fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut Replies<'_>) {
     match (work, outcome) {
+        // Commands on keys have a result for each key.
         (Work::Add(_) | Work::Numbered { .. }, Outcome::Keys(&[KeyResult { code, value, .. }], limit)) => match code {
             ErrorCode::Ok if is_score => replies.score(value),
             ErrorCode::Ok => replies.integer(value),
@@ -259,6 +263,8 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
             Ok(count) => replies.integer(count),
             Err(text) => replies.error(&text),
         },
+
+        // The others get the gateway's whole reply.
         (Work::Top { .. }, Outcome::Reply(Reply::TopK(top))) => reply::top(top, replies),
         (Work::Size(_), Outcome::Reply(Reply::TopK(top))) => match top.totals {
             Some(totals) => replies.integer(totals.keys.try_into().unwrap_or(i64::MAX)),
@@ -269,6 +275,8 @@ fn write_reply(work: &Work, outcome: Outcome<'_>, is_score: bool, replies: &mut 
         }
         (Work::Resolve { .. }, Outcome::Reply(Reply::Resolve(resolved))) => reply::resolution(resolved, replies),
         (Work::Config(query), Outcome::Reply(Reply::Status(status))) => query.answer(status, replies),
+
+        // The answer does not fit the command.
         _ => replies.error(&Failure::Code(ErrorCode::Unknown).text(work.effect())),
     }
 }

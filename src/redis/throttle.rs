@@ -21,7 +21,8 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     }
     let [max_burst, rate, period_seconds, cost] = numbers;
 
-    // `max_burst` counts the requests that may follow the first at once. A period that saturates is refused as too long.
+    // `max_burst` counts the requests that may follow the first at once. A period that saturates is refused as too
+    // long.
     let burst = max_burst.checked_add(1).filter(|burst| *burst > 0);
     let burst = burst.ok_or("ERR max_burst must be from 0 to 2^63 - 2")?;
     let throttle = Throttle::of_numbers([rate, period_seconds.saturating_mul(1_000), burst, cost]);
@@ -29,8 +30,8 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     Ok(Command::Task { set: None, keys, work: Work::Throttle(throttle) })
 }
 
-/// Writes 1 if it was refused, the burst, the tokens left, the seconds until a retry can pass, and those until the bucket
-/// is full. The wait is -1 if it was allowed, or never will be.
+/// Writes 1 if it was refused, the burst, the tokens left, the seconds until a retry can pass, and those until the
+/// bucket is full. The wait is -1 if it was allowed, or never will be.
 pub(super) fn reply(throttle: Throttle, result: KeyResult, replies: &mut Replies<'_>) {
     if !matches!(result.code, ErrorCode::Ok | ErrorCode::NoKey) {
         return replies.error(&Failure::Code(result.code).text(Effect::Writes));
@@ -47,6 +48,6 @@ pub(super) fn reply(throttle: Throttle, result: KeyResult, replies: &mut Replies
     replies.integer((!decision.allowed).into());
     replies.integer(burst);
     replies.integer(decision.remaining.cast_signed());
-    replies.integer(decision.retry_after.filter(|_| !decision.allowed).map_or(-1, seconds));
+    replies.integer(if decision.allowed { -1 } else { decision.retry_after.map_or(-1, seconds) });
     replies.integer(seconds(decision.reset_after));
 }

@@ -39,13 +39,13 @@ const FAMILIES: &[Family] = &[
         "hincrby hincrbyfloat hget hmget hgetall hset hmset hsetnx hdel hexists hkeys hvals hlen hscan hstrlen \
          hrandfield hgetdel hgetex hsetex hexpire hexpireat hexpiretime hpexpire hpexpireat hpexpiretime hpersist httl \
          hpttl",
-        "there are no hashes; use INCRBY key:field. ZINCRBY key increment field also ranks the fields, but a cluster has \
-         at most 1,024 sorted sets",
+        "there are no hashes; use INCRBY key:field. ZINCRBY key increment field also ranks the fields, but a cluster \
+         has at most 1,024 sorted sets",
     ),
     data(
         "zrank zcount zlexcount zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore \
-         zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan zrandmember \
-         zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
+         zremrangebyscore zremrangebyrank zremrangebylex zpopmax zpopmin zmpop bzpopmax bzpopmin bzmpop zscan \
+         zrandmember zunion zunionstore zinter zintercard zinterstore zdiff zdiffstore",
         "sorted sets have ZINCRBY, ZADD, ZSCORE, ZMSCORE, ZREVRANGE, ZREVRANK, ZCARD and ZREM",
     ),
     data("scan keys randomkey", "DKC.TOP returns the highest counts, and `dkc list` all keys"),
@@ -72,8 +72,8 @@ const FAMILIES: &[Family] = &[
         "`DKC.INCR page 1 ID visitor` counts different visitors exactly, if IDTTL covers the time that you count",
     ),
     data(
-        "lpush rpush lpushx rpushx lpop rpop blpop brpop lmpop blmpop lmove blmove rpoplpush brpoplpush llen lrange ltrim \
-         lindex linsert lpos lrem lset setbit getbit bitcount bitfield bitfield_ro bitop bitpos xadd xlen xrange \
+        "lpush rpush lpushx rpushx lpop rpop blpop brpop lmpop blmpop lmove blmove rpoplpush brpoplpush llen lrange \
+         ltrim lindex linsert lpos lrem lset setbit getbit bitcount bitfield bitfield_ro bitop bitpos xadd xlen xrange \
          xrevrange xread xreadgroup xack xdel xtrim xgroup xinfo xpending xclaim xautoclaim xsetid geoadd geodist \
          geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
         "there are only counters and sorted sets",
@@ -118,8 +118,8 @@ pub fn is_probe(name: &str) -> bool {
     PROBES.contains(&name)
 }
 
-/// Whether this is the subscription that StackExchange.Redis tries when it connects, perhaps with a channel prefix. It says
-/// nothing about the application, so its refusal is neither counted nor logged.
+/// Whether this is the subscription that StackExchange.Redis tries when it connects, perhaps with a channel prefix. It
+/// says nothing about the application, so its refusal is neither counted nor logged.
 pub(super) fn is_config_subscription(name: &[u8], mut channels: WordsOf<'_>) -> bool {
     is(name, "SUBSCRIBE")
         && channels.len() == 1

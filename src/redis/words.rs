@@ -58,8 +58,8 @@ pub(super) fn unix_time(word: &[u8]) -> Result<UnixSeconds, Refusal> {
     seconds.map(UnixSeconds).ok_or("ERR AT takes whole seconds since 1970".into())
 }
 
-/// Whether a list of members or keys ends with the option `AT`. That is also a name, such as Austria's, so it is the option
-/// only before a number that looks like a time.
+/// Whether a list of members or keys ends with the option `AT`. That is also a name, such as Austria's, so it is the
+/// option only before a number that looks like a time.
 pub(super) fn ends_with_time(list: &WordsOf<'_>) -> bool {
     let Some(before) = list.len().checked_sub(2) else { return false };
     let mut last = list.clone().skip(before);

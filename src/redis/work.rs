@@ -120,7 +120,8 @@ impl Work {
         }
     }
 
-    /// Why it cannot run in a namespace with periods, if it cannot. The gateway would refuse all commands of its request.
+    /// Why it cannot run in a namespace with periods, if it cannot. The gateway would refuse all commands of its
+    /// request.
     pub(super) fn refusal_with_periods(&self) -> Option<&'static str> {
         match self {
             Work::Plan(plan) if plan.operations().flatten().any(Case::sets_deadline) => Some(

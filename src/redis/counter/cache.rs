@@ -1,7 +1,7 @@
 //! The operations of recent commands and scripts, for calls that differ only in their key.
 //!
-//! A rate limiter sends the same script and arguments for all its keys. Finding the paths takes many runs of the script,
-//! and the reply takes at most one.
+//! A rate limiter sends the same script and arguments for all its keys. Finding the paths takes many runs of the
+//! script, and the reply takes at most one.
 //!
 //! An operation depends only on its program: not on a user, a namespace, the time or the state of a key. So no entry is
 //! ever out of date, and all connections of a store share the cache. It holds no name of a key that a call addresses.
@@ -74,15 +74,20 @@ impl OperationCache {
         {
             return Ok(KeyedPlan { key: Some(key.into()), plan: Plan::single(operation, call.bytes()) });
         }
-        let (invocation, mut name) = (call.invocation(), NameUse::default());
+
+        // Find the paths. Each complete run also leaves a template of its reply.
+        let invocation = call.invocation();
+        let mut name = NameUse::default();
         let mut templates = ReplyTemplates::default();
         let paths =
             Paths::explore(steps, |key| invocation.run(key, &mut name).inspect(|reply| templates.add(key, reply)))
                 .map_err(|why| script::refusal(&why))?;
+
         if name.only_addresses() || mutant!("scripts-cached-despite-key-names") {
             let program = Program::Script(call.invocation_for_any_key());
             self.insert(hash, Arc::new(Operation { program, paths: Paths { templates, ..paths.clone() } }));
         }
+
         let key = name.into_key().map(Cow::Owned);
         let operation = Arc::new(Operation { program: Program::Script(invocation), paths });
         Ok(KeyedPlan { key, plan: Plan::single(operation, call.bytes()) })

@@ -138,9 +138,12 @@ impl KeyCommand {
         matches!(self, Exists | Delete | Expire(..) | Persist | Deadline { .. })
     }
 
+    /// Applies the command to a key, and returns its reply. It stops if a decision needs a fact that is not known about
+    /// the key; see [`Stop`].
     pub(in crate::redis) fn run(&self, key: &mut Key) -> Result<Returned, Stop> {
         let count = key.count()?;
         Ok(match *self {
+            // Reads and deletes.
             KeyCommand::Get => Returned::count(count),
             KeyCommand::GetList => Returned::List(vec![Returned::count(count)]),
             KeyCommand::Exists => Returned::number(count.is_some()),
@@ -152,12 +155,15 @@ impl KeyCommand {
                 key.delete();
                 Returned::count(count)
             }
+
             KeyCommand::GetExpire(_) if count.is_none() => Returned::Nil,
             KeyCommand::GetExpire(Err(ref text)) => Returned::Error(text.clone()),
             KeyCommand::GetExpire(Ok(renewal)) => {
                 renewal.apply(key)?;
                 Returned::count(count)
             }
+
+            // Writes of the count.
             KeyCommand::Add(delta) => match place_of_sum(key, delta, Bounds::NONE)? {
                 Ordering::Equal => {
                     key.add(delta)?;
@@ -181,6 +187,8 @@ impl KeyCommand {
                     SetReply::Before => Returned::count(count),
                 }
             }
+
+            // Commands about the deadline.
             KeyCommand::Expire(expiry, condition) => {
                 let is_set = count.is_some() && condition.holds(key, expiry)?;
                 if is_set {
@@ -196,6 +204,7 @@ impl KeyCommand {
                 Returned::number(has_deadline)
             }
             KeyCommand::Deadline { is_absolute, in_seconds } => match key.deadline(is_absolute)? {
+                // As in Redis: -1 without a deadline, and -2 for a missing key.
                 None => Returned::number(if count.is_some() { -1 } else { -2 }),
                 Some(millis) => Returned::Integer(if in_seconds { millis.in_seconds() } else { millis }),
             },
@@ -220,6 +229,7 @@ fn place_of_sum(key: &mut Key, delta: i64, bounds: Bounds) -> Result<Ordering, S
 fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewal: Renewal) -> Result<Returned, Stop> {
     let pair = |count, added| Returned::List(vec![Returned::Integer(count), Returned::Integer(added)]);
     let before = count_or_zero(key)?;
+
     let added = match place_of_sum(key, delta, bounds)? {
         Ordering::Equal => {
             key.add(delta)?;
@@ -236,6 +246,7 @@ fn add_within(key: &mut Key, delta: i64, bounds: Bounds, saturates: bool, renewa
             if let Integer::Known(before) = before { Integer::Known(bound - before) } else { Integer::Opaque }
         }
     };
+
     let after = count_or_zero(key)?;
     renewal.apply(key)?;
     Ok(pair(after, added))

@@ -234,7 +234,8 @@ impl Key {
         self.region
     }
 
-    /// The class of a number. The numbers of each class must form one range.
+    /// The class of a number. The numbers of each class must form one range. If the class differs within the region,
+    /// the run stops with a split.
     pub(in crate::redis) fn classify<T: PartialEq>(
         &mut self,
         number: Integer,
@@ -246,16 +247,25 @@ impl Key {
             Integer::Of(term) => term,
             Integer::Opaque => return Err(no_range()),
         };
+
+        // A term is monotonic, so the class at both ends of the range is also the class between them.
         let range = self.region.range(term.variable);
         let class = class_of(term.at(range.minimum));
         if class == class_of(term.at(range.maximum)) {
             return Ok(class);
         }
+
+        // Search for the last value of the first class, and split the region behind it.
         self.steps += SPLIT_STEPS;
-        let (mut inside, mut outside) = (range.minimum, range.maximum);
+        let mut inside = range.minimum;
+        let mut outside = range.maximum;
         while inside + 1 < outside {
             let middle = inside.midpoint(outside);
-            *(if class_of(term.at(middle)) == class { &mut inside } else { &mut outside }) = middle;
+            if class_of(term.at(middle)) == class {
+                inside = middle;
+            } else {
+                outside = middle;
+            }
         }
         let half = |range| self.region.with(term.variable, range).ok_or_else(no_range);
         let halves = [half(Bounds { maximum: inside, ..range })?, half(Bounds { minimum: outside, ..range })?];
@@ -340,12 +350,14 @@ impl Key {
 
     fn write(&mut self, count: Count) -> Result<(), Stop> {
         let deadline = self.state()?.map_or(Deadline::Never, |state| state.deadline);
-        (self.state, self.is_written) = (Some(State { count, deadline }), true);
+        self.state = Some(State { count, deadline });
+        self.is_written = true;
         Ok(())
     }
 
     pub(super) fn delete(&mut self) {
-        (self.state, self.is_written) = (None, true);
+        self.state = None;
+        self.is_written = true;
     }
 
     /// Sets or removes its deadline. The caller has checked that it exists.
@@ -374,6 +386,7 @@ impl Key {
             Some(Deadline::Set(Expiry::In(millis))) => DeadlineEffect::In(millis.cast_unsigned()),
             Some(Deadline::Set(Expiry::At(at))) => DeadlineEffect::At(UnixMillis(at.cast_unsigned())),
         };
+
         let guard = if exists { Guard::Exists(counts, deadlines) } else { Guard::Missing };
         let until = (times.maximum < TIMES.maximum).then(|| UnixMillis(times.maximum.cast_unsigned() + 1));
         Some(Case { guard, until, count, deadline }).filter(|case| until.is_some() || !case.is_read())

@@ -8,8 +8,8 @@
 //!  after the reply      with the state that the shard found   its result is the reply to the client
 //! ```
 //!
-//! The first is symbolic execution (King, 1976). A run begins with a *region*: ranges for the count, the deadline and the
-//! time. If a decision differs within the region, the region is split, and each half gets a new run.
+//! The first is symbolic execution (King, 1976). A run begins with a *region*: ranges for the count, the deadline and
+//! the time. If a decision differs within the region, the region is split, and each half gets a new run.
 //!
 //! | file | what it decides |
 //! |---|---|

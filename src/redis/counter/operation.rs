@@ -44,17 +44,20 @@ impl Paths {
         steps: &mut usize,
         mut run: impl FnMut(&mut Key) -> Result<Returned, Stop>,
     ) -> Result<Paths, Refusal> {
-        let (mut paths, mut regions) = (Paths::default(), vec![Region::EXISTS, Region::MISSING]);
+        let mut paths = Paths::default();
+        let mut regions = vec![Region::EXISTS, Region::MISSING];
         while let Some(region) = regions.pop() {
             let mut key = Key::within(region);
             let result = run(&mut key);
             *steps += RUN_STEPS + key.steps;
             paths.steps += RUN_STEPS + key.steps;
+
             match result {
                 Ok(returned) => paths.add(&key, &returned),
                 Err(Stop::Split(halves)) => regions.extend([halves[1], halves[0]]),
                 Err(Stop::Refused(why)) => return Err(why),
             }
+
             if paths.cases.len() > OPERATION_CASES_MAX {
                 return Err(format!("it has more than {OPERATION_CASES_MAX} paths that write").into());
             }

@@ -15,7 +15,8 @@ use crate::types::operation::{Case, Operations};
 use crate::wire::resp::Replies;
 
 const NAMES_A_SET: &str = "UNSUPPORTED this key is a sorted set. Sets do not expire, and are not possible in a \
-                           transaction; for a set that resets, use `dkc namespace create NAME --every 1d` with a new name";
+                           transaction; for a set that resets, use `dkc namespace create NAME --every 1d` with a new \
+                           name";
 
 /// A plan and its key.
 #[derive(Debug)]
@@ -56,7 +57,8 @@ impl<'a> KeyedPlan<'a> {
 
     /// What it takes of a request.
     pub(in crate::redis) fn size(&self) -> Size {
-        let (keys, key_bytes) = (self.plan.operations().len(), self.key.as_deref().map_or(0, <[u8]>::len));
+        let keys = self.plan.operations().len();
+        let key_bytes = self.key.as_deref().map_or(0, <[u8]>::len);
         Size { keys, bytes: Operations::bytes_of(keys * key_bytes, self.plan.cases) }
     }
 }
@@ -96,7 +98,8 @@ impl Plan {
     /// `argument_bytes` is the size of the keys and arguments of a script.
     pub(super) fn single(operation: Arc<Operation>, argument_bytes: usize) -> Plan {
         let Paths { ref cases, writes, reply_bytes_max, .. } = operation.paths;
-        let (cases, held_bytes) = (cases.len(), reply_bytes_max + argument_bytes);
+        let cases = cases.len();
+        let held_bytes = reply_bytes_max + argument_bytes;
         Plan { body: Body::Single(operation), writes, cases, held_bytes, names_set: false }
     }
 
@@ -133,14 +136,15 @@ impl Plan {
         }
     }
 
-    /// Writes the reply. A write has a result for each operation, and a read has one for all. `limit` is that of the namespace, if
-    /// it has refused a count.
+    /// Writes the reply. A write has a result for each operation, and a read has one for all. `limit` is that of the
+    /// namespace, if it has refused a count.
     pub(in crate::redis) fn reply(&self, results: &[KeyResult], limit: Option<Limit>, replies: &mut Replies<'_>) {
         // A shard takes or refuses all operations of a key together. Only the bounds of a namespace refuse single ones.
         let was_taken = |code| matches!(code, ErrorCode::Ok | ErrorCode::NoKey | ErrorCode::OutOfBounds);
         if let Some(failed) = results.iter().find(|result| !was_taken(result.code)) {
             return replies.error(&Failure::Code(failed.code).text(self.effect()));
         }
+
         if let Body::Transaction(operations) = &self.body {
             replies.array(operations.len());
         }

@@ -42,7 +42,9 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
     };
     let increment = |word| number(word).ok_or(invalid(NOT_A_NUMBER));
     let deadline = |is_absolute, in_seconds| KeyCommand::Deadline { is_absolute, in_seconds };
+
     let command = match (name, rest) {
+        // Reads and deletes.
         ("get", []) => KeyCommand::Get,
         ("mget", []) => KeyCommand::GetList,
         ("exists", []) => KeyCommand::Exists,
@@ -50,6 +52,8 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
         ("mget" | "exists" | "del" | "unlink", _) => return Err(unsupported(ONE_KEY)),
         ("getdel", []) => KeyCommand::GetDelete,
         ("getex", _) => getex(rest)?,
+
+        // Increments.
         ("incr", []) => KeyCommand::Add(1),
         ("decr", []) => KeyCommand::Add(-1),
         ("incrby", [delta]) => KeyCommand::Add(increment(delta)?),
@@ -59,6 +63,8 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
             KeyCommand::Add(increment(delta)?.checked_neg().ok_or(invalid("ERR decrement would overflow"))?)
         }
         ("increx", _) => increx(rest)?,
+
+        // The forms of `SET`.
         ("set", [value, options @ ..]) => {
             let Options { must_exist, returns_before, keeps, time, .. } = Options::parse(options, true)?;
             let without_time = if keeps { Renewal::Keep } else { Renewal::Clear };
@@ -69,6 +75,8 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
         ("getset", [value]) => set(value, None, Renewal::Clear, SetReply::Before)?,
         ("setex", [time, value]) => set(value, None, Renewal::Set(EX.positive(time, name)?), SetReply::Status)?,
         ("psetex", [time, value]) => set(value, None, Renewal::Set(PX.positive(time, name)?), SetReply::Status)?,
+
+        // Commands about the deadline.
         ("expire", [time, options @ ..]) => expire(name, EX, time, options)?,
         ("pexpire", [time, options @ ..]) => expire(name, PX, time, options)?,
         ("expireat", [time, options @ ..]) => expire(name, EXAT, time, options)?,
@@ -80,6 +88,7 @@ pub(in crate::redis) fn parse<'a>(name: &str, words: &[&'a [u8]]) -> Result<(&'a
         ("pexpiretime", []) => deadline(true, false),
         _ => return Err(invalid(SYNTAX)),
     };
+
     Ok((checked_key(key).map_err(Rejection::Unsupported)?, command))
 }
 
@@ -148,6 +157,7 @@ fn expire(name: &str, unit: Unit, time: &[u8], options: &[&[u8]]) -> Result<KeyC
             word => return Err(invalid(format!("ERR Unsupported option {}", readable(word)))),
         } = true;
     }
+
     if condition.has_none && (condition.has_one || condition.is_later || condition.is_earlier) {
         return Err(invalid("ERR NX and XX, GT or LT options at the same time are not compatible"));
     }
@@ -169,7 +179,8 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     fn parse(words: &[&'a [u8]], is_set: bool) -> Result<Options<'a>, Rejection> {
-        let (mut options, mut words) = (Options::default(), words.iter().copied());
+        let mut options = Options::default();
+        let mut words = words.iter().copied();
         while let Some(word) = words.next() {
             match Unit::named(word) {
                 Some(unit) if options.time.is_none_or(|(earlier, _)| earlier == unit) => {
@@ -203,10 +214,17 @@ fn getex(words: &[&[u8]]) -> Result<KeyCommand, Rejection> {
 
 /// `[BYINT increment] [LBOUND lowest] [UBOUND highest] [SATURATE] [EX|PX|EXAT|PXAT time [ENX] | PERSIST]`.
 fn increx(words: &[&[u8]]) -> Result<KeyCommand, Rejection> {
-    let (mut delta, mut minimum, mut maximum, mut time) = (None, None, None, None);
-    let (mut saturates, mut persists, mut only_if_none) = (false, false, false);
+    let mut delta = None;
+    let mut minimum = None;
+    let mut maximum = None;
+    let mut time = None;
+    let mut saturates = false;
+    let mut persists = false;
+    let mut only_if_none = false;
     let value =
         |word, name: &str| number(word).ok_or_else(|| invalid(format!("ERR {name} is not an integer or out of range")));
+
+    // The options come in any order. One that is repeated, or contradicts an earlier one, is a syntax error.
     let mut words = words.iter().copied();
     while let Some(word) = words.next() {
         let mut next = || words.next().ok_or(invalid(SYNTAX));
@@ -222,6 +240,7 @@ fn increx(words: &[&[u8]]) -> Result<KeyCommand, Rejection> {
             _ => return Err(invalid(SYNTAX)),
         }
     }
+
     let bounds = Bounds {
         minimum: minimum.map_or(Ok(i64::MIN), |word| value(word, "LBOUND"))?,
         maximum: maximum.map_or(Ok(i64::MAX), |word| value(word, "UBOUND"))?,
@@ -229,6 +248,7 @@ fn increx(words: &[&[u8]]) -> Result<KeyCommand, Rejection> {
     if bounds.minimum > bounds.maximum {
         return Err(invalid("ERR LBOUND can't be greater than UBOUND"));
     }
+
     let renewal = match time.map(|(unit, word)| unit.positive(word, "increx")).transpose()? {
         Some(expiry) if only_if_none => Renewal::SetIfNone(expiry),
         Some(expiry) => Renewal::Set(expiry),

@@ -1,4 +1,5 @@
-//! The replies of a cached script, with placeholders for the count and the time left. They save the run after the request.
+//! The replies of a cached script, with placeholders for the count and the time left. They save the run after the
+//! request.
 
 use super::command::Returned;
 use super::key::{Integer, Key, Region, Variables};

@@ -15,7 +15,9 @@ const OPTIONS: [&str; 6] = ["ID", "IDTTL", "IN", "AT", "LBOUND", "UBOUND"];
 #[inline(never)]
 pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     let keys = Some(rest.first_only());
-    let (_, delta) = (key(&mut rest)?, rest.next().and_then(number).ok_or(NOT_A_NUMBER)?);
+    key(&mut rest)?;
+    let delta = rest.next().and_then(number).ok_or(NOT_A_NUMBER)?;
+
     let mut values = [None; OPTIONS.len()];
     while let Some(name) = rest.next() {
         let option = OPTIONS.iter().position(|option| is(name, option)).ok_or(SYNTAX)?;
@@ -24,6 +26,7 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
         }
     }
     let [id, ttl, set, at, minimum, maximum] = values;
+
     let id = id.ok_or("ERR DKC.INCR needs an ID")?;
     if !(1..=EVENT_ID_BYTES_MAX).contains(&id.len()) {
         return Err(format!("ERR an event id has from 1 to {EVENT_ID_BYTES_MAX} bytes, not {}", id.len()).into());
@@ -38,6 +41,7 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
     if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
         return Err("ERR LBOUND is above UBOUND".into());
     }
+
     let event = Event { id: id.to_vec(), delta, ttl_seconds, update, at, refused_period: None };
     Ok(Command::Task { set, keys, work: Work::Event(Box::new(event)) })
 }

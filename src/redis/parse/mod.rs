@@ -83,6 +83,7 @@ fn capitals(word: &[u8], buffer: &mut [u8; NAME_BYTES_MAX]) -> usize {
     word.len()
 }
 
+/// Parses a command by its name and the number of its arguments. `rest` are the words behind the name.
 fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal> {
     let mut buffer = [0; NAME_BYTES_MAX];
     let length = capitals(name, &mut buffer);
@@ -91,31 +92,38 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
     {
         return command;
     }
+
     let task = |keys, work| Ok(Command::Task { set: None, keys, work });
     match (&buffer[..length], rest.len()) {
+        // Increments.
         (b"INCR", 1) => Ok(Command::Add { key: key(&mut rest)?, delta: 1 }),
         (b"DECR", 1) => Ok(Command::Add { key: key(&mut rest)?, delta: -1 }),
         (b"INCRBY", 2) => Ok(Command::Add { key: key(&mut rest)?, delta: integer(&mut rest)? }),
         (b"DECRBY", 2) => {
-            let (key, delta) = (key(&mut rest)?, integer(&mut rest)?);
-            let delta = delta.checked_neg().ok_or("ERR decrement would overflow")?;
+            let key = key(&mut rest)?;
+            let delta = integer(&mut rest)?.checked_neg().ok_or("ERR decrement would overflow")?;
             Ok(Command::Add { key, delta })
         }
         (b"INCRBY", 5) => {
             let keys = rest.first_only();
-            let (_, delta) = (key(&mut rest)?, integer(&mut rest)?);
+            key(&mut rest)?;
+            let delta = integer(&mut rest)?;
             if !rest.next().is_some_and(|word| is(word, "IDMP")) {
                 return Err(SYNTAX.into());
             }
             let (credentials, number) = numbered(&mut rest)?;
             task(Some(keys), Work::Numbered { delta, number, credentials })
         }
+
+        // Reads and deletes.
         (b"GET", 1) => task(checked_keys(rest)?, Work::Read(ReadKind::Get, None)),
         (b"MGET" | b"EXISTS" | b"DEL" | b"UNLINK", 3..) if ends_with_time(&rest) => Err(KEYS_WITH_TIME.into()),
         (b"MGET", 1..) => task(checked_keys(rest)?, Work::Read(ReadKind::MGet, None)),
         (b"EXISTS", 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::exists())),
         (b"DEL" | b"UNLINK", count @ 1..) => task(checked_keys(rest)?, Work::Keyspace(Keyspace::delete(count))),
         (b"DBSIZE", 0) => task(None, Work::Size(None)),
+
+        // Commands that Redis itself does not have.
         (b"DKC.INCR", 4..) => event::parse(rest),
         (b"CL.THROTTLE", 4 | 5) => throttle::parse(rest),
         (b"DKC.TOP", 1 | 3) => task(None, top(rest)?),
@@ -124,12 +132,15 @@ fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Result<Command<'a>, Refusal>
             let (credentials, number) = numbered(&mut rest)?;
             task(None, Work::Resolve { number, credentials })
         }
+
+        // Commands about the server.
         (b"CONFIG", 2..) if rest.next().is_some_and(|word| is(word, "GET")) => {
             task(None, Work::Config(ConfigQuery::matching(&rest)))
         }
         (b"CONFIG", _) => Err("ERR only CONFIG GET is supported; `dkc-server --help` shows all settings".into()),
         (b"INFO", _) => task(None, Work::Info(Box::new(InfoQuery::of_sections(rest)))),
         (b"COMMAND", _) => task(None, Work::Commands(CommandQuery::parse(rest)?)),
+
         (known, _) => local(known, rest.clone())?.map_or_else(|| other(name, rest), |local| Ok(Command::Local(local))),
     }
 }
@@ -206,7 +217,9 @@ fn hello(mut rest: WordsOf<'_>) -> Result<Local<'_>, Refusal> {
         Some(b"3") => Some(RespVersion::Three),
         Some(_) => return Err("NOPROTO unsupported protocol version".into()),
     };
-    let (mut name, mut login) = (None, None);
+
+    let mut name = None;
+    let mut login = None;
     while let Some(option) = rest.next() {
         match (option, rest.len()) {
             (word, 2..) if is(word, "AUTH") => login = Some(Login::new(rest.next(), rest.next().unwrap_or_default())),

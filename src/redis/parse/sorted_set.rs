@@ -17,7 +17,8 @@ const WRITE_WITH_TIME: &str = "ERR AT is only for reads: ZADD, ZINCRBY and ZREM 
 /// The members of a command, and its work.
 type Parsed<'a> = Result<(Option<WordsOf<'a>>, Work), Refusal>;
 
-/// Parses a sorted-set command. Its name is in capitals. `None` for other commands, and for a wrong number of arguments.
+/// Parses a sorted-set command. Its name is in capitals. `None` for other commands, and for a wrong number of
+/// arguments.
 pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Command<'a>, Refusal>> {
     let set = rest.next()?;
     let (rest, at) = match split_off_time(name, rest) {
@@ -39,7 +40,8 @@ pub(super) fn parse<'a>(name: &[u8], mut rest: WordsOf<'a>) -> Option<Result<Com
     Some(parsed.map(|(keys, work)| Command::Task { set: Some(set), keys, work }))
 }
 
-/// Takes `AT unix-seconds` from the end of a read. A member may be called `AT`, so the option comes behind the arguments.
+/// Takes `AT unix-seconds` from the end of a read. A member may be called `AT`, so the option comes behind the
+/// arguments.
 fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Option<UnixSeconds>), Refusal> {
     let arguments = match name {
         b"ZCARD" => 0,
@@ -57,7 +59,8 @@ fn split_off_time<'a>(name: &[u8], rest: WordsOf<'a>) -> Result<(WordsOf<'a>, Op
     }
 }
 
-/// The members of a read. One that cannot exist is missing without a request, but only a request checks the period of `AT`.
+/// The members of a read. One that cannot exist is missing without a request, but only a request checks the period of
+/// `AT`.
 fn members(words: WordsOf<'_>, at: Option<UnixSeconds>) -> Result<Option<WordsOf<'_>>, Refusal> {
     if at.is_some() && !words.clone().any(is_valid_key) {
         key(&mut words.clone())?;
@@ -73,7 +76,8 @@ fn increment<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     Ok((Some(rest), Work::Add(delta)))
 }
 
-/// `[NX | XX] [GT | LT] [CH] score member ...`. Its words begin with the first member, and have the scores between them.
+/// `[NX | XX] [GT | LT] [CH] score member ...`. Its words begin with the first member, and have the scores between
+/// them.
 fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
     // The options come in any order, and may repeat. The errors are those of Redis, in its order.
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
@@ -83,6 +87,7 @@ fn new_scores<'a>(set: &[u8], mut rest: WordsOf<'a>) -> Parsed<'a> {
         rest.next();
     }
     let [only_new, only_existing, greater, less, counts_changes, increments] = given;
+
     if rest.len() == 0 || !rest.len().is_multiple_of(2) {
         return Err(SYNTAX.into());
     }
@@ -139,7 +144,8 @@ fn rank(mut rest: WordsOf<'_>, at: Option<UnixSeconds>) -> Parsed<'_> {
 
 /// `start stop [REV] [WITHSCORES]`. The options come first, because they decide what `start` and `stop` are.
 fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refusal> {
-    let (start, stop) = (rest.next().and_then(number), rest.next().and_then(number));
+    let start = rest.next().and_then(number);
+    let stop = rest.next().and_then(number);
     let mut with_scores = false;
     for option in rest {
         match option {
@@ -152,6 +158,7 @@ fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refus
             _ => return Err(SYNTAX.into()),
         }
     }
+
     let (start, stop) = start.zip(stop).ok_or(NOT_A_NUMBER)?;
     if !is_reverse {
         return Err("UNSUPPORTED members are read from the highest score on: use ZREVRANGE, or ZRANGE with REV".into());
@@ -159,7 +166,8 @@ fn range(mut rest: WordsOf<'_>, mut is_reverse: bool) -> Result<RankRange, Refus
     Ok(RankRange::new(start, stop, with_scores))
 }
 
-/// A whole number. Libraries write `2.0` and `1e17`, too; these are read as Redis reads them, as floating-point numbers.
+/// A whole number. Libraries write `2.0` and `1e17`, too; these are read as Redis reads them, as floating-point
+/// numbers.
 fn score(words: &mut WordsOf<'_>) -> Result<i64, Refusal> {
     let word = words.next().unwrap_or_default();
     let float = || std::str::from_utf8(word).ok()?.parse::<f64>().ok().filter(|float| !float.is_nan());

@@ -8,7 +8,8 @@ use super::parser::Script;
 /// How many scripts a node keeps. With the limits of a script, they take less than 64 MiB.
 const SCRIPTS_MAX: usize = 256;
 
-/// The scripts that were used last. It is neither saved nor replicated: after `NOSCRIPT`, libraries load a script again.
+/// The scripts that were used last. It is neither saved nor replicated: after `NOSCRIPT`, libraries load a script
+/// again.
 #[derive(Debug, Default)]
 pub(super) struct ScriptCache {
     /// By name.

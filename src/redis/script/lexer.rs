@@ -25,7 +25,8 @@ pub(super) enum Token<'a> {
 
 /// The tokens with their lines. The last one is [`Token::End`].
 pub(super) fn tokens(source: &[u8]) -> Result<Vec<(Token<'_>, Line)>, LoadError> {
-    let (mut lexer, mut tokens) = (Lexer { rest: source, line: 1 }, Vec::new());
+    let mut lexer = Lexer { rest: source, line: 1 };
+    let mut tokens = Vec::new();
     while tokens.len() <= TOKENS_MAX {
         let token = lexer.token().map_err(|what| LoadError { line: lexer.line, what })?;
         let is_end = token == Token::End;
@@ -42,7 +43,12 @@ pub(super) fn number(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?.trim_matches(SPACES);
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let Some(digits) = unsigned.strip_prefix("0x").or(unsigned.strip_prefix("0X")) else { return text.parse().ok() };
-    let magnitude = u128::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))? as f64;
+
+    // `from_str_radix` would accept a sign here.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let magnitude = u128::from_str_radix(digits, 16).ok()? as f64;
     Some(if text.starts_with('-') { -magnitude } else { magnitude })
 }
 
@@ -83,10 +89,13 @@ impl<'a> Lexer<'a> {
         true
     }
 
+    /// Takes the next token.
     fn token(&mut self) -> Result<Token<'a>, String> {
         loop {
             match self.rest {
                 [] => return Ok(Token::End),
+
+                // Spaces and comments are skipped.
                 [b'\r' | b'\n', ..] => _ = self.take_line_break(),
                 [b' ' | b'\t' | b'\x0b' | b'\x0c', ..] => _ = self.take(1),
                 [b'-', b'-', ..] => {
@@ -95,6 +104,8 @@ impl<'a> Lexer<'a> {
                         self.take_while(|byte| !matches!(byte, b'\r' | b'\n'));
                     }
                 }
+
+                // The first bytes decide the kind of the token.
                 [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => return self.number(),
                 [b'"' | b'\'', ..] => return self.quoted_text().map(Token::Text),
                 [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..] => {
@@ -126,7 +137,8 @@ impl<'a> Lexer<'a> {
     }
 
     fn quoted_text(&mut self) -> Result<Vec<u8>, String> {
-        let (quote, mut text) = (self.take(1)[0], Vec::new());
+        let quote = self.take(1)[0];
+        let mut text = Vec::new();
         loop {
             match self.rest {
                 [] | [b'\r' | b'\n', ..] | [b'\\'] => return Err("a string does not end".into()),
@@ -171,9 +183,13 @@ impl<'a> Lexer<'a> {
         if behind.get(level) != Some(&b'[') {
             return Ok(None);
         }
+
+        // As in Lua, a line break right after the opening bracket is not part of the text.
         self.take(level + 2);
         self.take_line_break();
-        let (end, mut text) = (format!("]{}]", "=".repeat(level)), Vec::new());
+
+        let end = format!("]{}]", "=".repeat(level));
+        let mut text = Vec::new();
         while !self.rest.starts_with(end.as_bytes()) {
             match self.rest {
                 [] => return Err("a long string or comment does not end".into()),

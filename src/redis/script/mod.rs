@@ -1,11 +1,11 @@
 //! Scripts: `EVAL`, `EVALSHA` and `SCRIPT`, for a part of Lua 5.1 without loops and functions.
 //!
-//! A script runs only in the gateway, which turns it into one conditional operation (`counter`). So no Lua is in the log,
-//! and a script on a hot key shares log entries like an increment.
+//! A script runs only in the gateway, which turns it into one conditional operation (`counter`). So no Lua is in the
+//! log, and a script on a hot key shares log entries like an increment.
 //!
 //! A script either does what it would do in Redis, or is refused before anything is applied. What the language lacks is
-//! refused when the script is loaded. What no operation can do is refused when it is called: any path that uses a second
-//! key, writes a value that comes from the key, or decides by something else than a range.
+//! refused when the script is loaded. What no operation can do is refused when it is called: any path that uses a
+//! second key, writes a value that comes from the key, or decides by something else than a range.
 //!
 //! | file | what it does |
 //! |---|---|
@@ -39,7 +39,7 @@ use cache::ScriptCache;
 use limits::{ARGUMENTS_MAX, LoadError, SOURCE_BYTES_MAX};
 pub(super) use limits::{STEPS_MAX, refusal, too_long};
 pub(super) use name_use::NameUse;
-use parser::Script;
+use parser::{Parsed, Script};
 
 /// About how much memory the syntax tree takes for each token.
 const TOKEN_BYTES: usize = 96;
@@ -66,6 +66,7 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
         if is_named && script.len() != NAME_BYTES {
             return Err(no_script());
         }
+
         let key_count = match usize::try_from(canonical(key_count).ok_or(invalid(NOT_A_NUMBER))?) {
             Ok(count) if count <= arguments.len() => count,
             Ok(_) => return Err(invalid("ERR Number of keys can't be greater than number of args")),
@@ -74,6 +75,7 @@ impl<'a, 'w> ScriptCall<'a, 'w> {
         if arguments.len() > ARGUMENTS_MAX {
             return Err(Rejection::Unsupported(refusal(&format!("it has more than {ARGUMENTS_MAX} arguments"))));
         }
+
         let script = match is_named {
             true => scripts.find(script).ok_or_else(no_script)?,
             false => scripts.load(script).map_err(Rejection::Unsupported)?,
@@ -159,8 +161,8 @@ impl HeldScripts {
     }
 }
 
-/// The script cache of a node. All its stores share it, because a client may load a script on one connection and call it
-/// on another.
+/// The script cache of a node. All its stores share it, because a client may load a script on one connection and call
+/// it on another.
 #[derive(Clone, Debug, Default)]
 pub struct Scripts(Arc<Mutex<ScriptCache>>);
 
@@ -183,10 +185,12 @@ impl Scripts {
         if let Some(script) = self.cache().find_by_source(source) {
             return Ok(script);
         }
+
         let digits = Sha1::digest(source).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
         let name: String = digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect();
+
         let parsed = lexer::tokens(source).and_then(|tokens| Ok((parser::parse(&tokens)?, tokens.len())));
-        let ((body, slots), tokens) =
+        let (Parsed { body, slots }, tokens) =
             parsed.map_err(|LoadError { line, what }| refusal(&format!("line {line}: {what}")))?;
         let script = Arc::new(Script { name, body, slots, bytes: source.len() + tokens * TOKEN_BYTES });
         self.cache().insert(source, Arc::clone(&script));

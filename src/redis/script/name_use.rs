@@ -39,8 +39,8 @@ impl<'a> NameUse<'a> {
         is_same
     }
 
-    /// Notes the operands of a function. Where the function reads `KEYS[1]`, it gets a plain string. Returns the size of
-    /// these strings.
+    /// Notes the operands of a function. Where the function reads `KEYS[1]`, it gets a plain string. Returns the size
+    /// of these strings.
     pub(super) fn note_operands(&mut self, function: Function, operands: &mut [Value<'a>]) -> usize {
         let mut read_bytes = 0;
         for (position, operand) in operands.iter_mut().enumerate() {
@@ -50,7 +50,8 @@ impl<'a> NameUse<'a> {
                 }
                 (Function::Index | Function::Length, 0, Value::List(_)) => {}
                 (.., &Value::KeyName(name)) => {
-                    (*operand, self.depends_on_name) = (Value::Text(name.into()), true);
+                    *operand = Value::Text(name.into());
+                    self.depends_on_name = true;
                     read_bytes += name.len();
                 }
                 (.., value) => self.note_read(value),

@@ -1,8 +1,8 @@
 //! The numbers of a script. They are floating-point numbers, as in Lua 5.1.
 //!
-//! A number that comes from the key is unknown at first. While it is a monotonic function of one variable, each comparison
-//! with a constant holds for one range of that variable. The function is evaluated to find that range, so rounding is the
-//! same as in the run that makes the reply.
+//! A number that comes from the key is unknown at first. While it is a monotonic function of one variable, each
+//! comparison with a constant holds for one range of that variable. The function is evaluated to find that range, so
+//! rounding is the same as in the run that makes the reply.
 
 use std::cmp::Ordering;
 

@@ -116,20 +116,29 @@ const FUNCTIONS: [(&str, Function); 11] = [
 
 const UNARY_PRIORITY: u8 = 8;
 
-/// How tightly a binary operator binds its left and its right operand, and its function. `and` and `or` have none.
-fn binary_operator(symbol: &str) -> Option<(u8, u8, Option<Function>)> {
-    let compare = |comparison| (3, 3, Some(Function::Compare(comparison)));
-    let arithmetic = |left, right, operator| (left, right, Some(Function::Arithmetic(operator)));
+struct BinaryOperator {
+    /// How tightly it binds its left operand.
+    left_priority: u8,
+    /// How tightly it binds its right operand. It is lower if the operator is right-associative.
+    right_priority: u8,
+    /// `and` and `or` have none.
+    function: Option<Function>,
+}
+
+fn binary_operator(symbol: &str) -> Option<BinaryOperator> {
+    let binary = |left_priority, right_priority, function| BinaryOperator { left_priority, right_priority, function };
+    let compare = |comparison| binary(3, 3, Some(Function::Compare(comparison)));
+    let arithmetic = |left, right, operator| binary(left, right, Some(Function::Arithmetic(operator)));
     Some(match symbol {
-        "or" => (1, 1, None),
-        "and" => (2, 2, None),
+        "or" => binary(1, 1, None),
+        "and" => binary(2, 2, None),
         "==" => compare(Comparison::Equal),
         "~=" => compare(Comparison::Unequal),
         "<" => compare(Comparison::Less),
         "<=" => compare(Comparison::LessOrEqual),
         ">" => compare(Comparison::Greater),
         ">=" => compare(Comparison::GreaterOrEqual),
-        ".." => (5, 4, Some(Function::Concatenate)),
+        ".." => binary(5, 4, Some(Function::Concatenate)),
         "+" => arithmetic(6, 6, Arithmetic::Add),
         "-" => arithmetic(6, 6, Arithmetic::Subtract),
         "*" => arithmetic(7, 7, Arithmetic::Multiply),
@@ -140,11 +149,17 @@ fn binary_operator(symbol: &str) -> Option<(u8, u8, Option<Function>)> {
     })
 }
 
-/// The statements of a script, and how many slots its variables need.
-pub(super) fn parse(tokens: &[(Token<'_>, Line)]) -> Result<(Vec<Statement>, usize), LoadError> {
+/// The syntax tree of a script.
+pub(super) struct Parsed {
+    pub(super) body: Vec<Statement>,
+    /// How many slots its variables need.
+    pub(super) slots: usize,
+}
+
+pub(super) fn parse(tokens: &[(Token<'_>, Line)]) -> Result<Parsed, LoadError> {
     let mut parser = Parser { tokens, variables: GLOBALS.to_vec(), slots: GLOBALS.len(), depth: 0 };
     let body = parser.block()?;
-    if *parser.peek() == Token::End { Ok((body, parser.slots)) } else { Err(parser.unexpected()) }
+    if *parser.peek() == Token::End { Ok(Parsed { body, slots: parser.slots }) } else { Err(parser.unexpected()) }
 }
 
 struct Parser<'a> {
@@ -230,7 +245,8 @@ impl<'a> Parser<'a> {
     }
 
     fn block(&mut self) -> Result<Vec<Statement>, LoadError> {
-        let (outer_variables, mut statements) = (self.variables.len(), Vec::new());
+        let outer_variables = self.variables.len();
+        let mut statements = Vec::new();
         while !self.is_at_block_end() && !matches!(statements.last(), Some(Statement::Return(_))) {
             statements.push(self.nested(Self::statement)?);
             self.accept(";");
@@ -239,6 +255,7 @@ impl<'a> Parser<'a> {
         Ok(statements)
     }
 
+    /// A `local`, a `return`, an `if`, a `do`, a call or an assignment.
     fn statement(&mut self) -> Result<Statement, LoadError> {
         if self.accept("local") {
             let names = self.list(Self::name)?;
@@ -252,6 +269,7 @@ impl<'a> Parser<'a> {
             self.slots = self.slots.max(self.variables.len());
             return Ok(Statement::Assign((first..self.variables.len()).collect(), values));
         }
+
         if self.accept("return") {
             let is_empty = self.is_at_block_end() || *self.peek() == Token::Fixed(";");
             return Ok(Statement::Return(if is_empty { Vec::new() } else { self.list(Self::expression)? }));
@@ -259,10 +277,14 @@ impl<'a> Parser<'a> {
         if matches!(self.peek(), Token::Fixed("if" | "do")) {
             return self.branches();
         }
+
+        // A name that is no variable can only begin a call.
         let Token::Name(name) = *self.peek() else { return Err(self.unexpected()) };
         if self.slot_of(name).is_none() {
             return Ok(Statement::Assign(Vec::new(), vec![self.call()?]));
         }
+
+        // An assignment. `KEYS` and `ARGV` cannot be its targets.
         let targets = self.list(|parser| {
             let name = parser.name()?;
             let slot = parser.slot_of(name).filter(|slot| *slot >= GLOBALS.len());
@@ -317,8 +339,9 @@ impl<'a> Parser<'a> {
             }
             None => self.operand()?,
         };
+
         while let Token::Fixed(symbol) = *self.peek()
-            && let Some((left_priority, right_priority, function)) = binary_operator(symbol)
+            && let Some(BinaryOperator { left_priority, right_priority, function }) = binary_operator(symbol)
             && left_priority > priority
         {
             let line = self.line();
@@ -365,6 +388,8 @@ impl<'a> Parser<'a> {
                 inner
             }
         };
+
+        // `value.field` means `value["field"]`.
         loop {
             let index = if self.accept("[") {
                 let index = self.expression()?;
@@ -380,8 +405,10 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// A call of one of the [`FUNCTIONS`].
     fn call(&mut self) -> Result<Expression, LoadError> {
-        let (line, mut name) = (self.line(), self.name()?.to_owned());
+        let line = self.line();
+        let mut name = self.name()?.to_owned();
         if self.accept(".") {
             name = format!("{name}.{}", self.name()?);
         }
@@ -389,8 +416,10 @@ impl<'a> Parser<'a> {
             let what = format!("`{}` is neither a local variable nor a supported function", readable(name.as_bytes()));
             return Err(LoadError { line, what });
         };
+
         self.expect("(")?;
         let arguments = self.list(Self::expression)?;
+        // If the name of a command is a literal, an unsupported one is refused already when the script is loaded.
         match (function, &arguments[0].kind) {
             (Function::Call | Function::ProtectedCall, Kind::Text(command))
                 if !command_table::find(command).is_some_and(CommandEntry::is_about_counters) =>
@@ -417,6 +446,7 @@ impl<'a> Parser<'a> {
             }
             _ => Function::List,
         };
+
         let mut items = Vec::new();
         if function == Function::List {
             while *self.peek() != Token::Fixed("}") {

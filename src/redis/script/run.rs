@@ -43,14 +43,18 @@ pub(super) fn run<'a>(
     key: &mut Key,
     name: &mut NameUse<'a>,
 ) -> Result<Returned, Stop> {
+    // `KEYS` and `ARGV` take the first slots. `KEYS[1]` is a value of its own kind, so that `name` sees its uses.
     key.steps += script.slots + words.len();
     let text = |position| Value::Text(words.key(position).into());
     let keys = (0..key_count).map(|position| if position == 0 { Value::KeyName(words.key(0)) } else { text(position) });
     let mut variables = Vec::with_capacity(script.slots);
     variables.extend([Value::list(keys.collect()), Value::list((key_count..words.len()).map(text).collect())]);
     variables.resize(script.slots, Value::Nil);
+
     let mut run = Run { key, name, variables, line: 1 };
     let result = run.block(&script.body).and_then(|value| Ok(value.unwrap_or(Value::Nil).limited()?));
+
+    // An error of Lua or of a command is a reply like any other. Only a `Stop` leaves the run without one.
     let line = run.line;
     let error = |text: &str| Returned::Error(format!("{text} script: {}, on @user_script:{line}.", script.name).into());
     match result {
@@ -145,15 +149,20 @@ impl<'a> Run<'a, '_> {
                 Ok(run.apply(*function, operands)?.limited()?)
             })?,
         };
+
         let is_shared = matches!(value, Value::List(_) | Value::KeyName(_));
         self.key.steps += 1 + if is_shared { 0 } else { value.bytes() / BYTES_PER_STEP };
         if self.key.steps > STEPS_MAX { Err(refused(too_long()).into()) } else { Ok(value) }
     }
 
+    /// Applies an operator or a function to operands that are evaluated. A missing operand is `nil`.
     fn apply(&mut self, function: Function, operands: &mut [Value<'a>]) -> Result<Value<'a>, Exit> {
-        let (first, second) = (operands.first().unwrap_or(&Value::Nil), operands.get(1).unwrap_or(&Value::Nil));
+        let first = operands.first().unwrap_or(&Value::Nil);
+        let second = operands.get(1).unwrap_or(&Value::Nil);
         let number = |value: &Value<'_>| value.number()?.ok_or_else(|| wrong_type("perform arithmetic on", value));
+
         Ok(match function {
+            // Numbers.
             Function::Arithmetic(operator) => Value::Number(number(first)?.calculate(operator, number(second)?)),
             Function::Negate => Value::Number(number(first)?.negated()),
             Function::Floor => Value::Number(number(first)?.then(Step::Floor)),
@@ -163,6 +172,8 @@ impl<'a> Run<'a, '_> {
                 let combine = |best: Number, next: &Value<'_>| number(next).map(|next| best.combine(next, step));
                 Value::Number(operands.iter().skip(1).try_fold(number(first)?, combine)?)
             }
+
+            // Conditions.
             Function::Compare(Comparison::Equal) => Value::Boolean(self.are_equal(first, second)?),
             Function::Compare(Comparison::Unequal) => Value::Boolean(!self.are_equal(first, second)?),
             Function::Compare(Comparison::Less) => self.is_ordered(first, second, Ordering::is_lt)?,
@@ -170,6 +181,8 @@ impl<'a> Run<'a, '_> {
             Function::Compare(Comparison::Greater) => self.is_ordered(second, first, Ordering::is_lt)?,
             Function::Compare(Comparison::GreaterOrEqual) => self.is_ordered(second, first, Ordering::is_le)?,
             Function::Not => Value::Boolean(!first.is_true()),
+
+            // Strings and tables.
             Function::Concatenate => {
                 let text = |value: &Value<'a>| value.text()?.ok_or_else(|| wrong_type("concatenate", value));
                 Value::Text([text(first)?, text(second)?].concat().into())
@@ -184,11 +197,15 @@ impl<'a> Run<'a, '_> {
                 let text = text.strip_prefix('-').unwrap_or(&text);
                 Value::Error(if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }.into())
             }
+
+            // Commands. An error ends the script after `redis.call`, and is a value after `redis.pcall`.
             Function::Call => match self.call(operands)? {
                 Returned::Error(text) => return Err(Exit::Command(text)),
                 returned => Value::of(returned),
             },
             Function::ProtectedCall => Value::of(self.call(operands)?),
+
+            // Types.
             Function::ToNumber => first.number()?.map_or(Value::Nil, Value::Number),
             Function::ToString => match first {
                 Value::Nil => Value::Text(Cow::Borrowed(b"nil")),
@@ -238,12 +255,14 @@ impl<'a> Run<'a, '_> {
         let Some(texts) = texts else {
             return error("ERR Lua redis lib command arguments must be strings or integers");
         };
+
         let words: Vec<&[u8]> = texts.iter().map(|text| &**text).collect();
         let entry = command_table::find(words[0]).filter(|entry| entry.is_about_counters());
         let entry = entry.ok_or_else(|| refused(no_command(words[0])))?;
         if !entry.takes(words.len()) {
             return error("ERR Wrong number of args calling Redis command from script");
         }
+
         match syntax::parse(entry.name, &words[1..]) {
             Ok((_, command)) if self.name.note_key(texts[1].clone()) => command.run(self.key),
             Ok(_) => Err(refused(ONE_KEY)),

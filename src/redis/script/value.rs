@@ -48,7 +48,8 @@ pub(super) fn refused(why: impl Into<Cow<'static, str>>) -> Stop {
 
 impl<'a> Value<'a> {
     pub(super) fn list(items: Vec<Value<'a>>) -> Value<'a> {
-        let (bytes, depth) = (items.iter().map(Value::bytes).sum(), items.iter().map(Value::depth).max().unwrap_or(0));
+        let bytes = items.iter().map(Value::bytes).sum();
+        let depth = items.iter().map(Value::depth).max().unwrap_or(0);
         Value::List(Rc::new(List { items, bytes, depth: depth + 1 }))
     }
 
