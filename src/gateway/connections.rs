@@ -14,8 +14,8 @@ use crate::types::limits::{CONNECTION_SESSIONS_MAX, SESSION_EVICTABLE_MICROS};
 use crate::types::window::weight_of;
 use crate::wire::client::Encoder;
 
-/// Shortest time between two notices to a connection that the map has changed. After each one the client fetches the whole
-/// map, which is large in a large cluster.
+/// Shortest time between two notices to a connection that the map has changed. After each one the client fetches the
+/// whole map, which is large in a large cluster.
 const MAP_NOTICE_MICROS_MIN: u64 = 1_000_000;
 
 /// Everything about a request except its content. It stays with the request until the reply.
@@ -177,7 +177,8 @@ impl Responder<'_> {
 
     /// Encodes the reply, after a notice if the client's map is outdated. `encode` gets the request's id.
     pub(crate) fn send(&mut self, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>, u64)) {
-        let (now, map_changes) = (self.now, self.map_changes);
+        let now = self.now;
+        let map_changes = self.map_changes;
         let is_notice_due = self.end_request().is_some_and(|state| state.take_map_notice(now, map_changes));
         let Connections { encoder, bytes, frames, .. } = &mut *self.connections;
         if is_notice_due {
@@ -186,6 +187,7 @@ impl Responder<'_> {
             let notice = frame(self.context, start..bytes.len());
             frames.push(ReplyFrame { answers: false, asked: RequestInfo::default(), released: 0, ..notice });
         }
+
         let start = bytes.len();
         encode(encoder, bytes, self.context.id);
         frames.push(ReplyFrame { close: self.close, ..frame(self.context, start..bytes.len()) });
@@ -242,7 +244,8 @@ impl ConnectionState {
     fn take_map_notice(&mut self, now: Micros, changes: u64) -> bool {
         let is_due = self.routes_seen != changes && self.next_map_notice <= now;
         if is_due {
-            (self.routes_seen, self.next_map_notice) = (changes, now.plus(MAP_NOTICE_MICROS_MIN));
+            self.routes_seen = changes;
+            self.next_map_notice = now.plus(MAP_NOTICE_MICROS_MIN);
         }
         is_due
     }

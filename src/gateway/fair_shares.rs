@@ -1,7 +1,7 @@
 //! How much a connection may have in flight and be light (`classes.rs`).
 //!
-//! The share is counted in keys. With few busy connections it is [`LIGHT_KEYS_MAX`], which is enough for hundreds of callers
-//! that share one client. With many it shrinks, but never below a few keys.
+//! The share is counted in keys. With few busy connections it is [`LIGHT_KEYS_MAX`], which is enough for hundreds of
+//! callers that share one client. With many it shrinks, but never below a few keys.
 
 use crate::types::limits::{LIGHT_KEYS_MAX, LIGHT_KEYS_MIN};
 

@@ -127,8 +127,8 @@ impl Gateway {
         }
     }
 
-    /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce. The
-    /// store's budget paces long reads, so only their parts count.
+    /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce.
+    /// The store's budget paces long reads, so only their parts count.
     fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> usize {
         // A request reserves memory for its largest reply in advance, so that it never has to be refused halfway.
         let ReplyContext { connection, payload_bytes, .. } = *context;

@@ -6,7 +6,8 @@
 //!
 //! | step | function | file |
 //! |---|---|---|
-//! | decode; check rights and limits | [`Gateway::request`], `Gateway::check_admission`, `Gateway::dispatch` | `intake` |
+//! | decode | [`Gateway::request`] | `intake` |
+//! | check rights and limits | `Gateway::dispatch`, `Gateway::check_admission` | `intake` |
 //! | take a slot, with a timeout | `Gateway::start` | `intake` |
 //! | split the keys, send the parts | `RequestState::start`, `PendingGet::start` | `requests`, `requests/get` |
 //! | hand the parts to the runtime | [`Gateway::take_output`] | here |
@@ -102,14 +103,15 @@ pub struct GatewayConfig {
     pub addresses: Vec<StoreAddress>,
     /// Key with which session tokens are computed.
     pub session_secret: SessionSecret,
-    /// The secrets whose operator's key and invitations are accepted: the signing secret, and during a rotation another.
+    /// The secrets whose operator's key and invitations are accepted: the signing secret, and during a rotation
+    /// another.
     pub operator_secrets: Vec<SessionSecret>,
     /// Whether the client port is secure, so that clients have to log in.
     pub requires_login: bool,
     /// Age at which sessions expire. Clients are told it when they open one.
     pub session_age_micros: u64,
-    /// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations. It
-    /// is [`TOP_FIRST_MARGIN`](crate::types::limits::TOP_FIRST_MARGIN) except in simulations.
+    /// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations.
+    /// It is [`TOP_FIRST_MARGIN`](crate::types::limits::TOP_FIRST_MARGIN) except in simulations.
     pub top_margin: usize,
     /// The format level that the cluster was founded with.
     pub level: FormatLevel,
@@ -204,12 +206,14 @@ impl Gateway {
         if self.top_rounds.deadline().is_some() {
             self.top_rounds.begin_due(self.now, &mut self.in_flight, &mut self.router);
         }
+
         let mut output = mem::take(&mut self.spare_output);
         self.router.swap_parts(&mut output.parts);
         self.set_classes(&mut output.parts);
         self.router.neighbours.take_messages(&mut output.parts, &mut output.messages);
         self.connections.swap_replies(&mut output);
         self.access.swap_events(&mut output.audit);
+
         let requests = self.in_flight.deadline(self.now, self.view.clock.is_some());
         let retries = earlier(self.timers.deadline(), self.router.deadline());
         output.deadline = earlier(requests, earlier(retries, self.top_rounds.deadline()));
@@ -269,6 +273,7 @@ impl Gateway {
         if before.is_empty() || before.users().list().last_drop != state.users().list().last_drop {
             self.close_revoked_connections();
         }
+
         let routes = &mut self.router.routes;
         if state.splits().len() > before.splits().len() {
             routes.add_splits(state.splits().keys().copied());
@@ -306,8 +311,8 @@ impl Gateway {
         self.scans.cancel_all(&mut self.router, connection);
     }
 
-    /// Logs in a client of the Redis protocol, which has sent `Hello` before. `name` is the user that it claims to be, if
-    /// any. `token` is `None` if its password is not even a token. After an error the previous login stays.
+    /// Logs in a client of the Redis protocol, which has sent `Hello` before. `name` is the user that it claims to be,
+    /// if any. `token` is `None` if its password is not even a token. After an error the previous login stays.
     ///
     /// # Errors
     /// The token is wrong or belongs to another user, or this node cannot tell yet.

@@ -46,8 +46,12 @@ impl KnownNamespaces {
 
     /// When a period ends whose end a shard has reported. Of a calendar period, shards know only the first slot.
     pub(crate) fn period_end(&self, id: NamespaceId, reported: UnixSeconds) -> UnixSeconds {
-        let calendar = self.calendar(id).filter(|_| !mutant!("calendar-resets-after-a-slot"));
-        calendar.map_or(reported, |calendar| calendar.start(UnixSeconds(reported.0.saturating_sub(1)), 1))
+        match self.calendar(id) {
+            Some(calendar) if !mutant!("calendar-resets-after-a-slot") => {
+                calendar.start(UnixSeconds(reported.0.saturating_sub(1)), 1)
+            }
+            _ => reported,
+        }
     }
 
     /// Whether a request needs the cluster's time, because it is about a window or a period.
@@ -121,8 +125,9 @@ impl KnownNamespaces {
 
     /// Whether a scope names exactly the start of the slot before the oldest calendar period.
     ///
-    /// The `export --all` of release 2b067a5 reads the top key of each slot, and skips a slot after `NoPeriod`. In a period's
-    /// first slot, all its scans can be valid, and it would save the namespace without the calendar. Another code stops it.
+    /// The `export --all` of release 2b067a5 reads the top key of each slot, and skips a slot after `NoPeriod`. In a
+    /// period's first slot, all its scans can be valid, and it would save the namespace without the calendar. Another
+    /// code stops it.
     fn is_last_expired_slot(&self, scope: Scope, time: impl FnOnce() -> UnixSeconds) -> bool {
         let (Some(at), Some(calendar)) = (scope.at, self.calendar(scope.namespace)) else { return false };
         at.0.saturating_add(SLOT_SECONDS.into()) == calendar.oldest(time()).0
@@ -151,8 +156,8 @@ impl KnownNamespaces {
             Some(periods) => {
                 // A request without a time means the present period. Shards know a calendar period by its first slot.
                 let now = time();
-                let at = scope.at.filter(|_| !mutant!("every-period-is-the-present"));
-                let calendar = self.calendar(namespace.id).filter(|_| !mutant!("calendar-ignored"));
+                let at = if mutant!("every-period-is-the-present") { None } else { scope.at };
+                let calendar = if mutant!("calendar-ignored") { None } else { self.calendar(namespace.id) };
                 let start = calendar.map(|calendar| calendar.start(at.unwrap_or(now), 0)).or(at);
                 let present = periods.number(now);
                 let period = start.map_or(present, |start| periods.number(start));

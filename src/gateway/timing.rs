@@ -2,8 +2,8 @@
 
 use crate::types::limits::{LEADER_WAIT_MICROS_MAX, PART_WAIT_MICROS_MAX, RAFT_ELECTION_MICROS};
 
-/// Syncs up to this time count as queueing delay, because large writes make them longer. Slower syncs count less and less,
-/// and not at all from three times this time on: no window would shorten them.
+/// Syncs up to this time count as queueing delay, because large writes make them longer. Slower syncs count less and
+/// less, and not at all from three times this time on: no window would shorten them.
 const FAST_SYNC_MICROS_MAX: u64 = 60_000;
 /// A request waits this many election timeouts for a leader.
 const LEADER_WAIT_ELECTIONS: u64 = 5;
@@ -26,7 +26,8 @@ impl Default for GatewayTiming {
 }
 
 impl GatewayTiming {
-    /// The share of a write's latency that is no queueing delay: a round trip to the leader, one to its followers, and two slow syncs.
+    /// The share of a write's latency that is not queueing delay: a round trip to the leader, one to its followers, and
+    /// two slow syncs.
     #[inline]
     pub(super) fn transit_micros(self) -> u64 {
         let syncs = (3 * self.sync_micros.saturating_sub(FAST_SYNC_MICROS_MAX)).min(2 * self.sync_micros);

@@ -36,8 +36,8 @@ impl GatewayView {
         })
     }
 
-    /// Takes the client addresses of other nodes from the state. Returns whether they have changed. The addresses of this
-    /// node stay as configured, because the state may have older ones.
+    /// Takes the client addresses of other nodes from the state. Returns whether they have changed. The addresses of
+    /// this node stay as configured, because the state may have older ones.
     pub(crate) fn update_addresses(&mut self) -> bool {
         let GatewayView { config, state, .. } = self;
         let own = config.addresses.iter().filter(|address| address.node == config.node);

@@ -17,7 +17,8 @@ pub enum Wait {
 }
 
 impl Wait {
-    /// The text of the error for a request that has waited for this. A wait for the clock that has ended is not the cause.
+    /// The text of the error for a request that has waited for this. A wait for the clock that has ended is not the
+    /// cause.
     pub(super) fn refusal_text(self, code: ErrorCode, has_clock: bool) -> &'static str {
         let lacks_time = self == Wait::Clock && !has_clock;
         if lacks_time && code == ErrorCode::Unavailable { NO_CLUSTER_TIME } else { code.advice() }

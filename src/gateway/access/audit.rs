@@ -1,8 +1,8 @@
 //! The audit log: failed logins, refused requests, and changes of users, nodes and namespaces.
 //!
-//! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a second
-//! is reported, with the number of those that were left out. The same limit applies to restored event ids, which take
-//! thousands of requests. No event has a key, a token or a hash.
+//! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a
+//! second is reported, with the number of those that were left out. The same limit applies to restored event ids, which
+//! take thousands of requests. No event has a key, a token or a hash.
 
 use crate::cluster::namespaces::Namespaces;
 use crate::types::ids::{Micros, NamespaceId};
@@ -96,7 +96,7 @@ impl AuditTrail {
     }
 }
 
-/// Whether a request with this row changes users, nodes, settings or namespaces, or restores event ids.
+/// Whether a request with this row in `wire::spec` changes users, nodes, settings or namespaces, or restores event ids.
 #[inline]
 pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
     let is_privileged = match spec.access {
@@ -118,12 +118,14 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         None => format!("namespace {id}"),
     };
     let counters = namespace(request.scope().namespace);
+
     match request {
         Request::Hello(_) | Request::Login(..) => "log in".into(),
         Request::Increment(_) | Request::Operate(_) => format!("count in {counters}"),
         Request::Get(_) | Request::TopK { .. } | Request::TopRecent { .. } | Request::Scan { .. } => {
             format!("read {counters}")
         }
+
         Request::Namespaces(NamespacesRequest::List) => "list namespaces".into(),
         Request::Namespaces(NamespacesRequest::Create(new)) => format!("create namespace {:?}", new.name),
         Request::Namespaces(NamespacesRequest::Clear { id, .. }) => format!("clear {}", namespace(*id)),
@@ -133,16 +135,19 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Namespaces(NamespacesRequest::Set { id, change, .. }) => {
             format!("set {} to {change:?}", namespace(*id))
         }
+
         Request::OpenSession { .. }
         | Request::AttachSession(_)
         | Request::CloseSession { .. }
         | Request::Resolve { .. } => "use a session".into(),
         Request::ListSessions { .. } => "list session names".into(),
         Request::ForgetSession { .. } => "forget a session name".into(),
+
         Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
         Request::Finalize { .. } => "finalize the upgrade".into(),
         Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
         Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
+
         Request::Call(AnyControl::CreateUser(call)) => {
             format!("create user {} with {:?}", call.user.name, call.user.rights)
         }

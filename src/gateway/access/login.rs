@@ -1,7 +1,7 @@
 //! Logins: whose token it is, and which user a connection belongs to.
 //!
-//! A token carries the revision of the users in which it was created. So a node that is behind does not call a new token
-//! wrong, which clients would take as final. It says that it cannot tell, and they try again.
+//! A token carries the revision of the users in which it was created. So a node that is behind does not call a new
+//! token wrong, which clients would take as final. It says that it cannot tell, and they try again.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ pub struct Identity {
     pub rights: Rights,
     /// Tells it from earlier and later users with this name.
     pub(super) revision: Revision,
-    /// Whether it is the first token of the built-in user, at a node that has no cluster state. That token may have been
-    /// replaced, so it has only the right `monitor` until the state arrives.
+    /// Whether it is the first token of the built-in user, at a node that has no cluster state. That token may have
+    /// been replaced, so it has only the right `monitor` until the state arrives.
     pub is_provisional: bool,
 }
 
@@ -63,14 +63,18 @@ pub fn authenticate(
 ) -> Result<Identity, LoginError> {
     let users = state.users();
     let lacks_state = state.is_empty() && adopted_level >= FormatLevel::CALLS && !mutant!("lost-state-has-no-users");
+
     let revision = users.list().operator_revision;
     if secrets.iter().any(|secret| secret.is_operator(token.operator_key(), revision)) {
         return Ok(Identity::operator(revision, lacks_state));
     }
     if let Some(user) = users.with_hash(token.hash()) {
-        let (name, rights) = (user.name.clone(), user.rights.clone());
+        let name = user.name.clone();
+        let rights = user.rights.clone();
         return Ok(Identity { name, rights, revision: user.revision, is_provisional: false });
     }
+
+    // Clients take a wrong token as final, so a node that may lack the user does not say so.
     let is_behind = token.revision > users.revision() && !mutant!("new-tokens-called-wrong");
     Err(if is_behind || lacks_state { LoginError::NotYetKnown } else { LoginError::Wrong })
 }

@@ -7,8 +7,8 @@
 //! | `join` | whether a new node may join |
 //! | `audit` | what goes into the audit log |
 //!
-//! A node decides by its own copy of the cluster state, so it needs no quorum for that. A request that was admitted before
-//! its user was dropped runs to its end.
+//! A node decides by its own copy of the cluster state, so it needs no quorum for that. A request that was admitted
+//! before its user was dropped runs to its end.
 
 pub mod audit;
 pub(crate) mod join;

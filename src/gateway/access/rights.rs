@@ -148,19 +148,24 @@ impl Caller<'_> {
             | Access::Operator
             | Access::OperatorKey(_) => Err(Denial::new(
                 ErrorCode::Unauthenticated,
-                "this port needs a login; use the credentials that `dkc user create` or `dkc-server credentials` prints",
+                "this port needs a login; use the credentials that `dkc user create` or `dkc-server credentials` \
+                 prints",
             )),
         }
     }
 
+    /// Decides by the rights of a user that has logged in. A denial names the missing right, and where it is missing.
     fn authorize_user(&self, user: &Identity, access: Access<'_>) -> Result<(), Denial> {
         let rights = &user.rights;
         let require =
             |has_it: bool, right, place| if has_it { Ok(()) } else { Err(Denial::forbidden(user, right, place)) };
+
         match access {
             Access::Anyone | Access::AnyUser => Ok(()),
             Access::Cluster(right) => require(rights.has(right), right, ""),
             Access::AllNamespaces(right) => require(rights.has_everywhere(right), right, " in all namespaces"),
+
+            // Rights in one namespace.
             Access::NamespaceNamed(right, name) => {
                 require(rights.has_in(right, Some(name)), right, " in this namespace")
             }
@@ -178,6 +183,8 @@ impl Caller<'_> {
                 let has_it = self.has_in(rights, Right::Count, namespace_of_session(name))?.unwrap_or(false);
                 require(has_it, Right::Count, " in the namespace of this session name")
             }
+
+            // Requests of operators and of new nodes. An admin needs no operator's key.
             Access::OperatorKey(key) if self.check_operator_key(key).is_ok() => Ok(()),
             Access::Operator | Access::OperatorKey(_) => require(rights.has(Right::Admin), Right::Admin, ""),
             Access::Invitation(invitation) => self.check_invitation(invitation),

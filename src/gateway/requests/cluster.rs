@@ -89,6 +89,6 @@ impl PendingCluster {
 
 /// The part for a new node.
 pub(crate) fn join_part(invitation: &Invitation, description: NodeDescription) -> PartBody {
-    let (invitation, replaces) = (invitation.number, invitation.replaces);
-    PartBody::ChangeCluster(ClusterChange::Join { invitation, replaces, description })
+    let replaces = invitation.replaces;
+    PartBody::ChangeCluster(ClusterChange::Join { invitation: invitation.number, replaces, description })
 }

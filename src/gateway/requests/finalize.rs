@@ -13,8 +13,8 @@
 //!
 //! An operator can name lost nodes. The level then rises although they are unreachable. Should one return with its old
 //! program, the other nodes refuse it in the handshake (`store/peer/handshake/`). A named node that replies is treated
-//! like any other. Links open only when they are needed, so the first attempt to ask a node may fail although it runs. It
-//! is asked again and again, and counts as lost only after [`LOST_AFTER_MICROS`].
+//! like any other. Links open only when they are needed, so the first attempt to ask a node may fail although it runs.
+//! It is asked again and again, and counts as lost only after [`LOST_AFTER_MICROS`].
 //!
 //! The gateway keeps no state between two requests, so a request may fail at any step: what nodes have saved stays, and
 //! the next request continues from there.
@@ -52,8 +52,8 @@ pub(crate) struct Finalization {
 }
 
 impl Finalization {
-    /// Asks every node, through its first store, whether its program knows the newest level. A node without an address is
-    /// asked as well: it does not answer, so the level does not rise without it.
+    /// Asks every node, through its first store, whether its program knows the newest level. A node without an address
+    /// is asked as well: it does not answer, so the level does not rise without it.
     pub(crate) fn start(sender: &mut PartSender<'_>, nodes: Vec<NodeId>, lost: Vec<NodeId>) -> Finalization {
         let finalization = Finalization { lost, ..Finalization::new(FormatLevel::NEWEST, nodes) };
         finalization.parts().for_each(|(part, to, body)| sender.send_to_store(part, to, body));
@@ -96,12 +96,14 @@ impl Finalization {
         if self.step == FinalizeStep::Raise || !self.reply.nodes.iter().all(is_ready) {
             return None;
         }
+
         if self.step == FinalizeStep::Ask {
             let is_unreachable = |node: &NodeReadiness| node.readiness == Readiness::Silent;
             if self.reply.nodes.iter().all(is_unreachable) {
                 return None;
             }
             self.step = FinalizeStep::Adopt;
+            // A named node that has replied is not lost. All answers of the next step are still open.
             self.lost = self.reply.nodes.iter().filter(|node| is_unreachable(node)).map(|node| node.node).collect();
             self.reply.nodes.iter_mut().for_each(|node| node.readiness = Readiness::Silent);
         } else {

@@ -241,7 +241,7 @@ impl PendingIncrement {
 
     /// A write is refused as a whole only if every part was.
     pub(crate) fn refusal(&self) -> Option<ErrorCode> {
-        self.refused.code.filter(|_| self.refused.parts == self.reply.parts.len())
+        if self.refused.parts == self.reply.parts.len() { self.refused.code } else { None }
     }
 
     #[inline]

@@ -7,8 +7,8 @@
 //! | `next_step` | only with several steps: sends more parts, or returns false | `Gateway::continue_or_finish` |
 //! | `reply` | writes the reply, unless there is a [`RequestState::refusal`] | `Gateway::finish` |
 //!
-//! An answer may come from another node, so `merge` checks its kind and size. Slots, timeouts, redirects and rights need no
-//! code here.
+//! An answer may come from another node, so `merge` checks its kind and size. Slots, timeouts, redirects and rights
+//! need no code here.
 //!
 //! To add a kind, write its type like `get`, and add a variant to [`RequestState`]. The compiler then names the missing
 //! arms. Another way to write keys needs only a constructor of [`PendingIncrement`], and a call needs nothing.
@@ -97,7 +97,9 @@ impl RequestState {
     ) -> Self {
         let cluster = |sender, kind, body| Self::Cluster(PendingCluster::start(sender, kind, body));
         let register = |sender, body| Self::Register(PendingRegister::start(sender, body));
+
         match request {
+            // Requests about counts. A TopK sends nothing yet: it joins a round that several requests share.
             Request::Increment(request) => {
                 Self::Increment(PendingIncrement::start(sender, view, &request, scope, bounds))
             }
@@ -113,6 +115,8 @@ impl RequestState {
                 Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k, wants_parts }
             }
             Request::Scan { request, prefix, .. } => Self::Scan(PendingScan::start(sender, request, scope, prefix)),
+
+            // Sessions.
             Request::OpenSession { named, tracks_input } => {
                 let (name, opening) = named.unwrap_or_default();
                 register(sender, PartBody::OpenSession { name: name.to_vec(), opening, tracks_input })
@@ -130,9 +134,12 @@ impl RequestState {
             Request::Resolve { stamp, keys } => {
                 Self::Resolve(PendingResolve::start(sender, view, &stamp, keys.as_ref()))
             }
+
             Request::Namespaces(request) => Self::Namespaces(PendingNamespaces::start(sender, &request)),
             Request::Status => Self::Status(PendingStatus::start(sender, &view.config, viewer())),
             Request::Finalize { without } => Self::Finalize(Finalization::start(sender, view.present_nodes(), without)),
+
+            // Calls. Some need work of the gateway. The others only go where their row in `wire::spec` says.
             Request::Call(AnyControl::Admit(call)) => {
                 cluster(sender, ClusterRequest::Admit(call.purpose), join_part(&call.invitation, call.description))
             }
@@ -146,6 +153,8 @@ impl RequestState {
                 Self::QuotaUse(PendingCall::start(sender, view, call, FrameKind::CallReply))
             }
             Request::Call(call) => Self::Call(PendingCall::start(sender, view, call, FrameKind::CallReply)),
+
+            // Requests about the cluster. A plan is a call from the format level on that has calls.
             Request::PlanCluster { leaving, joining } if view.level() >= FormatLevel::CALLS => {
                 let call = PlanCluster { leaving, joining }.into();
                 Self::Call(PendingCall::start(sender, view, call, FrameKind::PlanClusterReply))
@@ -161,6 +170,7 @@ impl RequestState {
             Request::JoinCluster { invitation, description } => {
                 cluster(sender, ClusterRequest::Join, join_part(&invitation, description))
             }
+
             Request::Hello(_) | Request::Login(..) => unreachable!("Hello is answered before a request gets here"),
         }
     }

@@ -84,10 +84,12 @@ impl PendingNamespaces {
         }
     }
 
+    /// Tells the shards of the change, or lets the meta shard settle it. Returns false if no step is left.
     pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>) -> bool {
-        let Some(all) = self.all.as_ref().filter(|_| self.concerns_shards && !self.refused.is_any()) else {
+        let Some(all) = &self.all else { return false };
+        if !self.concerns_shards || self.refused.is_any() {
             return false;
-        };
+        }
 
         // A clear during a drop gives the namespace a later revision. The name is free only when that is settled too.
         let is_dropping = self.dropped.is_some_and(|id| all.find(id).is_some());
@@ -112,7 +114,9 @@ impl PendingNamespaces {
             to.error(ErrorCode::Refused, &why);
             return None;
         }
-        let all = self.all.as_ref().filter(|_| to.context.is_framed).into_iter().flat_map(Namespaces::all);
+
+        let to_list = if to.context.is_framed { self.all.as_ref() } else { None };
+        let all = to_list.into_iter().flat_map(Namespaces::all);
         let listed: Vec<_> = all.filter(|namespace| caller.may(Right::Read, Some(&namespace.name))).cloned().collect();
         to.send(|encoder, out, id| encoder.namespaces_reply(out, id, &listed));
         self.all

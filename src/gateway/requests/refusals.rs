@@ -34,8 +34,8 @@ impl Refusals {
     }
 }
 
-/// The error code of an answer that is not the expected result. An answer of the wrong kind or size says nothing: the part
-/// may have been applied.
+/// The error code of an answer that is not the expected result. An answer of the wrong kind or size says nothing: the
+/// part may have been applied.
 pub(crate) fn error_of(answer: &PartResult) -> ErrorCode {
     if let PartResult::Refused { code } = answer { *code } else { ErrorCode::Unknown }
 }

@@ -57,7 +57,8 @@ impl PendingScan {
 /// Leaves out keys without the prefix.
 fn keep_prefix(reply: &mut ScanReply, prefix: &[u8]) {
     if !prefix.is_empty() {
-        let (keys, counts) = (std::mem::take(&mut reply.keys), std::mem::take(&mut reply.counts));
+        let keys = std::mem::take(&mut reply.keys);
+        let counts = std::mem::take(&mut reply.counts);
         let deadlines = std::mem::take(&mut reply.deadlines);
         for (position, key) in keys.iter().enumerate().filter(|(_, key)| key.starts_with(prefix)) {
             reply.keys.push(key);

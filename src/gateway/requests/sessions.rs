@@ -1,5 +1,5 @@
-//! Requests about sessions. The registry in the meta shard opens, closes and lists them. Each counting shard knows which
-//! requests of a session it has applied, so attach and resolve go there.
+//! Requests about sessions. The registry in the meta shard opens, closes and lists them. Each counting shard knows
+//! which requests of a session it has applied, so attach and resolve go there.
 
 use std::cmp::Ordering;
 
@@ -48,10 +48,12 @@ impl PendingRegister {
         to.error(code, registry_refusal_text(self.result.ok(), code));
     }
 
+    /// Replies to a request that the registry has accepted.
     fn confirm(self, to: &mut Responder<'_>, config: &GatewayConfig, registered: Registered) {
         if let Some(connection) = to.connection() {
             connection.registered(self.closes, registered);
         }
+
         let age_micros_max = config.session_age_micros;
         let opened = match registered {
             Registered::Opened { session, epoch, progress, resumed, input } => {
@@ -84,8 +86,8 @@ fn registry_refusal_text(registered: Option<Registered>, code: ErrorCode) -> &'s
              name"
         }
         (Some(Registered::NameChanged), _) => {
-            "the session was opened or closed after this was asked, so its name is not forgotten now; an earlier attempt may have done it; \
-             `dkc session list` shows the names"
+            "the session was opened or closed after this was asked, so its name is not forgotten now; an earlier \
+             attempt may have done it; `dkc session list` shows the names"
         }
         (_, ErrorCode::Overloaded) => {
             "no room for another session: too many clients have opened one in the last minutes and not closed it, or \
@@ -115,17 +117,19 @@ impl PendingSessionList {
         self.page = Some(page);
     }
 
-    /// Filters the page. If no name is left, it reads the next page: clients continue after the last name that they have
-    /// got, so they cannot go on from an empty page.
+    /// Filters the page. If no name is left, it reads the next page: clients continue after the last name that they
+    /// have got, so they cannot go on from an empty page.
     pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>, caller: &Caller<'_>) -> bool {
         let Some(page) = &mut self.page else { return false };
         let end = page.names.last().map(|session| session.name.clone());
         page.names.retain(|session| caller.may_see_session(&session.name));
         page.last &= page.names.len() <= self.limit;
         page.names.truncate(self.limit);
-        let Some(after) = end.filter(|_| page.names.is_empty() && !page.last && caller.is_logged_in()) else {
+
+        let Some(after) = end else { return false };
+        if !page.names.is_empty() || page.last || !caller.is_logged_in() {
             return false;
-        };
+        }
         self.page = None;
         sender.send_to_meta(PartBody::ListSessions { after, limit: SESSIONS_LISTED_MAX as u32 });
         true
@@ -188,12 +192,12 @@ impl PendingResolve {
         // The shard of a key depends on its namespace, which a resolve does not name. After a split only the lower
         // child reports what the parent has applied, even if it owns none of the keys.
         let has_splits = sender.map().splits().len() > 0 && !mutant!("resolve-follows-keys-after-a-split");
-        match keys.filter(|_| !view.namespaces.were_used() && !has_splits) {
-            None => sender.send_to_all_shards(&body),
-            Some(keys) => {
+        match keys {
+            Some(keys) if !view.namespaces.were_used() && !has_splits => {
                 let parts = sender.split_keys(NamespaceId::DEFAULT, keys);
                 (0..parts).for_each(|part| sender.send_to_owner(part, body.clone()));
             }
+            _ => sender.send_to_all_shards(&body),
         }
         Self::default()
     }

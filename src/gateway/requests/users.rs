@@ -6,8 +6,8 @@
 //! ```
 //!
 //! So once a drop is answered, no store accepts the token, not even after a restart. After [`USERS_CONFIRM_MICROS_MAX`]
-//! the reply names the nodes that have not confirmed. The list of stores is taken from a state that has the change: a node
-//! that joins later gets the change with its admission.
+//! the reply names the nodes that have not confirmed. The list of stores is taken from a state that has the change: a
+//! node that joins later gets the change with its admission.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,8 +45,14 @@ struct Confirming {
     changed: UsersChanged,
     until: Micros,
     pause_micros: u64,
-    /// The stores, which are the parts from 1 on, and whether each has confirmed. Empty until this gateway has the change.
-    stores: Vec<(StoreLocation, bool)>,
+    /// They are the parts from 1 on. Empty until this gateway has the change.
+    stores: Vec<AskedStore>,
+}
+
+/// A store that has to confirm the change.
+struct AskedStore {
+    at: StoreLocation,
+    has_confirmed: bool,
 }
 
 impl UsersChange {
@@ -54,10 +60,13 @@ impl UsersChange {
         UsersChange { call: PendingCall::start(sender, view, call, FrameKind::CallReply), confirming: None }
     }
 
-    /// Sends a round of requests for confirmations, and schedules the next round. Returns false if the meta shard has not
-    /// made the change, or if the time is up.
+    /// Sends a round of requests for confirmations, and schedules the next round. Returns false if the meta shard has
+    /// not made the change, or if the time is up.
     pub(crate) fn next_step(&mut self, sender: &mut PartSender<'_>, state: &ClusterState, timers: &mut Timers) -> bool {
-        let (now, ticket) = (sender.now, sender.ticket);
+        let now = sender.now;
+        let ticket = sender.ticket;
+
+        // The time limit begins when the meta shard has made the change.
         if self.confirming.is_none()
             && let Ok(Ok(changed)) = self.call.result().map(UsersChanged::decode)
         {
@@ -67,15 +76,19 @@ impl UsersChange {
         let Some(confirming) = self.confirming.as_mut().filter(|confirming| now < confirming.until) else {
             return false;
         };
+
+        // The stores come from a state that has the change, so that none is missed.
         let revision = confirming.changed.revision;
         if confirming.stores.is_empty() && !state.is_empty() && state.users().revision() >= revision {
             let is_skipped =
                 |at: &StoreLocation| at.node != ticket.origin.node && mutant!("only-own-node-confirms-users");
-            confirming.stores = state.stores().into_iter().map(|at| (at, is_skipped(&at))).collect();
+            confirming.stores =
+                state.stores().into_iter().map(|at| AskedStore { at, has_confirmed: is_skipped(&at) }).collect();
         }
+
         let call = Arc::new(AnyControl::from(ConfirmUsers(revision)));
-        for (part, (at, _)) in (1..).zip(&confirming.stores).filter(|(_, (_, has_confirmed))| !has_confirmed) {
-            sender.send_to_store(part, *at, PartBody::Call(Arc::clone(&call)));
+        for (part, store) in (1..).zip(&confirming.stores).filter(|(_, store)| !store.has_confirmed) {
+            sender.send_to_store(part, store.at, PartBody::Call(Arc::clone(&call)));
         }
         timers.set(now.plus(confirming.pause_micros).min(confirming.until), Timer::Repeat(ticket));
         confirming.pause_micros = (2 * confirming.pause_micros).min(PAUSE_MICROS_MAX);
@@ -87,10 +100,10 @@ impl UsersChange {
     pub(crate) fn confirm(&mut self, reply: &PartReply) -> Option<bool> {
         let stores = &mut self.confirming.as_mut()?.stores;
         let store = usize::from(reply.ticket.part).checked_sub(1).and_then(|at| stores.get_mut(at));
-        if let (Some((_, has_confirmed)), PartResult::Called(_)) = (store, &reply.body) {
-            *has_confirmed = true;
+        if let (Some(store), PartResult::Called(_)) = (store, &reply.body) {
+            store.has_confirmed = true;
         }
-        Some(!stores.is_empty() && stores.iter().all(|(_, has_confirmed)| *has_confirmed))
+        Some(!stores.is_empty() && stores.iter().all(|store| store.has_confirmed))
     }
 
     pub(crate) fn reply(self, to: &mut Responder<'_>, state: &ClusterState) {
@@ -98,10 +111,15 @@ impl UsersChange {
             let (code, text) = self.call.result().err().unwrap_or((ErrorCode::Unknown, ErrorCode::Unknown.advice()));
             return to.error(code, text);
         };
-        let stores =
-            if stores.is_empty() { state.stores().into_iter().map(|at| (at, false)).collect() } else { stores };
-        let open = stores.iter().filter(|(_, has_confirmed)| !has_confirmed);
-        let unconfirmed: BTreeSet<_> = open.filter_map(|(at, _)| Some(state.find(at.node)?.0)).collect();
+
+        // If this gateway never got the change, no store was asked, and none has confirmed.
+        let stores = if stores.is_empty() {
+            state.stores().into_iter().map(|at| AskedStore { at, has_confirmed: false }).collect()
+        } else {
+            stores
+        };
+        let open = stores.iter().filter(|store| !store.has_confirmed);
+        let unconfirmed: BTreeSet<_> = open.filter_map(|store| Some(state.find(store.at.node)?.0)).collect();
         let reply = UsersChanged { unconfirmed: unconfirmed.into_iter().collect(), ..changed }.encode();
         to.send(|encoder, out, id| encoder.call_reply(out, id, &reply));
     }

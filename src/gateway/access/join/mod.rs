@@ -1,7 +1,7 @@
 //! The admission of a new node, from format level 5 on.
 //!
-//! An invitation does not contain the cluster's secret. The new node gets the secret in the reply to [`Admit`], and only
-//! if all of this holds:
+//! An invitation does not contain the cluster's secret. The new node gets the secret in the reply to [`Admit`], and
+//! only if all of this holds:
 //!
 //! | rule | without it |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | a node with an accepted secret has made the invitation | anybody joins |
 //! | the invitation has not expired, by the cluster's clock | a forgotten file is a key for ever |
 //! | it expires within 25 hours | a clock that is ahead makes a key for as long |
-//! | the node shows the proof behind its id ([`identity_of`]) | a used invitation and the id of its node get the secret |
+//! | the node shows the proof of its id ([`identity_of`]) | a used invitation and the id of its node get the secret |
 //! | no other node has used the invitation; the meta shard checks that | one invitation admits many nodes |
 //! | this node is not in a rotation | an old disk invites itself, and gets the new secret |
 //!
@@ -34,12 +34,13 @@ pub(crate) enum JoinError {
     #[error("a node is admitted only over TLS")]
     NotEncrypted,
     #[error(
-        "no node of this cluster has made this invitation, or the secret was rotated since; make another one with `dkc-server invite`"
+        "no node of this cluster has made this invitation, or the secret was rotated since; make another one with \
+         `dkc-server invite`"
     )]
     Forged,
     #[error(
-        "the invitation has expired; make another one with `dkc-server invite`. If the invitation is new, check the clock \
-         of the inviting node"
+        "the invitation has expired; make another one with `dkc-server invite`. If the invitation is new, check the \
+         clock of the inviting node"
     )]
     Expired,
     #[error(
@@ -64,7 +65,8 @@ impl JoinError {
     }
 }
 
-/// Checks a request for admission. `accepted` are the secrets of this node, and `now` is the cluster's time, if it is known.
+/// Checks a request for admission. `accepted` are the secrets of this node, and `now` is the cluster's time, if it is
+/// known.
 pub(crate) fn check(
     accepted: &[SessionSecret],
     now: Option<UnixSeconds>,
@@ -81,6 +83,8 @@ pub(crate) fn check(
     if identity_of(*proof) != (description.node, description.incarnation) && !mutant!("id-taken-for-proof") {
         return Err(JoinError::WrongProof);
     }
+
+    // A node that rebuilds itself gets no secret, so the remaining rules do not apply to it.
     let InvitationPurpose::Join { expires } = *purpose else { return Ok(()) };
     if accepted.len() > 1 && !mutant!("admitted-during-a-rotation") {
         return Err(JoinError::Rotating);
