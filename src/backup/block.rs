@@ -47,6 +47,7 @@ pub(super) fn encode(block: &Block, out: &mut Vec<u8>) {
         shared.push(previous.iter().zip(key).take_while(|(one, other)| one == other).count());
         previous = key;
     }
+
     put_planes(out, LENGTH_PLANES, &shared.iter().map(|shared| *shared as u64));
     put_planes(out, LENGTH_PLANES, &rows.iter().map(|(key, _)| key.len() as u64));
     put_planes(
@@ -66,7 +67,7 @@ fn put_planes(out: &mut Vec<u8>, planes: usize, numbers: &(impl Iterator<Item = 
     }
 }
 
-/// Decodes a block.
+/// Decodes a block, in the order of the drawing at the top of this file.
 pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'static str> {
     let namespace = NamespaceId(u32::from_le_bytes(take(&mut rest)?));
     let periods = Periods::of_numbers(u32::from_le_bytes(take(&mut rest)?), u32::from_le_bytes(take(&mut rest)?));
@@ -75,10 +76,13 @@ pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'st
     if (scope.is_default() && table != Table::default()) || (periods.is_none() && scope.period != 0) {
         return Err("a block names a table that cannot exist");
     }
+
     let keys = u32::from_le_bytes(take(&mut rest)?) as usize;
     if !(1..=BLOCK_KEYS_MAX).contains(&keys) {
         return Err("a block has too many keys, or none");
     }
+
+    // The columns of integers.
     let shared = take_planes(&mut rest, LENGTH_PLANES, keys)?;
     let lengths = take_planes(&mut rest, LENGTH_PLANES, keys)?;
     let counts = take_planes(&mut rest, COUNT_PLANES, keys)?;
@@ -91,6 +95,8 @@ pub(super) fn decode(mut rest: &[u8], has_deadlines: bool) -> Result<Block, &'st
         }
         block.deadlines = deadlines.into_iter().map(|millis| (millis > 0).then_some(UnixMillis(millis))).collect();
     }
+
+    // Each key is a prefix of the key before, and then its own bytes.
     let mut key = Vec::new();
     for (shared, length) in shared.into_iter().zip(lengths) {
         if shared > length.min(key.len() as u64) {

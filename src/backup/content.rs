@@ -56,7 +56,8 @@ impl Freshness {
         self.entries_lost == 0 && self.last.index > Index(0)
     }
 
-    /// Whether it has more committed entries than another state has entries at all. Then it is better despite a lower term.
+    /// Whether it has more committed entries than another state has entries at all. Then it is better despite a lower
+    /// term.
     #[must_use]
     pub fn certainly_has_more_than(&self, other: &Freshness) -> bool {
         self.committed.0.saturating_sub(self.entries_lost) > other.rank().1.0
@@ -284,7 +285,8 @@ impl Encode for SavedName {
     }
 
     fn take(rest: &mut Reader<'_>) -> Result<SavedName, DecodeError> {
-        let (name, session) = (Encode::take(rest)?, SessionId(Encode::take(rest)?));
+        let name = Encode::take(rest)?;
+        let session = SessionId(Encode::take(rest)?);
         let closed =
             <Option<(u64, Option<(u64, bool)>)> as Encode>::take(rest)?.map(|(progress, input)| ClosedSession {
                 progress: Sequence(progress),

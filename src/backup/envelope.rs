@@ -81,9 +81,11 @@ impl<W: Write> EnvelopeWriter<W> {
         if content.len() > CONTENT_BYTES_MAX {
             return Err(io::Error::other("an envelope of the backup is too long"));
         }
+
         self.buffer.resize(HEADER_BYTES + lz4_flex::block::get_maximum_output_size(content.len()), 0);
         let stored = lz4_flex::block::compress_into(content, &mut self.buffer[HEADER_BYTES..])
             .map_err(|_| io::Error::other("compression has failed"))?;
+
         let envelope = &mut self.buffer[..HEADER_BYTES + stored];
         envelope[8] = kind;
         envelope[9..13].copy_from_slice(&(stored as u32).to_le_bytes());
@@ -128,16 +130,19 @@ impl<R: Read> EnvelopeReader<R> {
         self.offset = self.bytes;
         self.buffer.clear();
         self.fill_exactly(HEADER_BYTES)?;
-        let length = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| self.buffer[at + byte])) as usize;
-        let (stored, length) = (length(9), length(13));
+        let length_at = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| self.buffer[at + byte])) as usize;
+        let stored = length_at(9);
+        let length = length_at(13);
         if stored > STORED_BYTES_MAX || length > CONTENT_BYTES_MAX {
             return Err(self.damaged("a length is out of range"));
         }
+
         self.fill_exactly(stored)?;
         self.digest = xxh3_64_with_seed(&self.buffer[CHECKSUM_BYTES..], self.digest);
         if self.digest.to_le_bytes() != self.buffer[..CHECKSUM_BYTES] {
             return Err(self.damaged("a checksum does not match"));
         }
+
         self.content.resize(length, 0);
         match lz4_flex::block::decompress_into(&self.buffer[HEADER_BYTES..], &mut self.content) {
             Ok(decompressed) if decompressed == length => Ok(self.buffer[8]),

@@ -1,4 +1,5 @@
-//! Backups: the file that `dkc backup` and `dkc-server salvage` write, and what `dkc restore` takes from several of them.
+//! Backups: the file that `dkc backup` and `dkc-server salvage` write, and what `dkc restore` takes from several of
+//! them.
 //!
 //! | file | what it holds |
 //! |---|---|
@@ -45,8 +46,8 @@
 //! Integers of fixed size are little-endian. Contents other than blocks, ids and flatbuffers are encoded as in
 //! [`crate::cluster::codec`].
 //!
-//! The checksums form a chain. So an envelope passes only at its position in its file, and the last checksum is a digest
-//! of the whole file. A file without its end is refused. The file has no secret of the cluster, and no token.
+//! The checksums form a chain. So an envelope passes only at its position in its file, and the last checksum is a
+//! digest of the whole file. A file without its end is refused. The file has no secret of the cluster, and no token.
 
 mod block;
 mod content;

@@ -1,9 +1,9 @@
 //! Runs a [`Walk`] with many reads in flight, and returns its results in the order of the walk.
 //!
 //! A range read covers one table of one shard, so a cluster with many periods needs many small reads. The walk is split
-//! into *lanes*, which advance together, one read in each round trip. Each range begins a lane. A range is split further,
-//! at the tables just found in other shards: keys are spread evenly, so this shard probably has them, too. A wrong guess
-//! costs one empty read, and leaves out nothing.
+//! into *lanes*, which advance together, one read in each round trip. Each range begins a lane. A range is split
+//! further, at the tables just found in other shards: keys are spread evenly, so this shard probably has them, too. A
+//! wrong guess costs one empty read, and leaves out nothing.
 //!
 //! Replies for a table have about the same size in all shards. So large tables are read almost one reply at a time, and
 //! do not crowd a slow link.
@@ -114,7 +114,8 @@ impl ReadAhead {
     /// The next batch of requests to pipeline. It is empty when the walk has ended.
     pub fn begin_round(&mut self) -> Vec<Read> {
         self.round.clear();
-        let (mut bytes, mut unknown) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut unknown = BTreeSet::new();
         for (id, lane) in self.lanes.iter().take(ROUND_REQUESTS_MAX) {
             let Some(read) = lane.request() else { continue };
 
@@ -124,7 +125,8 @@ impl ReadAhead {
                 continue;
             }
 
-            // The first lane always advances. No lane passes one that has no room, or its results would fill the memory.
+            // The first lane always advances. No lane passes one that has no room, or its results would fill the
+            // memory.
             bytes += expected.unwrap_or(&0);
             let has_room = bytes <= ROUND_REPLY_BYTES_TARGET && self.waiting_bytes < WAITING_BYTES_MAX;
             if !has_room && !self.round.is_empty() {
@@ -265,12 +267,16 @@ impl Lane {
             Wanted::KeysAndIds(seed) => self.ids = IdWalk::after(seed, read, &reply).map(IdReads::All),
             // The other keys are skipped. One read of ids covers them all.
             Wanted::AnyId => {
-                search = reply.range.next.take().filter(|_| !reply.has_ids).map(|next| ReadEventIds {
-                    table: read.table,
-                    from: (next.hash, EventDigest::default()),
-                    last_hash: reply.range.last_hash,
-                    up_to: reply.range.applied.index,
-                });
+                if let Some(next) = reply.range.next.take()
+                    && !reply.has_ids
+                {
+                    search = Some(ReadEventIds {
+                        table: read.table,
+                        from: (next.hash, EventDigest::default()),
+                        last_hash: reply.range.last_hash,
+                        up_to: reply.range.applied.index,
+                    });
+                }
             }
         }
 

@@ -51,8 +51,13 @@ impl<R: Read> Reader<R> {
     /// The input fails, or is not a valid backup file.
     pub fn new(input: R) -> Result<Reader<R>, ReadError> {
         let envelopes = EnvelopeReader::new(input)?;
-        let (header, keys, totals) = Default::default();
-        let mut reader = Reader { envelopes, header, hashes: None, keys, totals };
+        let mut reader = Reader {
+            envelopes,
+            header: Header::default(),
+            hashes: None,
+            keys: PackedKeys::default(),
+            totals: Totals::default(),
+        };
         match reader.envelopes.read()? {
             envelope::HEADER => reader.header = reader.decode()?,
             kind => return Err(reader.unexpected(kind)),
@@ -96,6 +101,7 @@ impl<R: Read> Reader<R> {
         let has_all =
             |hashes: &RangeInclusive<_>| block.keys.iter().all(|key| hashes.contains(&KeyHash::of(seed, key)));
         self.require(self.hashes.as_ref().is_some_and(has_all), "a key is outside its range")?;
+
         self.totals.blocks += 1;
         self.totals.keys += block.keys.len() as u64;
         self.keys.clone_from(&block.keys);
@@ -109,6 +115,7 @@ impl<R: Read> Reader<R> {
         Ok(ids)
     }
 
+    /// Decodes the catalog, whose envelope was just read, and reads the rest of the file.
     fn catalog_and_end(&mut self) -> Result<Item, ReadError> {
         let mut catalog: Catalog = self.decode()?;
         let namespaces = &catalog.namespaces;
@@ -117,6 +124,8 @@ impl<R: Read> Reader<R> {
             && namespaces.iter().all(|one| (1..=catalog.last_namespace.0).contains(&one.id.0))
             && namespaces.iter().all(|one| one.periods.is_none_or(|periods| periods.seconds > 0));
         self.require(is_valid, "the list of namespaces is invalid")?;
+
+        // The other parts of the catalog have their own envelopes. Only the names may fill several.
         loop {
             match self.envelopes.read()? {
                 envelope::CALENDARS if catalog.calendars.is_empty() => {

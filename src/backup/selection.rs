@@ -1,12 +1,12 @@
 //! Decides what a restore takes from one or more files of a cluster.
 //!
-//! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest has
-//! lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their hashes and
-//! not by their shards, so files may divide the hashes differently. The child of a split is newer than its parent,
-//! whatever their terms: a replica of the parent may have entries of a later term that were never committed.
+//! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest
+//! has lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their
+//! hashes and not by their shards, so files may divide the hashes differently. The child of a split is newer than its
+//! parent, whatever their terms: a replica of the parent may have entries of a later term that were never committed.
 //!
-//! The number of entries says little about the number of keys. So if a damaged source wins over a complete one, the operator
-//! has to decide ([`Prefer`]).
+//! The number of entries says little about the number of keys. So if a damaged source wins over a complete one, the
+//! operator has to decide ([`Prefer`]).
 //!
 //! Session names and settings come from the newest catalog. A salvaged replica of the meta shard may lag behind the
 //! counting shards, so their knowledge of namespaces counts too.
@@ -94,10 +94,12 @@ impl<'a> Selection<'a> {
         if files.windows(2).any(|pair| origin(&pair[0]) != origin(&pair[1])) {
             return Err(MixedClusters);
         }
+
         let catalogs = files.iter().enumerate().filter_map(|(position, file)| Some((position, file.catalog.as_ref()?)));
         let mut catalogs: Vec<_> = catalogs.collect();
         catalogs.sort_by_key(|(position, catalog)| Reverse(preference(&files[*position], &catalog.freshness)));
         let catalog = best(catalogs.into_iter(), prefer, |(_, catalog)| catalog.freshness);
+
         let namespaces = namespaces(files, catalog.map(|(_, catalog)| catalog));
         let calendar = |one: &Namespace| Some((one.id, calendar(files, catalog.map(|(_, catalog)| catalog), one)?));
         let calendars = namespaces.values().filter_map(calendar).collect();
@@ -189,12 +191,13 @@ fn best<T: Copy>(
     let sources: Vec<T> = sources.take(CANDIDATES_MAX).collect();
     let all = || sources.iter().copied();
     let largest = all().reduce(better)?;
+
     let preferred = match prefer {
         None => None,
         Some(Prefer::Complete) => {
             let complete = all().filter(|source| freshness(source).is_complete()).reduce(better);
             // Times prove nothing: a backup has counts from after its start.
-            complete.filter(|_| freshness(&largest).entries_lost > 0)
+            if freshness(&largest).entries_lost > 0 { complete } else { None }
         }
         Some(Prefer::Newest) => {
             let end = |source: &T| (freshness(source).last.term, freshness(source).last.index);
@@ -205,13 +208,15 @@ fn best<T: Copy>(
     preferred.or(Some(largest))
 }
 
-/// Sweeps over the hashes, and keeps track of the ranges that contain the present one.
+/// Divides all hashes into spans, each with its best source. It sweeps over the hashes, and keeps track of the ranges
+/// that contain the present one.
 fn spans(files: &[Summary], prefer: Option<Prefer>) -> Vec<Span> {
+    // An *edge* is the first hash of a range, or the hash after its last. The best source changes only at an edge.
     let mut edges = BTreeMap::from([(KeyHash(0), Vec::new())]);
     for (file, summary) in files.iter().enumerate() {
         for (position, range) in summary.ranges.iter().map(|summary| &summary.range).enumerate() {
             // Of two shards with a common hash, the one with the higher number descends from the other.
-            let shard = Some(range.shard).filter(|_| !mutant!("parents-outrank-children"));
+            let shard = if mutant!("parents-outrank-children") { None } else { Some(range.shard) };
             let candidate = ((shard, preference(summary, &range.freshness)), SourceId { file, range: position });
             let after = range.last.0.checked_add(1).map(KeyHash);
             for edge in [range.first].into_iter().chain(after) {
@@ -219,8 +224,10 @@ fn spans(files: &[Summary], prefer: Option<Prefer>) -> Vec<Span> {
             }
         }
     }
+
     let freshness = |source: &SourceId| files[source.file].ranges[source.range].range.freshness;
-    let (mut containing, mut spans) = (BTreeSet::new(), Vec::<Span>::new());
+    let mut containing = BTreeSet::new();
+    let mut spans = Vec::<Span>::new();
     for (first, candidates) in edges {
         for candidate in candidates {
             // A range begins at its first edge, and ends at its second.
@@ -228,6 +235,8 @@ fn spans(files: &[Summary], prefer: Option<Prefer>) -> Vec<Span> {
                 containing.insert(candidate);
             }
         }
+
+        // A span reaches to the last hash, until an edge with another source ends it.
         let source = best(containing.iter().rev().map(|(_, source)| *source), prefer, freshness);
         match spans.last_mut() {
             Some(before) if before.source == source => continue,
@@ -243,10 +252,14 @@ fn spans(files: &[Summary], prefer: Option<Prefer>) -> Vec<Span> {
 fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<NamespaceId, Namespace> {
     let no_list = NamespaceList::default();
     let list = files.iter().map(|file| &file.namespaces).max_by_key(|list| list.version()).unwrap_or(&no_list);
+
     let last_known = catalog.map(|catalog| catalog.last_namespace).unwrap_or_default();
     let known = catalog.into_iter().flat_map(|catalog| &catalog.namespaces);
     let names: BTreeSet<&str> = known.clone().map(|namespace| namespace.name.as_str()).collect();
     let mut namespaces: BTreeMap<_, _> = known.map(|namespace| (namespace.id, namespace.clone())).collect();
+
+    // The catalog may lag behind the counting shards. A namespace that is newer than the catalog gets a substitute
+    // name, and the settings that the shards know.
     let tables: BTreeSet<&Table> = files.iter().flat_map(|file| file.tables.keys()).collect();
     for &Table { scope, cleared } in tables {
         let id = scope.namespace;
@@ -264,6 +277,8 @@ fn namespaces(files: &[Summary], catalog: Option<&Catalog>) -> BTreeMap<Namespac
         }
         namespaces.entry(id).and_modify(|namespace| namespace.cleared = namespace.cleared.max(cleared));
     }
+
+    // The newest list of a counting shard may know of later clears and drops.
     namespaces.retain(|id, namespace| {
         namespace.cleared = namespace.cleared.max(list.cleared(*id).unwrap_or_default());
         !list.was_dropped(*id)

@@ -51,10 +51,13 @@ impl Summary {
     pub fn read(input: impl Read) -> Result<Summary, ReadError> {
         let mut reader = Reader::new(input)?;
         let mut summary = Summary { header: reader.header(), ..Summary::default() };
+        // Event ids do not name their table. They belong to the block before them.
         let mut last_table = Table::default();
+
         loop {
             match reader.next_item()? {
                 Item::Range(mut range) => {
+                    // Only the newest list is kept.
                     let namespaces = std::mem::take(&mut range.namespaces);
                     if namespaces.version() > summary.namespaces.version() {
                         summary.namespaces = namespaces;

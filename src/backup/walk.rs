@@ -84,6 +84,7 @@ impl Walk {
         if !advances {
             return Err(BadReply);
         }
+
         let freshness = Freshness::of_applied(reply.applied, None);
         let is_new = self.range.replace((first, last)).is_none();
         let range = is_new.then(|| Range { first, last, shard: reply.shard, freshness, ..Range::default() });
@@ -98,23 +99,34 @@ impl Walk {
         let is_own = |next: &TableKey| self.tables.contains(next) && self.end_table.is_none_or(|end| *next < end);
         let next_table = reply.next_table.filter(is_own);
         self.next_table = self.next_table.into_iter().chain(next_table).min();
+
+        // The next read continues this table, or begins the next table of the range, or begins the next range.
         let after = |hash: KeyHash| hash.0.checked_add(1).map(|next| RangePosition::at(KeyHash(next)));
         if let Some(next) = reply.next.or(after(reply.last_hash).filter(|next| next.hash <= last)) {
             request.from = next;
         } else if let Some(table) = self.next_table.take() {
-            (request.table, request.from) = (table, RangePosition::at(first));
-        } else if let Some(next) = after(last).filter(|_| !self.is_split) {
-            (request.table, request.from, self.range) = (*self.tables.start(), next, None);
+            request.table = table;
+            request.from = RangePosition::at(first);
+        } else if let Some(next) = after(last)
+            && !self.is_split
+        {
+            request.table = *self.tables.start();
+            request.from = next;
+            self.range = None;
         } else {
             self.request = None;
         }
         Ok(Step { range, block })
     }
 
-    /// Splits off walks that can run at the same time, in their order: one for the present range from each of these tables
-    /// on, and one for the later ranges. `None` before the first reply of a range, and if this walk was split before.
+    /// Splits off walks that can run at the same time, in their order: one for the present range from each of these
+    /// tables on, and one for the later ranges. `None` before the first reply of a range, and if this walk was split
+    /// before.
     pub(super) fn split_off(&mut self, tables: &BTreeSet<TableKey>) -> Option<Vec<Walk>> {
-        let (first, last) = self.range.filter(|_| !self.is_split)?;
+        if self.is_split {
+            return None;
+        }
+        let (first, last) = self.range?;
         let request = self.request.clone()?;
         let read =
             |table, hash| Some(ReadRange { table, from: RangePosition::at(hash), prefix: request.prefix.clone() });
@@ -139,8 +151,9 @@ impl Walk {
     }
 }
 
-/// Compares the session names from before a walk with those after it, both in ascending order. A name stays closed only if
-/// the same session was closed before. Any other job may have counted during the walk, which then has a part of its counts.
+/// Compares the session names from before a walk with those after it, both in ascending order. A name stays closed only
+/// if the same session was closed before. Any other job may have counted during the walk, which then has a part of its
+/// counts.
 pub fn mark_names_in_doubt(before: &[SavedName], after: &mut [SavedName]) {
     for saved in after {
         let earlier =

@@ -35,8 +35,15 @@ impl<W: Write> Writer<W> {
     pub fn new(output: W, header: &Header) -> io::Result<Writer<W>> {
         let mut envelopes = EnvelopeWriter::new(output)?;
         envelopes.write(envelope::HEADER, &header.encode())?;
-        let (block, ids, last_key, totals) = Default::default();
-        Ok(Writer { envelopes, has_range: false, block, ids, last_key, encoded: Vec::new(), totals })
+        Ok(Writer {
+            envelopes,
+            has_range: false,
+            block: Block::default(),
+            ids: IdBlock::default(),
+            last_key: Vec::new(),
+            encoded: Vec::new(),
+            totals: Totals::default(),
+        })
     }
 
     /// Begins a range of hashes. Ranges may come in any order, and may overlap.
@@ -91,6 +98,7 @@ impl<W: Write> Writer<W> {
     /// Ends the file, and flushes the output. Only a node without a replica of the meta shard has no catalog.
     pub fn finish(mut self, catalog: Option<&Catalog>) -> io::Result<Totals> {
         self.write_block()?;
+
         if let Some(catalog) = catalog {
             self.envelopes.write(envelope::CATALOG, &catalog.encode())?;
             if !catalog.calendars.is_empty() {
@@ -108,6 +116,7 @@ impl<W: Write> Writer<W> {
                 self.envelopes.write(envelope::USERS, &Payload::encode(&UserList::of(users.clone())))?;
             }
         }
+
         self.envelopes.write(envelope::END, &(self.totals.blocks, self.totals.keys).encode())?;
         self.envelopes.output.flush()?;
         Ok(Totals { bytes: self.envelopes.bytes, digest: self.envelopes.digest, ..self.totals })

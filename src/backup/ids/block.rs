@@ -59,7 +59,8 @@ impl IdBlock {
 
     /// Decodes a block that follows these sorted keys.
     pub(in crate::backup) fn decode(mut rest: &[u8], keys: &PackedKeys) -> Result<IdBlock, &'static str> {
-        let (mut block, keys) = (IdBlock::default(), Vec::from_iter(keys.iter()));
+        let mut block = IdBlock::default();
+        let keys = Vec::from_iter(keys.iter());
         while !rest.is_empty() {
             let length = usize::from(u16::from_le_bytes(take(&mut rest)?));
             let key = rest.split_off(..length).ok_or(TRUNCATED)?;

@@ -1,11 +1,11 @@
-//! Event ids in backups. **A key has exactly the ids whose events are in its count.** Then all events can be delivered again
-//! after a restore: a missing id would count twice, and an id without its count would never count.
+//! Event ids in backups. **A key has exactly the ids whose events are in its count.** Then all events can be delivered
+//! again after a restore: a missing id would count twice, and an id without its count would never count.
 //!
 //! | step | rule | file |
 //! |---|---|---|
 //! | backup | after each range read, the ids of its hashes are read, up to the log index of that read | `walk` |
-//! | file | ids are stored under their key, because another cluster has other hashes. They follow the key's block | `block` |
-//! | restore | ids follow the counts that were restored. They get the hashes and log indexes of the new cluster | `queue` |
+//! | file | ids follow their key's block and name the key, because another cluster has other hashes | `block` |
+//! | restore | ids follow the restored counts. They get the hashes and log indexes of the new cluster | `queue` |
 //!
 //! A shard knows only the hash of an id's key. So the ids of a key that does not exist are left out, and keys with the
 //! same hash all get the same ids. That does no harm, because the digest of an id includes its key.
@@ -18,8 +18,8 @@ pub use block::IdBlock;
 pub use queue::IdQueue;
 pub use walk::{IdWalk, Row};
 
-/// A hash with more keys is *crowded*, and its ids are left out. Only keys that were chosen to collide do that. Without a
-/// limit, they could multiply the size of a backup by thousands.
+/// A hash with more keys is *crowded*, and its ids are left out. Only keys that were chosen to collide do that. Without
+/// a limit, they could multiply the size of a backup by thousands.
 pub const HASH_KEYS_MAX: usize = 4;
 
 /// The event ids that a backup or a salvage could not save.

@@ -1,7 +1,7 @@
 //! Divides the event ids of a restore into requests, each for one shard.
 //!
-//! Each reply says where its shard ends. Ids beyond that are sent again, and later requests end there. So the queue needs
-//! no map of the cluster, and splits do no harm.
+//! Each reply says where its shard ends. Ids beyond that are sent again, and later requests end there. So the queue
+//! needs no map of the cluster, and splits do no harm.
 
 use std::collections::BTreeSet;
 

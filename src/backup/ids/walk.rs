@@ -1,7 +1,7 @@
 //! Reads the event ids of one range read, and joins them with its keys. It holds one reply at a time.
 //!
-//! Keys and ids both come in the order of their hashes. If two keys have the same hash, the ids of that hash are read again
-//! for the second key. So the keys fall into *runs* of different hashes, and each run has its own reads.
+//! Keys and ids both come in the order of their hashes. If two keys have the same hash, the ids of that hash are read
+//! again for the second key. So the keys fall into *runs* of different hashes, and each run has its own reads.
 
 use super::{HASH_KEYS_MAX, IdsLeftOut};
 use crate::backup::BadReply;
@@ -39,7 +39,8 @@ impl IdWalk {
     #[must_use]
     pub fn after(routing_seed: u64, read: &ReadRange, reply: &KeysReply) -> Option<IdWalk> {
         let reply = reply.has_ids.then_some(&reply.range)?;
-        let (seed, last_hash) = (read.table.0.routing_seed(routing_seed), reply.last_hash_read());
+        let seed = read.table.0.routing_seed(routing_seed);
+        let last_hash = reply.last_hash_read();
         let hashes = reply.keys.iter().map(|key| KeyHash::of(seed, key)).collect();
         let continued = (!read.from.key.is_empty()).then_some(read.from.hash);
         let mut walk = IdWalk { hashes, run: 0..0, last_hash, continued, request: None };
@@ -68,6 +69,8 @@ impl IdWalk {
         if !fits {
             return Err(BadReply);
         }
+
+        // Merge keys and ids by hash, so that each id follows its key.
         let mut rows = Vec::with_capacity(reply.ids.len());
         for &(hash, id) in &reply.ids {
             while !self.run.is_empty() && self.hashes[self.run.start] <= hash {
@@ -77,6 +80,8 @@ impl IdWalk {
                 rows.push(Row::Id(id));
             }
         }
+
+        // After the last reply of a run, its remaining keys have no ids.
         self.request = reply.next.map(|from| ReadEventIds { from, ..request });
         if self.request.is_none() {
             rows.extend(self.run.by_ref().map(Row::Key));
@@ -93,8 +98,10 @@ impl IdWalk {
         if self.continued == Some(hash) { usize::MAX } else { rest.take_while(|other| **other == hash).count() }
     }
 
+    /// Begins the next run. It ends before the first key that repeats a hash, unless the ids of that hash are left out.
     fn begin_run(&mut self, request: ReadEventIds, first_hash: KeyHash) {
-        let (start, hashes) = (self.run.end, &self.hashes);
+        let start = self.run.end;
+        let hashes = &self.hashes;
         let repeats = |at: &usize| {
             hashes[*at] == hashes[at - 1]
                 && self.keys_with(hashes[*at]) <= HASH_KEYS_MAX
