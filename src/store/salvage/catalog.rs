@@ -1,8 +1,8 @@
 //! The catalog of a salvaged node: namespaces, settings, users and session names.
 //!
 //! The meta shard numbers sessions and namespaces in the order of its log. After a lost entry all later numbers may be
-//! wrong, and counts would be restored under the name of another namespace. So the cluster state is taken from before the
-//! loss, or from the node's saved copy if that is newer. Session names that changed after the loss are in doubt.
+//! wrong, and counts would be restored under the name of another namespace. So the cluster state is taken from before
+//! the loss, or from the node's saved copy if that is newer. Session names that changed after the loss are in doubt.
 
 use crate::backup::{Catalog, Freshness};
 use crate::cluster::state::ClusterState;
@@ -31,7 +31,15 @@ impl MetaBeforeLoss {
 #[derive(Default)]
 pub(super) struct CatalogSources {
     cluster: ClusterState,
-    replica: Option<(Freshness, SessionRegistry, Option<MetaBeforeLoss>)>,
+    replica: Option<MetaReplica>,
+}
+
+/// What the catalog needs of a replica of the meta shard.
+#[derive(Default)]
+struct MetaReplica {
+    freshness: Freshness,
+    registry: SessionRegistry,
+    before_loss: Option<MetaBeforeLoss>,
 }
 
 impl CatalogSources {
@@ -43,12 +51,12 @@ impl CatalogSources {
 
     pub(super) fn add_replica(&mut self, freshness: Freshness, meta: MetaShard, before_loss: Option<MetaBeforeLoss>) {
         self.add_cluster_state(before_loss.as_ref().map_or(meta.cluster, |before| before.cluster.clone()));
-        let is_better = |(best, ..): &(Freshness, _, _)| {
+        let is_better = |MetaReplica { freshness: best, .. }: &MetaReplica| {
             let is_newer = freshness.rank() > best.rank() && !best.certainly_has_more_than(&freshness);
             is_newer || freshness.certainly_has_more_than(best)
         };
         if self.replica.as_ref().is_none_or(is_better) {
-            self.replica = Some((freshness, meta.registry, before_loss));
+            self.replica = Some(MetaReplica { freshness, registry: meta.registry, before_loss });
         }
     }
 
@@ -57,7 +65,7 @@ impl CatalogSources {
         if self.replica.is_none() && self.cluster.is_empty() {
             return None;
         }
-        let (freshness, registry, before_loss) = self.replica.unwrap_or_default();
+        let MetaReplica { freshness, registry, before_loss } = self.replica.unwrap_or_default();
         let mut catalog = Catalog::of_replica(freshness, &self.cluster, &registry);
         if let Some(before_loss) = before_loss {
             catalog.names.iter_mut().filter(|name| !before_loss.has(name)).for_each(|name| name.closed = None);

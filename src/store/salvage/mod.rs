@@ -5,14 +5,14 @@
 //! newest usable checkpoint ──► second pass: every entry after it, committed or not ──► one range of the file
 //! ```
 //!
-//! It differs from recovery in two ways. It reads on past damage ([`crate::wal::tolerant`]). And it applies entries that
-//! are not marked as committed: a log learns of a commit only with its next record, so its last entries may well have been
-//! acknowledged. The price is that requests that were never answered may be included.
+//! It differs from recovery in two ways. It reads on past damage ([`crate::wal::tolerant`]). And it applies entries
+//! that are not marked as committed: a log learns of a commit only with its next record, so its last entries may well
+//! have been acknowledged. The price is that requests that were never answered may be included.
 //!
 //! If no checkpoint of a replica is whole and the log lacks its beginning, the replay begins with the intact pages.
 //!
-//! The result never goes back into the cluster that it came from. A restore chooses among the files of all surviving nodes
-//! ([`crate::backup::Selection`]), and fills a new cluster. So Raft needs no recovery by force.
+//! The result never goes back into the cluster that it came from. A restore chooses among the files of all surviving
+//! nodes ([`crate::backup::Selection`]), and fills a new cluster. So Raft needs no recovery by force.
 
 mod catalog;
 mod pieces;
@@ -119,32 +119,42 @@ impl<W: Write> Salvage<W> {
         self.catalog.add_cluster_state(state);
     }
 
-    /// Writes every replica of a store. Changes nothing in `dir`, and frees the memory of the counters before it returns.
+    /// Writes every replica of a store. Changes nothing in `dir`, and frees the memory of the counters before it
+    /// returns.
     ///
     /// # Errors
     /// The output fails. Damage in `dir` is no error; the result describes it.
     pub fn add_store(&mut self, config: &SalvageConfig<'_>, dir: &mut dyn StoreDir) -> io::Result<SalvagedStore> {
+        // The first pass over the log finds the replicas and their checkpoints.
         let log = TolerantLog::open(dir.log(), config.store, config.wal, config.opened_before);
         let mut report = SalvagedStore::default();
         let replicas = find_replicas(config.founding_map, &log, dir);
+
+        // The second pass replays the entries after the checkpoints.
         let begin = |shard, replica: &FoundReplica| {
             let needs_checkpoint = !has_other_beginning(config.founding_map, &replicas, shard);
             begin_replay(config, dir.checkpoints(), shard, replica, needs_checkpoint, &mut report)
         };
         let mut replays = Replays::begin(config.founding_map, &replicas, begin);
         report.log = log.read(dir.log(), &mut |lsn, found| replays.take(lsn, found));
+
+        // Counting shards are written now. The meta shard goes into the catalog, which ends the file.
         for (shard, replay) in replays.finish() {
             let Replayed { machine, checkpoint, lost_hashes, range, freshness, meta_before_loss } = replay.finish();
             // A replica without entries knows nothing, not even that its shard is empty.
             if freshness.last.index.0 <= freshness.entries_lost {
                 continue;
             }
+
+            // A replica that has failed a replica check gets the lowest rank, so that a restore prefers any other
+            // source.
             let id = replicas[&shard].id(config, shard);
             let has_diverged = machine.counting().is_some_and(|state| state.checks.has_diverged(id));
             let freshness =
                 if has_diverged { Freshness { may_lack_more: true, ..Freshness::default() } } else { freshness };
-            let (pieces, start) =
-                (pieces::divide(range, lost_hashes), checkpoint.map_or(Index(0), |one| one.from.index));
+
+            let pieces = pieces::divide(range, lost_hashes);
+            let start = checkpoint.map_or(Index(0), |one| one.from.index);
             let keys = match machine {
                 StateMachine::Counters(state) => {
                     let write =
@@ -174,6 +184,7 @@ impl<W: Write> Salvage<W> {
         self.writer.finish(self.catalog.finish().as_ref())
     }
 
+    /// Writes a piece of a counting shard as one range of the file: the keys of all tables, each with its event ids.
     /// Returns the number of keys.
     fn write_counters(
         &mut self,
@@ -182,7 +193,8 @@ impl<W: Write> Salvage<W> {
         freshness: Freshness,
         state: &CountingShard,
     ) -> io::Result<u64> {
-        let (namespaces, last_session) = (&state.tables.list, state.windows.newest());
+        let namespaces = &state.tables.list;
+        let last_session = state.windows.newest();
         self.writer.begin_range(&Range {
             first,
             last,
@@ -191,13 +203,16 @@ impl<W: Write> Salvage<W> {
             last_session,
             namespaces: namespaces.clone(),
         })?;
+
         let mut keys = 0;
         for ((namespace, period), table) in state.tables.iter() {
             let scope = PartScope { namespace, periods: table.periods, period };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
             let ids_in =
                 |first, last| table.ids.iter_from(IdKey::first_of(first)).take_while(move |id| id.hash <= last);
-            // The number of keys of each hash that has ids.
+
+            // An event id knows only the hash of its key. So count the keys of each hash that has ids. The ids are left
+            // out if it has no key, or too many.
             let mut owners: BTreeMap<KeyHash, usize> = BTreeMap::new();
             owners.extend(ids_in(first, last).map(|id| (id.hash, 0)));
             if !owners.is_empty() {
@@ -207,6 +222,7 @@ impl<W: Write> Salvage<W> {
                     .for_each(|one| _ = owners.entry(one.hash).and_modify(|keys| *keys += 1));
             }
             ids_in(first, last).for_each(|id| _ = self.ids_left_out.note(owners[&id.hash]));
+
             for counter in table.counters.counters_in(first..=last) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };
                 counter.key.with(|key| self.writer.add(name, key, state))?;
@@ -251,7 +267,7 @@ impl FoundReplica {
     }
 }
 
-/// The replicas of a store that were not removed.
+/// The first pass over the log: finds the replicas of a store that were not removed, and their checkpoints.
 fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -> BTreeMap<ShardId, FoundReplica> {
     let mut replicas = BTreeMap::<ShardId, FoundReplica>::new();
     let damage = log.read(dir.log(), &mut |lsn, found| match found {
@@ -260,6 +276,7 @@ fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -
             if matches!(record, Record::ReplicaRemoved { .. }) {
                 link_children(map, &mut replicas);
             }
+
             let replica = replicas.entry(record.shard()).or_default();
             replica.has_ended = matches!(record, Record::ReplicaRemoved { .. }) && !replica.is_split;
             replica.was_added |= matches!(record, Record::ReplicaAdded { .. });
@@ -268,30 +285,39 @@ fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -
                 Record::ReplicaAdded { .. } | Record::ReceivedCheckpoint { .. } => false,
                 _ => replica.has_first_entry,
             };
+
             match record {
                 Record::Checkpoint { kept, .. } | Record::ReceivedCheckpoint { kept, .. } => replica.kept = kept,
                 Record::Split { replica: logged_id, entry, children, .. } => {
-                    (replica.is_split, replica.split_entry) = (true, Some(entry));
+                    replica.is_split = true;
+                    replica.split_entry = Some(entry);
                     let child = FoundReplica { since: lsn, logged_id, ..FoundReplica::default() };
                     replicas.extend(children.map(|shard| (shard, child.clone())));
                 }
                 Record::ReplicaRemoved { .. } if replica.is_split => replica.kept = CheckpointPair::default(),
                 Record::ReplicaAdded { replica: id, .. } | Record::ReplicaRemoved { replica: id, .. } => {
-                    (replica.since, replica.logged_id, replica.kept) = (lsn, id, CheckpointPair::default());
+                    replica.since = lsn;
+                    replica.logged_id = id;
+                    replica.kept = CheckpointPair::default();
                 }
                 Record::HardState { .. } | Record::Entry { .. } | Record::Truncate { .. } => {}
             }
         }
+        // A segment header repeats the state of every Raft group.
         Found::Groups(groups) => {
             for (shard, group) in groups {
                 let replica = replicas.entry(shard).or_default();
-                (replica.logged_id, replica.kept) = (group.replica, group.kept);
-                (replica.is_split, replica.split_entry) = (group.is_split, group.split_entry());
+                replica.logged_id = group.replica;
+                replica.kept = group.kept;
+                replica.is_split = group.is_split;
+                replica.split_entry = group.split_entry();
                 replica.has_ended = group.has_ended && !group.is_split;
             }
         }
         Found::Gap | Found::LostHeader => {}
     });
+
+    // The record that names a checkpoint may be lost, so look at the files too.
     if damage.may_lack_records() {
         // A complete checkpoint holds only committed entries, so it is safe to use whether it was named or not.
         for file in dir.checkpoints().list().unwrap_or_default().into_iter().filter(|file| !file.is_purge_marker()) {
@@ -302,6 +328,7 @@ fn find_replicas(map: &FoundingMap, log: &TolerantLog, dir: &mut dyn StoreDir) -
             }
         }
     }
+
     link_children(map, &mut replicas);
     replicas.retain(|_, replica| !replica.has_ended);
     replicas
@@ -316,7 +343,8 @@ fn file_bytes(dir: &mut dyn CheckpointDir, file: CheckpointFile) -> u64 {
     blocks * WAL_BLOCK_BYTES as u64
 }
 
-/// Whether a replica can be replayed without a checkpoint of its own: from entry 1, or from a checkpoint of an ancestor.
+/// Whether a replica can be replayed without a checkpoint of its own: from entry 1, or from a checkpoint of an
+/// ancestor.
 fn has_other_beginning(map: &FoundingMap, replicas: &BTreeMap<ShardId, FoundReplica>, shard: ShardId) -> bool {
     let replica = &replicas[&shard];
     let parent = map.parent_of(shard).and_then(|parent| replicas.get_key_value(&parent));
@@ -327,6 +355,9 @@ fn has_other_beginning(map: &FoundingMap, replicas: &BTreeMap<ShardId, FoundRepl
 }
 
 /// Loads the newest usable checkpoint of a replica, or begins with an empty state. `None` if there is no such shard.
+///
+/// `needs_checkpoint` says that the replay can begin neither at entry 1 nor with a parent. Only then is a damaged
+/// checkpoint used.
 fn begin_replay(
     config: &SalvageConfig<'_>,
     dir: &mut dyn CheckpointDir,
@@ -339,6 +370,8 @@ fn begin_replay(
     let range = map.range_of(shard)?;
     let setup = (shard != ShardId::META).then(|| StateMachine::setup(range, map, secret, PAGE_KEYS_MAX, pool));
     let options = LoadOptions { range, setup };
+
+    // First choice: the newest checkpoint that is whole.
     let mut candidates: Vec<_> = replica.kept.iter().chain(replica.unnamed.iter().copied()).collect();
     candidates.sort_by_key(|reference| std::cmp::Reverse(reference.from.index));
     let preamble =
@@ -353,19 +386,25 @@ fn begin_replay(
             Err(error) => report.rejected.push(error),
         }
     }
-    let has_peers = replica.logged_id != ReplicaId::NONE || map.locations_of(shard).len() != 1;
-    for tolerance in [Tolerance::Pages, Tolerance::Anything].into_iter().filter(|_| needs_checkpoint) {
-        for &reference in &candidates {
-            if let Some(Remains { state, lost }) =
-                load_remains(dir, &preamble(reference), &reference, &options, tolerance)
-            {
-                let machine = StateMachine::of_checkpoint(state, reference.to.index);
-                // The configuration may be lost, so the replica may have had peers.
-                let replay = Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, true);
-                return Some(replay.with_losses(lost, tolerance == Tolerance::Anything));
+
+    // Second choice: the intact pages of a damaged one, preferably of one that has lost nothing but pages.
+    if needs_checkpoint {
+        for tolerance in [Tolerance::Pages, Tolerance::Anything] {
+            for &reference in &candidates {
+                if let Some(Remains { state, lost }) =
+                    load_remains(dir, &preamble(reference), &reference, &options, tolerance)
+                {
+                    let machine = StateMachine::of_checkpoint(state, reference.to.index);
+                    // The configuration may be lost, so the replica may have had peers.
+                    let replay = Replay::new(machine, Some(reference), range, map.routing_seed, replica.since, true);
+                    return Some(replay.with_losses(lost, tolerance == Tolerance::Anything));
+                }
             }
         }
     }
+
+    // Last choice: an empty state.
+    let has_peers = replica.logged_id != ReplicaId::NONE || map.locations_of(shard).len() != 1;
     let machine = StateMachine::new(shard, options.setup);
     Some(Replay::new(machine, None, range, map.routing_seed, replica.since, has_peers))
 }

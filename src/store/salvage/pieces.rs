@@ -32,13 +32,17 @@ impl Piece {
 pub(super) fn divide((first, last): (KeyHash, KeyHash), mut lost: Vec<(KeyHash, KeyHash)>) -> Vec<Piece> {
     lost.retain(|range| range.0 <= last && first <= range.1 && !mutant!("lost-pages-not-reported"));
     lost.sort_unstable();
-    let (mut pieces, mut next) = (Vec::<Piece>::new(), Some(first));
+
+    let mut pieces = Vec::<Piece>::new();
+    // The first hash that is in no piece yet.
+    let mut next = Some(first);
     for (start, end) in lost {
         let end = if pieces.len() + 3 >= PIECES_MAX { last } else { end.min(last) };
         let Some(first) = next.filter(|next| *next <= end) else { continue };
         if first < start {
             pieces.push(Piece { first, last: KeyHash(start.0 - 1), is_damaged: false });
         }
+        // Damaged pieces that touch become one.
         let first = pieces.pop_if(|before| before.is_damaged).map_or(first.max(start), |before| before.first);
         pieces.push(Piece { first, last: end, is_damaged: true });
         next = (end < last).then(|| KeyHash(end.0 + 1));

@@ -1,7 +1,7 @@
 //! Replays what is left of one replica's log, and keeps account of what is missing.
 //!
-//! A gap in the store's log may have held records of any shard. The shard's next entry, or the next segment header, shows
-//! what it has lost:
+//! A gap in the store's log may have held records of any shard. The shard's next entry, or the next segment header,
+//! shows what it has lost:
 //!
 //! | after the gap | conclusion |
 //! |---|---|
@@ -158,14 +158,19 @@ impl Replay {
         split.into_iter().for_each(|split| self.end_with_split(split));
         // Whatever a gap has cost the children shows at their next records.
         self.is_after_gap &= !(self.is_split || self.pending.iter().any(Entry::is_split));
+
         let Replayed { mut machine, checkpoint, lost_hashes, freshness, .. } = self.finish();
-        if let Some(EntryId { index, term }) = checkpoint.map(|one| one.to).filter(|_| !machine.is_consistent()) {
+        if let Some(EntryId { index, term }) = checkpoint.map(|one| one.to)
+            && !machine.is_consistent()
+        {
             // The entries up to the checkpoint's end are lost, and only a consistent state can be divided.
             let no_op = Entry { term, index, payload: command::no_op().into() };
             machine.apply(routing_seed, &no_op, &mut EntryResults::default()).ok()?;
         }
-        let ([lower, upper], [lower_half, upper_half]) =
-            (map.children_of(shard)?, machine.divide(map, shard, freshness.last)?);
+
+        // Each child inherits the losses of the parent.
+        let [lower, upper] = map.children_of(shard)?;
+        let [lower_half, upper_half] = machine.divide(map, shard, freshness.last)?;
         let child = |shard, machine| {
             let begun =
                 Replay::new(machine, checkpoint, map.range_of(shard)?, routing_seed, since, may_replace_entries);
@@ -183,7 +188,7 @@ impl Replay {
         self.commit(split.index);
     }
 
-    /// Applies the entries that are not known to be committed.
+    /// Ends the replay: applies the entries that are not known to be committed, and works out how current the state is.
     pub(super) fn finish(mut self) -> Replayed {
         while let Some(entry) = self.pending.pop_front() {
             if mutant!("salvage-stops-at-the-commit-index") {
@@ -192,6 +197,8 @@ impl Replay {
             }
             self.apply(&entry);
         }
+
+        // The entries between the last applied one and the end of the log count as lost.
         let Freshness { mut last, committed, mut entries_lost, may_lack_more, .. } = self.freshness;
         // With the term of a later leader's no-op, a parent would seem newer than its children.
         let ends_with_split = self.is_split && !mutant!("salvage-passes-the-split");
@@ -206,6 +213,7 @@ impl Replay {
             may_lack_more: may_lack_more || self.is_after_gap,
             ..self.freshness
         };
+
         let Replay { machine, checkpoint, lost_hashes, range, meta_before_loss, .. } = self;
         Replayed { machine, checkpoint, lost_hashes, range, freshness, meta_before_loss }
     }
@@ -261,8 +269,11 @@ impl Replay {
         if entry.index <= self.applied.index || entry.term < self.start().term || self.is_split {
             return;
         }
+
+        // The entries that the index skips are lost.
         self.freshness.entries_lost += entry.index.0 - self.applied.index.0 - 1;
-        (self.applied, self.is_split) = (entry.id(), entry.is_split());
+        self.applied = entry.id();
+        self.is_split = entry.is_split();
         if !self.is_intact() {
             match &mut self.machine {
                 // An entry that cannot be decoded fails again below.
@@ -270,6 +281,7 @@ impl Replay {
                 StateMachine::Meta(meta) => _ = self.meta_before_loss.get_or_insert_with(|| MetaBeforeLoss::of(meta)),
             }
         }
+
         let failed = self.machine.apply(self.routing_seed, entry, &mut self.results).is_err();
         self.freshness.entries_lost += u64::from(failed);
         if let Some(shard) = self.machine.counting_mut() {
@@ -278,8 +290,8 @@ impl Replay {
     }
 }
 
-/// Adds the namespaces that an entry counts in to a shard's list. A lost entry may have announced them, and without that
-/// the shard would refuse all their later increments. Their limits are unknown, so none apply.
+/// Adds the namespaces that an entry counts in to a shard's list. A lost entry may have announced them, and without
+/// that the shard would refuse all their later increments. Their limits are unknown, so none apply.
 fn admit_namespaces(list: &mut NamespaceList, payload: &[u8]) -> Result<(), CommandError> {
     let Command::Batch(mut batch) = command::decode(payload)? else { return Ok(()) };
     while let Some(part) = batch.next_part()? {

@@ -43,7 +43,8 @@ impl<'a> Replays<'a> {
         mut begin: impl FnMut(ShardId, &FoundReplica) -> Option<Replay>,
     ) -> Replays<'a> {
         let mut replays = Replays { map, running: BTreeMap::new(), waiting: BTreeMap::new() };
-        // Children have higher numbers than their parents.
+        // A parent is needed only if a child waits for it, so children come first. They have higher numbers than their
+        // parents.
         let parents = replicas.iter().rev().filter(|(_, replica)| replica.is_split);
         for (&shard, replica) in replicas.iter().filter(|(_, replica)| !replica.is_split).chain(parents) {
             let is_needed = !replica.is_split || replays.waiting.values().any(|(parent, _)| *parent == shard);
