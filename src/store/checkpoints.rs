@@ -154,9 +154,9 @@ impl Checkpoints {
         };
         let candidates = replicas.iter().filter(ready).map(candidate);
         let total_disk_bytes = wal.total_disk_bytes();
-        let (due, look_again_at) = self.scheduler.due(now, total_disk_bytes, wal.is_disk_full(), candidates);
-        self.next_checkpoint_at_bytes = look_again_at;
-        let Some(replica) = due.and_then(|shard| replicas.iter().find(|replica| replica.shard == shard)) else {
+        let due = self.scheduler.due(now, total_disk_bytes, wal.is_disk_full(), candidates);
+        self.next_checkpoint_at_bytes = due.look_again_at;
+        let Some(replica) = due.shard.and_then(|shard| replicas.iter().find(|replica| replica.shard == shard)) else {
             return;
         };
         assert!(replica.machine.is_consistent(), "C3: no checkpoint is made of an inconsistent state");

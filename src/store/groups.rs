@@ -431,7 +431,7 @@ impl Store {
             CheckpointWork::Read { to, checkpoint, offset } => {
                 let kept = self.checkpoints.scheduler.kept(shard);
                 match kept.iter().find(|one| one.number == checkpoint.number && may_send) {
-                    Some(one) => self.checkpoints.transfers.read(self.now, shard, to, (checkpoint, one.bytes), offset),
+                    Some(one) => self.checkpoints.transfers.read(self.now, shard, to, checkpoint, one.bytes, offset),
                     None => {
                         let group = &mut self.replicas[position].group;
                         group.chunk(to, checkpoint, offset, None, &mut self.effects);

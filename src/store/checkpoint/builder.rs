@@ -1,5 +1,8 @@
-//! Writing a checkpoint, one piece at a time. `CheckpointBuilder::step` is called between two log entries, so each piece is
-//! consistent in itself.
+//! Writing a checkpoint, one piece at a time. `CheckpointBuilder::step` is called between two log entries, so each
+//! piece is consistent in itself.
+//!
+//! The shard keeps applying entries meanwhile. *A* is the last applied entry when the checkpoint begins, and *B* the
+//! last one when all pages have been copied. To *seal* a piece is to append it to the file in a checksummed envelope.
 
 #[cfg(test)]
 mod tests;
@@ -110,8 +113,8 @@ fn cluster_pieces(state: &ClusterState) -> Vec<SessionPiece> {
 fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
     let piece = |((namespace, period), table): (TableKey, &Table)| {
         let (period_seconds, periods_kept) = Periods::numbers(table.periods);
-        let (id, born) = (namespace.0, table.born.0);
-        let piece = TablePiece { namespace: id, period, period_seconds, periods_kept, born, is_gone: 0 };
+        let born = table.born.0;
+        let piece = TablePiece { namespace: namespace.0, period, period_seconds, periods_kept, born, is_gone: 0 };
         ((namespace, period), piece)
     };
     let mut all: Vec<_> = shard.tables.iter().map(piece).collect();
@@ -158,6 +161,8 @@ impl CheckpointBuilder {
             configuration: configuration.encode(),
             ..CheckpointHeader::default()
         };
+
+        // Capture the state that is saved as of A. Single values go into the header, and later steps write the rest.
         let pieces: SessionPieces = match machine {
             StateMachine::Counters(shard) => {
                 head.epoch = shard.epoch.0;
@@ -180,6 +185,7 @@ impl CheckpointBuilder {
                 Box::new(registry.chain(ended).chain(inputs).chain(cluster_pieces(&meta.cluster)))
             }
         };
+
         let bytes = preamble.encode();
         let mut builder = CheckpointBuilder {
             number: preamble.file.number,
@@ -209,7 +215,8 @@ impl CheckpointBuilder {
     pub(crate) fn advance(
         &mut self,
         machine: &mut StateMachine,
-        (at, level): (EntryId, FormatLevel),
+        at: EntryId,
+        level: FormatLevel,
         mut spend: impl FnMut(usize) -> bool,
     ) -> usize {
         // Pages may split faster than this is called, and the walk has to make progress all the same.
@@ -235,13 +242,15 @@ impl CheckpointBuilder {
         work
     }
 
-    /// Encodes the next piece. The shard's state is as of entry `at`, and the cluster has format `level`. Returns the number of
-    /// bytes added to the file.
+    /// Encodes the next piece. The shard's state is as of entry `at`, and the cluster has format `level`. Returns the
+    /// number of bytes added to the file.
     #[inline(never)] // So that profiles show it.
     pub(crate) fn step(&mut self, machine: &StateMachine, at: EntryId, level: FormatLevel) -> usize {
         let before = self.file.len();
         let counting = || machine.counting().expect("only a counting shard gets to the stages of tables");
+
         match std::mem::replace(&mut self.stage, Stage::Whole) {
+            // The state that was captured at A.
             Stage::Beginning(mut pieces) => match (pieces.next(), machine.meta()) {
                 (Some(piece), _) => {
                     self.seal_piece(&piece);
@@ -253,9 +262,13 @@ impl CheckpointBuilder {
                     self.stage = Stage::Ending(Box::new(iter::empty()), meta.registry.expired_up_to().0);
                 }
             },
+
+            // The tables, one after another: the pages of counters, and then the event ids.
             Stage::Pages(cursor) => self.stage = self.next_page(counting(), cursor, at.index, level),
             Stage::Ids(from) => self.stage = self.next_ids(counting(), from),
             Stage::Table => self.stage = self.next_table(counting(), at),
+
+            // The state that was captured at B, and then the footer. After that the stage stays `Whole`.
             Stage::Ending(mut pieces, mark) => match pieces.next() {
                 Some(piece) => {
                     self.seal_piece(&piece);
@@ -294,7 +307,9 @@ impl CheckpointBuilder {
         let Some((key, piece)) = self.tables.last() else { return Stage::Table };
         // If the table has gone, replay drops it before B.
         let Some(table @ Table { ids: map, .. }) = same_table(shard, *key, piece) else { return Stage::Table };
-        let (mut rest, mut ids) = (map.iter_from(from), Vec::new());
+
+        let mut rest = map.iter_from(from);
+        let mut ids = Vec::new();
         // Replay writes the later ids.
         for id in rest.by_ref().take(map.slice_ids()) {
             if !id.is_after(self.from.index) || mutant!("replay-decides-events-again") {
@@ -302,9 +317,11 @@ impl CheckpointBuilder {
             }
         }
         if !ids.is_empty() {
-            let (TablePiece { namespace, period, .. }, ttl_seconds_max) = (piece.clone(), map.ttl_seconds_max());
+            let TablePiece { namespace, period, .. } = piece.clone();
+            let ttl_seconds_max = map.ttl_seconds_max();
             self.seal(EnvelopeKind::EventIds, &EventIdsPiece { namespace, period, ttl_seconds_max, ids });
         }
+
         self.pages_seen = page_count(table);
         rest.next().map_or(Stage::Table, |next| Stage::Ids(next.key()))
     }
@@ -314,12 +331,14 @@ impl CheckpointBuilder {
         self.is_out_of_proportion |= !std::mem::take(&mut self.proportion).is_within_limit();
         self.tables.pop();
         let Some((key, piece)) = self.tables.last() else {
+            // That was the last table, so this entry is B.
             self.to = at;
             let pieces = (at != self.from).then(|| sessions(&shard.windows));
             let verdicts = std::mem::take(&mut self.verdicts).take().into_iter().map(SessionPiece::Verdicts);
             let pieces = verdicts.chain(pieces.into_iter().flatten()).chain(slices(shard));
             return Stage::Ending(Box::new(pieces), shard.windows.expired_up_to().0);
         };
+
         let table = same_table(shard, *key, piece);
         let is_same = table.is_some();
         self.pages_seen = table.map_or(0, page_count);
@@ -327,7 +346,8 @@ impl CheckpointBuilder {
         if is_same { Stage::Pages(PageCursor::START) } else { Stage::Table }
     }
 
-    /// Copies one page. Returns the position of the next one.
+    /// Copies one page, which has all entries up to `applied`. `pages` is the number of pages that its table has now.
+    /// Returns the position of the next one.
     fn take_page(
         &mut self,
         counters: &Counters,
@@ -338,6 +358,8 @@ impl CheckpointBuilder {
     ) -> Option<PageCursor> {
         let view = counters.page(cursor);
         let applied = if mutant!("page-taken-as-of-the-start") { self.from.index } else { applied };
+
+        // An image has the page's blocks as they are in memory. Otherwise keys and counts are saved as plain columns.
         let has_level = level >= FormatLevel::PAGE_IMAGES || mutant!("images-below-their-level");
         if has_level && view.save_image(applied, &mut self.image) {
             self.position.seal(EnvelopeKind::PageImage, &self.image, &mut self.file);
@@ -348,10 +370,13 @@ impl CheckpointBuilder {
         }
         self.pages += 1;
         self.keys += view.len() as u64;
+
+        // The loader limits how finely the pages may be divided, so the same is checked here.
         if cursor == PageCursor::START {
             self.proportion = counters.directory_size_check();
         }
         self.proportion.note(view.extent());
+
         let split = std::mem::replace(&mut self.pages_seen, pages) < pages;
         match view.next() {
             Some(sibling) if mutant!("split-pages-skipped") && split && self.pages > 1 => counters.page(sibling).next(),

@@ -63,13 +63,16 @@ impl CheckpointDecoder {
             self.use_up(PREAMBLE_BYTES);
             return Ok(true);
         };
-        let unused = &self.window[self.start..];
-        let Some(header) = unused.first_chunk::<ENVELOPE_HEADER_BYTES>().filter(|_| !self.assembly.is_whole()) else {
+        if self.assembly.is_whole() {
             return Ok(false);
-        };
+        }
+
+        let unused = &self.window[self.start..];
+        let Some(header) = unused.first_chunk::<ENVELOPE_HEADER_BYTES>() else { return Ok(false) };
         let stored = EnvelopeHeader::decode(*header)?;
         let end = ENVELOPE_HEADER_BYTES + stored.bytes;
         let Some(content) = unused.get(ENVELOPE_HEADER_BYTES..end) else { return Ok(false) };
+
         let kind = position.open(&stored, content, &mut self.archive)?;
         self.assembly.take(kind, &self.archive)?;
         self.use_up(end);
@@ -86,7 +89,7 @@ impl CheckpointDecoder {
     /// # Errors
     /// The checkpoint is incomplete.
     pub(crate) fn finish(self, bytes: u64) -> Result<(LoadedCheckpoint, u64), String> {
-        let position = self.position.filter(|_| self.assembly.is_whole() && self.used == bytes);
+        let position = if self.assembly.is_whole() && self.used == bytes { self.position } else { None };
         let digest = position.ok_or("it does not end where it should")?.digest();
         Ok((self.assembly.finish()?, digest))
     }

@@ -210,6 +210,7 @@ impl EnvelopeCursor {
     pub fn seal(&mut self, kind: EnvelopeKind, content: &impl EnvelopeContent, file: &mut Vec<u8>) {
         let archive = content.archive();
         assert!(archive.len() <= ARCHIVE_BYTES_MAX, "what is archived is cut into pieces of bounded size");
+
         let start = file.len();
         file.resize(start + ENVELOPE_HEADER_BYTES, 0);
         // The keys of an image are compressed already. LZ4 would take most of the time, and save little.
@@ -217,6 +218,7 @@ impl EnvelopeCursor {
         if how == STORED {
             file.extend_from_slice(&archive);
         }
+
         let (header, stored) = file[start..].split_at_mut(ENVELOPE_HEADER_BYTES);
         header[4] = kind as u8;
         header[5] = how;
@@ -242,11 +244,13 @@ impl EnvelopeCursor {
         if crc != u32_at(header, 0) {
             return Err("an envelope's checksum does not match");
         }
+
         let kind = EnvelopeKind::from_u8(header[4]).ok_or("an envelope is of an unknown kind")?;
         let bytes = u32_at(header, 12) as usize;
         if bytes > ARCHIVE_BYTES_MAX || header[6..8] != [0; 2] {
             return Err("an envelope's header is invalid");
         }
+
         archive.clear();
         match header[5] {
             STORED if content.len() == bytes => archive.extend_from_slice(content),
@@ -259,12 +263,13 @@ impl EnvelopeCursor {
             }
             _ => return Err("an envelope has an unknown compression"),
         }
+
         self.pass(crc);
         Ok(kind)
     }
 
-    /// The seed is the preamble's checksum, and not that of the envelope before: a CRC that is continued over bytes which
-    /// end in their own CRC is a constant, and would tell nothing.
+    /// The seed is the preamble's checksum, and not that of the envelope before: a CRC that is continued over bytes
+    /// which end in their own CRC is a constant, and would tell nothing.
     fn crc_of(&self, header: &[u8], content: &[u8]) -> u32 {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.file);
         hasher.update(&self.number.to_le_bytes());
@@ -273,6 +278,7 @@ impl EnvelopeCursor {
         hasher.finalize()
     }
 
+    /// Moves on to the next envelope, after one with this checksum.
     fn pass(&mut self, crc: u32) {
         self.number += 1;
         self.digest = mix(self.digest ^ u64::from(crc));

@@ -43,7 +43,8 @@ pub enum FileAction {
         /// Its size; a multiple of the block.
         bytes: u64,
     },
-    /// Like `Reserve`, with a new file that has none of the old content. Without disk space for both, the old file stays.
+    /// Like `Reserve`, with a new file that has none of the old content. Without disk space for both, the old file
+    /// stays.
     ReplaceReserve {
         /// Its size; a multiple of the block.
         bytes: u64,

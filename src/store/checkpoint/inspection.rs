@@ -76,6 +76,7 @@ impl Manifest {
     }
 }
 
+/// Reads the preamble and all envelopes up to the footer, and sums up their content.
 fn read(stream: &mut CheckpointStream<'_>, file: CheckpointFile) -> Result<Manifest, String> {
     let bytes: [u8; PREAMBLE_BYTES] = stream.take(PREAMBLE_BYTES)?.try_into().expect("as many bytes as were asked for");
     let preamble = Preamble::decode(&bytes)?;
@@ -84,11 +85,13 @@ fn read(stream: &mut CheckpointStream<'_>, file: CheckpointFile) -> Result<Manif
     }
     // A checkpoint that was received from another replica still has the number that it had there.
     let preamble = Preamble { file, ..preamble };
+
     let mut envelopes = Envelopes { stream, position: EnvelopeCursor::first(&bytes), archive: AlignedVec::new() };
     if envelopes.next()? != EnvelopeKind::CheckpointHeader {
         return Err("it does not begin with a header".into());
     }
     let head = CheckpointHeader::restore(&envelopes.archive)?;
+
     let mut contents = Contents { archive_bytes: envelopes.archive.len() as u64, ..Contents::default() };
     let foot = loop {
         let kind = envelopes.next()?;
@@ -101,6 +104,7 @@ fn read(stream: &mut CheckpointStream<'_>, file: CheckpointFile) -> Result<Manif
     if contents.pages != (foot.pages, foot.keys) {
         return Err("the number of pages or counters contradicts its footer".into());
     }
+
     let reference = CheckpointRef {
         number: file.number,
         from: EntryId { index: Index(head.index), term: Term(head.term) },
@@ -119,6 +123,7 @@ impl Contents {
         self.pages.1 += keys as u64;
     }
 
+    /// Decodes the archive of an envelope between header and footer, and adds it to the totals.
     fn count(&mut self, kind: EnvelopeKind, archive: &[u8]) -> Result<(), &'static str> {
         match kind {
             EnvelopeKind::DedupTable => {
@@ -129,6 +134,8 @@ impl Contents {
                 *sessions += piece.sessions.len() as u64;
                 self.outcomes += if at_end { 0 } else { piece.sequences.len() as u64 };
             }
+
+            // The three encodings of a page.
             EnvelopeKind::Page => {
                 let page = archive::page(archive)?;
                 self.count_page(Index(page.applied.to_native()), page.counters()?.count());
@@ -144,6 +151,7 @@ impl Contents {
                 self.count_page(Index(piece.page.applied.to_native()), piece.counters()?.count());
                 self.deadlines += piece.counters()?.filter(|(_, state)| state.deadline.is_some()).count() as u64;
             }
+
             EnvelopeKind::SessionRegistry => {
                 let piece = RegistryPiece::restore(archive)?;
                 self.registry.0 += 1;
@@ -153,6 +161,8 @@ impl Contents {
             EnvelopeKind::EventIds => {
                 self.event_ids += (EventIdsPiece::restore(archive)?.ids.len() / size_of::<IdBytes>()) as u64;
             }
+
+            // These have no totals. They are decoded only to check them.
             EnvelopeKind::Verdicts => drop(VerdictsPiece::restore(archive)?),
             EnvelopeKind::Ended => drop(EndedPiece::restore(archive)?),
             EnvelopeKind::Inputs => drop(InputsPiece::restore(archive)?),
@@ -162,6 +172,7 @@ impl Contents {
             EnvelopeKind::Checks => drop(ChecksPiece::restore(archive)?),
             EnvelopeKind::Split => _ = SplitPiece::restore(archive)?,
             EnvelopeKind::Table => _ = TablePiece::restore(archive)?,
+
             EnvelopeKind::CheckpointHeader | EnvelopeKind::CheckpointFooter => {
                 return Err("an envelope is at a position that is not valid for its type");
             }

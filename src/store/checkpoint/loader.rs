@@ -1,5 +1,8 @@
 //! Reading a checkpoint. Every envelope is verified before its content is used. If any part is damaged, the whole
 //! checkpoint is rejected. Only salvage reads on (`tolerant`).
+//!
+//! A checkpoint is written while its shard applies entries. *A* is the last applied entry at its beginning, and *B* the
+//! last one at its end. The file has the sessions as of A, then the pages of each table, then the sessions as of B.
 
 pub(in crate::store) mod tolerant;
 
@@ -139,14 +142,16 @@ fn read(
 ) -> Result<LoadedCheckpoint, String> {
     let bytes: [u8; PREAMBLE_BYTES] = stream.take(PREAMBLE_BYTES)?.try_into().expect("as many bytes as were asked for");
     check_origin(&Preamble::decode(&bytes)?, preamble)?;
+
     let mut envelopes = Envelopes { stream, position: EnvelopeCursor::first(&bytes), archive: AlignedVec::new() };
     let mut assembly = Assembly::new(wanted, reference.from, reference.to);
     while !assembly.is_whole() {
         let kind = envelopes.next()?;
         assembly.take(kind, &envelopes.archive)?;
-        let (done, bytes) = (envelopes.stream.offset(), reference.bytes);
-        progress(OpenProgress::Loading { file: preamble.file, done, bytes });
+        let done = envelopes.stream.offset();
+        progress(OpenProgress::Loading { file: preamble.file, done, bytes: reference.bytes });
     }
+
     if envelopes.stream.offset() != reference.bytes {
         return Err("there is data after its end".into());
     }
@@ -254,8 +259,11 @@ impl Assembly {
         Ok(())
     }
 
+    /// Decodes an envelope between header and footer, and refuses one that is out of order. `setup` is `Some` for a
+    /// counting shard, and `None` for the meta shard.
     fn take_piece(&mut self, kind: EnvelopeKind, archive: &[u8]) -> Result<(), &'static str> {
         match (kind, &self.wanted.setup) {
+            // Sessions: as of A before the first page, and as of B after it.
             (EnvelopeKind::DedupTable, Some(_)) => {
                 let windows = if self.pages == 0 { &mut self.windows } else { &mut self.windows_at_end };
                 windows.add(&DedupPiece::restore(archive)?)?;
@@ -264,6 +272,8 @@ impl Assembly {
                 let windows = if self.pages == 0 { &mut self.windows } else { &mut self.windows_at_end };
                 windows.add_ended(&EndedPiece::restore(archive)?)?;
             }
+
+            // The other state at A.
             (EnvelopeKind::Namespaces, Some(_)) if self.pages == 0 => {
                 let list = NamespacesPiece::restore(archive)?.list;
                 self.namespaces = SavedList::decode(&list).map_err(|_| "the list of namespaces cannot be decoded")?;
@@ -274,13 +284,15 @@ impl Assembly {
             (EnvelopeKind::Split, Some(_)) if self.pages == 0 => {
                 self.inherited_up_to = Index(SplitPiece::restore(archive)?.inherited_up_to);
             }
+
+            // The tables. Pages and event ids belong to the table that was announced last.
             (EnvelopeKind::Table, Some(setup)) if self.tables.len() <= NAMESPACE_TABLES_MAX + 1 => {
                 let piece = TablePiece::restore(archive)?;
                 if NamespaceId(piece.namespace) == NamespaceId::DEFAULT {
                     return Err("it has a second table of the default namespace");
                 }
                 let routing_seed = NamespaceId(piece.namespace).routing_seed(setup.routing_seed);
-                // A table that went before all of its pages were copied.
+                // If a table was dropped before all of its pages were copied, the pages so far are discarded.
                 let name = (piece.namespace, piece.period);
                 if piece.is_gone != 0 {
                     self.tables.pop_if(|(last, _)| (last.namespace, last.period) == name);
@@ -311,6 +323,8 @@ impl Assembly {
                 let map = self.ids.entry((NamespaceId(namespace), period)).or_insert_with(|| IdMap::new(setup));
                 map.load(&setup.hashes, &ids, ttl_seconds_max)?;
             }
+
+            // After the tables: the verdicts of the events from A to B, and the time slices of the trending keys.
             (EnvelopeKind::Verdicts, Some(_)) => {
                 self.verdicts.load(VerdictsPiece::restore(archive)?, self.from.index, self.to.index)?;
             }
@@ -325,6 +339,8 @@ impl Assembly {
                     }
                 }
             }
+
+            // The meta shard. Its pieces are put together after the footer.
             (EnvelopeKind::SessionRegistry, None) => self.registry.push(RegistryPiece::restore(archive)?),
             (EnvelopeKind::Ended, None) => self.ended.push(EndedPiece::restore(archive)?),
             (EnvelopeKind::Inputs, None) => self.inputs.push(InputsPiece::restore(archive)?),
@@ -370,8 +386,10 @@ impl Assembly {
         Ok(LoadedCheckpoint { configuration, state: self.into_state(&head, &foot)? })
     }
 
+    /// Puts the decoded pieces together, and checks that they fit the entries A (`head`) and B (`foot`).
     fn into_state(mut self, head: &CheckpointHeader, foot: &CheckpointFooter) -> Result<LoadedState, String> {
         Ok(match self.wanted.setup {
+            // The meta shard.
             None => {
                 let registry = SessionRegistry::of_pieces(head, &self.registry, &self.ended, &self.inputs)?;
                 let cluster = match &self.cluster[..] {
@@ -380,6 +398,8 @@ impl Assembly {
                 };
                 LoadedState::Meta(Box::new(LoadedMeta { registry, map: FoundingMap::decode(&head.map)?, cluster }))
             }
+
+            // A counting shard.
             Some(setup) => {
                 let mut tables = BTreeMap::new();
                 for (piece, restoring) in self.tables {
@@ -393,6 +413,8 @@ impl Assembly {
                     tables.insert(key, Table::new(counters, ids, periods, Index(piece.born), Some(applied)));
                 }
                 let tables = Tables::restored(setup, self.namespaces, tables);
+
+                // The file has a second copy of the sessions only if B is after A.
                 let windows_at_end = match head.index == foot.index {
                     true if self.windows_at_end.is_blank() => None,
                     true => {
@@ -401,6 +423,7 @@ impl Assembly {
                     false => Some(self.windows_at_end.with_expired_up_to(SessionId(foot.mark))?),
                 };
                 let windows = self.windows.with_expired_up_to(SessionId(head.mark))?;
+
                 let epoch = ShardEpoch(head.epoch);
                 LoadedState::Counters(Box::new(LoadedCounters {
                     tables,
@@ -477,6 +500,8 @@ impl<'d> CheckpointStream<'d> {
             if self.read >= self.bytes {
                 return Err("it is incomplete".into());
             }
+
+            // Drop the used bytes, and read on. Reads are in whole blocks, so the last one may pass the end.
             self.window.drain(..self.start);
             self.start = 0;
             let left = (self.bytes - self.read).next_multiple_of(WAL_BLOCK_BYTES as u64);
@@ -489,6 +514,7 @@ impl<'d> CheckpointStream<'d> {
             self.window.extend_from_slice(&self.buffer[..useful as usize]);
             self.read += chunk as u64;
         }
+
         let from = self.start;
         self.start += bytes;
         Ok(&self.window[from..from + bytes])

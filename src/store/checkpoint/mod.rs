@@ -60,10 +60,10 @@
 //! looked up by the key's position in the order of the walk. A page that split while the checkpoint was written had
 //! been copied either completely or not at all: the walk is a cursor over key positions, and those never change.
 //!
-//! *Event ids* are the exception to 1: an event also depends on its id. So the file has the verdict of each event from A to B,
-//! and replay follows these instead of asking the id map. Counters then see the same increments as the first time. The file
-//! has the ids of the entries up to A, less some that a sweep up to B has removed. Replay writes all later ids and repeats all
-//! sweeps, so the map is exact at B.
+//! *Event ids* are the exception to 1: an event also depends on its id. So the file has the verdict of each event from
+//! A to B, and replay follows these instead of asking the id map. Counters then see the same increments as the first
+//! time. The file has the ids of the entries up to A, less some that a sweep up to B has removed. Replay writes all
+//! later ids and repeats all sweeps, so the map is exact at B.
 //!
 //! *The walk ends* although pages ahead of it split: each step copies one page, and one more for each page that the
 //! table has gained since the last, up to a bound. A table that grows even faster does so only until memory is full.
@@ -131,10 +131,9 @@ use crate::types::limits::{CHECKPOINT_LOG_BYTES_DEFAULT, CHECKPOINT_RATE_DEFAULT
 /// When checkpoints are written, and how fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointConfig {
-    /// Log growth between two checkpoints of a shard, in bytes on disk. It is more if all newest checkpoints of the store
-    /// together are more than
-    /// [`CHECKPOINTS_PER_LOG`](crate::types::limits::CHECKPOINTS_PER_LOG) times as large. So checkpoints write at most
-    /// that many times as much as the log does.
+    /// Log growth between two checkpoints of a shard, in bytes on disk. It is more if all newest checkpoints of the
+    /// store together are more than [`CHECKPOINTS_PER_LOG`](crate::types::limits::CHECKPOINTS_PER_LOG) times as large.
+    /// So checkpoints write at most that many times as much as the log does.
     pub log_bytes: u64,
     /// Rate limit of a store's checkpoints, in bytes per second.
     pub bytes_per_second: u64,

@@ -1,10 +1,11 @@
 //! A *purge* removes deleted keys from a store's files.
 //!
-//! Checkpoints usually follow the growth of the log. But a drop, a clear or an expired period is one small entry. In a quiet
-//! cluster the keys would stay on disk, and each start would load them.
+//! Checkpoints usually follow the growth of the log. But a drop, a clear or an expired period is one small entry. In a
+//! quiet cluster the keys would stay on disk, and each start would load them.
 //!
-//! So a purge is due when the state has shrunk to half of its peak, and has then kept its size for a while. A state that
-//! grows again, as after the end of a short period, needs no purge. A purge writes about twice the state that is left.
+//! So a purge is due when the state has shrunk to half of its peak, and has then kept its size for a while. A state
+//! that grows again, as after the end of a short period, needs no purge. A purge writes about twice the state that is
+//! left.
 //!
 //! ```text
 //! 1. a marker file is created                           a start that finds it begins again at step 2

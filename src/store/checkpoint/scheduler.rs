@@ -225,7 +225,9 @@ impl CheckpointScheduler {
         mut leftovers: Vec<CheckpointFile>,
         now: Micros,
     ) -> CheckpointScheduler {
+        // The marker of a purge shows that the earlier process has not finished it. That purge goes on.
         let marker = leftovers.iter().position(CheckpointFile::is_purge_marker).map(|at| leftovers.remove(at));
+
         CheckpointScheduler {
             store,
             config,
@@ -270,11 +272,14 @@ impl CheckpointScheduler {
         if self.can_write() {
             return self.rate_limit.ready_at();
         }
+
         let reserve = (self.reserve.short && self.op.is_none()).then_some(self.reserve.retry_at);
-        let retries = self.failing.values().filter(|_| self.running.is_none()).map(|failures| failures.retry_at);
-        // Times that have passed are left out: that work waits for something else.
+        let retries = self.failing.values().map(|failures| failures.retry_at);
         let removal = self.failed_removals.front().map(|(at, _)| *at);
-        reserve.into_iter().chain(retries).chain(removal).filter(|&at| at > now).min()
+
+        // Times that have passed are left out: that work waits for something else.
+        let retry = if self.running.is_none() { retries.filter(|&at| at > now).min() } else { None };
+        reserve.into_iter().chain(retry).chain(removal).filter(|&at| at > now).min()
     }
 
     /// Moves the events since the last call to `out`.

@@ -1,5 +1,5 @@
-//! Checks the file of a checkpoint for damage, from chunks of any size. It verifies every envelope and the digest, which
-//! proves that the file still has the bytes that were written. It restores no state, so it needs little memory.
+//! Checks the file of a checkpoint for damage, from chunks of any size. It verifies every envelope and the digest,
+//! which proves that the file still has the bytes that were written. It restores no state, so it needs little memory.
 
 use rkyv::util::AlignedVec;
 
@@ -39,12 +39,14 @@ impl CheckpointCheck {
     pub fn feed(&mut self, chunk: &[u8]) -> Result<bool, &'static str> {
         let left = self.reference.bytes - self.offset - self.pending.len() as u64;
         self.pending.extend_from_slice(&chunk[..left.min(chunk.len() as u64) as usize]);
+
         let mut checked = 0;
         while let Some(bytes) = self.check_next(checked)? {
             checked += bytes;
             self.offset += bytes as u64;
         }
         self.pending.drain(..checked);
+
         match self.cursor {
             _ if left > chunk.len() as u64 => Ok(false),
             _ if !self.pending.is_empty() => Err("an envelope is longer than the checkpoint"),
@@ -53,7 +55,8 @@ impl CheckpointCheck {
         }
     }
 
-    /// Checks the preamble or envelope at this position of `pending`, and returns its length. `None` if it is incomplete.
+    /// Checks the preamble or envelope at this position of `pending`, and returns its length. `None` if it is
+    /// incomplete.
     fn check_next(&mut self, position: usize) -> Result<Option<usize>, &'static str> {
         let bytes = &self.pending[position..];
         let Some(cursor) = &mut self.cursor else {

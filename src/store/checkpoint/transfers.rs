@@ -9,8 +9,8 @@
 //! One checkpoint is received at a time, because each is as large as a shard. Meanwhile, first chunks for other groups
 //! are dropped. They are small, and are sent again. A transfer that stops is given up, so that the next one can begin.
 //! The file is written with exactly the bytes that the sender has. The state is decoded from the same bytes as they
-//! arrive, so nothing is left to read after the last chunk. Client requests go first: decoding is background work, a page
-//! at a time, and reading chunks for followers is rate-limited like writing checkpoints.
+//! arrive, so nothing is left to read after the last chunk. Client requests go first: decoding is background work, a
+//! page at a time, and reading chunks for followers is rate-limited like writing checkpoints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -33,8 +33,8 @@ use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError, WalIde
 const TRANSFER_RETRY_MICROS_MIN: u64 = 500_000;
 /// How often the pause after a failed snapshot transfer doubles.
 const TRANSFER_RETRY_DOUBLINGS_MAX: u32 = 4;
-/// After a checkpoint has not fitted on the disk, how long the store counts as short of space, unless a retry succeeds. The
-/// planner avoids the node meanwhile, and then tries again.
+/// After a checkpoint has not fitted on the disk, how long the store counts as short of space, unless a retry succeeds.
+/// The planner avoids the node meanwhile, and then tries again.
 const DISK_FULL_MICROS: u64 = 120_000_000;
 
 /// File operations of transfers have this bit set in their ids; those of the store's own checkpoints do not.
@@ -105,22 +105,42 @@ enum TransferTask {
     Removing(CheckpointFile),
 }
 
+/// A checkpoint that was received completely.
+struct ArrivedCheckpoint {
+    checkpoint: CheckpointId,
+    reference: CheckpointRef,
+    loaded: LoadedCheckpoint,
+}
+
+/// The failed attempts to receive a checkpoint of a shard.
+#[derive(Default)]
+struct Failures {
+    count: u32,
+    /// Until this time other shards go first.
+    retry_at: Micros,
+}
+
+/// When followers first and last requested chunks of a shard's checkpoint.
+struct RequestTimes {
+    first: Micros,
+    last: Micros,
+}
+
 /// The snapshot transfers of a store; see the top of this file.
 pub(crate) struct Transfers {
     store: WalIdentity,
     outgoing: VecDeque<ChunkRequest>,
     incoming: Option<IncomingCheckpoint>,
     /// The state decoded from the last checkpoint that was received completely, until its replica takes it.
-    arrived: Option<(CheckpointId, CheckpointRef, LoadedCheckpoint)>,
+    arrived: Option<ArrivedCheckpoint>,
     to_remove: VecDeque<CheckpointFile>,
-    /// For shards whose checkpoint could not be stored: the number of failures, and the time until which other shards
-    /// go first.
-    failures: BTreeMap<ShardId, (u32, Micros)>,
+    /// The shards whose checkpoint could not be stored.
+    failures: BTreeMap<ShardId, Failures>,
     /// The shards whose last received checkpoint did not fit on the disk, and when that was.
     unfitting: BTreeMap<ShardId, Micros>,
     /// When chunks of a shard's checkpoint were first and last requested. First chunks do not count, because waiting
     /// followers request them again and again.
-    requested: BTreeMap<ShardId, (Micros, Micros)>,
+    requested: BTreeMap<ShardId, RequestTimes>,
     op: Option<(FileOpId, TransferTask)>,
     next_op: u64,
     /// Whether the last operation was for a follower in another store: sending and receiving alternate.
@@ -159,28 +179,30 @@ impl Transfers {
         now: Micros,
         shard: ShardId,
         to: ReplicaId,
-        (checkpoint, bytes): (CheckpointId, u64),
+        checkpoint: CheckpointId,
+        checkpoint_bytes: u64,
         offset: u64,
     ) {
         let most = if offset == 0 { WAL_BLOCK_BYTES } else { CHECKPOINT_CHUNK_BYTES_MAX };
-        let bytes = bytes.saturating_sub(offset).min(most as u64) as usize;
+        let bytes = checkpoint_bytes.saturating_sub(offset).min(most as u64) as usize;
         // This request replaces the follower's previous one.
         self.outgoing.retain(|request| (request.shard, request.to) != (shard, to));
         self.outgoing.push_back(ChunkRequest { shard, to, checkpoint, offset, bytes });
         if offset == 0 {
             return;
         }
-        let requested = self.requested.entry(shard).or_insert((now, now));
-        if requested.1.plus(TRANSFER_IDLE_MICROS_MAX) < now {
-            requested.0 = now;
+
+        let requested = self.requested.entry(shard).or_insert(RequestTimes { first: now, last: now });
+        if requested.last.plus(TRANSFER_IDLE_MICROS_MAX) < now {
+            requested.first = now;
         }
-        requested.1 = now;
+        requested.last = now;
     }
 
     /// Whether a shard's checkpoints must not be replaced yet, because a follower is reading one. There is a time
     /// limit.
     pub(crate) fn pins(&self, now: Micros, shard: ShardId) -> bool {
-        self.requested.get(&shard).is_some_and(|(first, last)| {
+        self.requested.get(&shard).is_some_and(|RequestTimes { first, last }| {
             now < last.plus(TRANSFER_IDLE_MICROS_MAX) && now < first.plus(TRANSFER_PIN_MICROS_MAX)
         })
     }
@@ -204,7 +226,7 @@ impl Transfers {
     /// Whether a chunk for a replica of this shard can be accepted now.
     pub(crate) fn accepts_chunk(&mut self, now: Micros, shard: ShardId) -> bool {
         self.give_up_idle(now);
-        let has_failed = self.failures.get(&shard).is_some_and(|(_, until)| now < *until);
+        let has_failed = self.failures.get(&shard).is_some_and(|failures| now < failures.retry_at);
         !has_failed && self.incoming.as_ref().is_none_or(|incoming| incoming.shard == shard)
     }
 
@@ -258,6 +280,8 @@ impl Transfers {
                 last_chunk_at: now,
             });
         }
+
+        // The chunk must continue the present transfer, exactly where the stored bytes end.
         let of_this = |incoming: &&mut IncomingCheckpoint| {
             (incoming.shard, incoming.checkpoint, incoming.bytes) == (shard, chunk.checkpoint, chunk.offset)
         };
@@ -265,20 +289,21 @@ impl Transfers {
         if incoming.stage == Stage::Wait {
             incoming.stage = Stage::Write;
         }
-        (incoming.chunk, incoming.last_chunk_at) = (Some(chunk), now);
+        incoming.chunk = Some(chunk);
+        incoming.last_chunk_at = now;
         true
     }
 
     /// The decoded state and the reference to its checkpoint. Available once, right after the last chunk was reported
     /// as stored.
     pub(crate) fn take_received(&mut self, checkpoint: CheckpointId) -> Option<(CheckpointRef, LoadedCheckpoint)> {
-        let (_, reference, loaded) = self.arrived.take_if(|(arrived, ..)| *arrived == checkpoint)?;
-        Some((reference, loaded))
+        let arrived = self.arrived.take_if(|arrived| arrived.checkpoint == checkpoint)?;
+        Some((arrived.reference, arrived.loaded))
     }
 
     /// Discards a received checkpoint that its replica did not take, because the replica has caught up by its log.
     pub(crate) fn drop_received(&mut self, shard: ShardId) {
-        if let Some((_, reference, _)) = self.arrived.take() {
+        if let Some(ArrivedCheckpoint { reference, .. }) = self.arrived.take() {
             self.to_remove.push_back(CheckpointFile { shard, number: reference.number });
         }
     }
@@ -293,6 +318,7 @@ impl Transfers {
             return;
         }
 
+        // Sending and receiving alternate. Files are removed only when neither has an operation.
         let serve = |transfers: &mut Transfers| {
             let request = transfers.outgoing.pop_front_if(|_| transfers.rate_limit.has_tokens())?;
             transfers.rate_limit.spend(request.bytes);
@@ -314,6 +340,7 @@ impl Transfers {
             Some((TransferTask::Removing(file), FileAction::Remove { file }))
         };
         let Some((task, action)) = next.or_else(|| to_remove(self)) else { return };
+
         self.next_op += 1;
         let id = FileOpId(self.next_op);
         self.op = Some((id, task));
@@ -323,7 +350,7 @@ impl Transfers {
     /// When the rate limit allows the next read, if one waits for nothing else.
     pub(crate) fn deadline(&self) -> Option<Micros> {
         let waits = self.op.is_none() && !self.outgoing.is_empty();
-        self.rate_limit.ready_at().filter(|_| waits)
+        if waits { self.rate_limit.ready_at() } else { None }
     }
 
     /// The file that the operation in flight removes.
@@ -375,23 +402,24 @@ impl Transfers {
     /// What the replica is told about the received chunk, once it is stored or has failed.
     fn chunk_result(&mut self, progress: Result<Option<StoredPart>, Stored>) -> Option<ChunkResult> {
         let incoming = self.incoming.as_ref()?;
-        let (shard, checkpoint) = (incoming.shard, incoming.checkpoint);
+        let IncomingCheckpoint { shard, checkpoint, .. } = *incoming;
         let offset = incoming.chunk.as_ref().map_or(0, |chunk| chunk.offset);
+
         let stored = match progress.transpose()? {
             Ok(StoredPart::Chunk) => Stored::Chunk,
             Ok(StoredPart::Whole(reference, loaded)) => {
                 self.failures.remove(&shard);
                 self.unfitting.remove(&shard);
                 self.incoming = None;
-                self.arrived = Some((checkpoint, reference, *loaded));
+                self.arrived = Some(ArrivedCheckpoint { checkpoint, reference, loaded: *loaded });
                 Stored::Whole(reference)
             }
             Err(why) => {
                 self.give_up(shard);
-                let (failures, until) = self.failures.entry(shard).or_default();
-                let pause = TRANSFER_RETRY_MICROS_MIN << (*failures).min(TRANSFER_RETRY_DOUBLINGS_MAX);
-                *until = self.rate_limit.at().plus(pause);
-                *failures += 1;
+                let failures = self.failures.entry(shard).or_default();
+                let pause = TRANSFER_RETRY_MICROS_MIN << failures.count.min(TRANSFER_RETRY_DOUBLINGS_MAX);
+                failures.retry_at = self.rate_limit.at().plus(pause);
+                failures.count += 1;
                 why
             }
         };
@@ -421,10 +449,13 @@ impl IncomingCheckpoint {
         })
     }
 
-    /// Continues after the operation of the current stage has succeeded, or decodes the next envelope.
+    /// Continues after the operation of the current stage has succeeded, or decodes the next envelope. Returns what has
+    /// been stored, once a chunk or the whole checkpoint is done.
     fn advance(&mut self) -> Result<Option<StoredPart>, String> {
         match self.stage {
             Stage::Create => self.stage = Stage::Write,
+
+            // Each chunk is written, and then decoded from memory, one envelope in each call.
             Stage::Write => {
                 let chunk = self.chunk.as_ref().ok_or("nothing was written")?;
                 self.decoder.as_mut().ok_or("it has ended already")?.push(&chunk.bytes);
@@ -434,6 +465,7 @@ impl IncomingCheckpoint {
                 if self.decoder.as_mut().ok_or("it has ended already")?.step()? {
                     return Ok(None);
                 }
+
                 let chunk = self.chunk.as_ref().ok_or("nothing was written")?;
                 self.bytes += chunk.bytes.len() as u64;
                 if chunk.last {
@@ -446,12 +478,14 @@ impl IncomingCheckpoint {
                     return Ok(Some(StoredPart::Chunk));
                 }
             }
+
+            // After the last chunk, the file and its name become durable. Only then may the log name the checkpoint.
             Stage::Sync => self.stage = Stage::SyncDirectory,
             Stage::SyncDirectory => {
                 let decoder = self.decoder.take().ok_or("it has ended already")?;
                 let (loaded, digest) = decoder.finish(self.bytes)?;
-                let ((from, to), number) = (self.span, self.file.number);
-                let reference = CheckpointRef { number, from, to, bytes: self.bytes, digest };
+                let (from, to) = self.span;
+                let reference = CheckpointRef { number: self.file.number, from, to, bytes: self.bytes, digest };
                 return Ok(Some(StoredPart::Whole(reference, Box::new(loaded))));
             }
             Stage::Wait => {}

@@ -1,11 +1,11 @@
 //! Reads the intact pages of a damaged checkpoint of a counting shard, for salvage.
 //!
-//! After damage, it searches for the next envelope. A checksum depends on the number of its envelope, so that also tells how
-//! many are lost. Empty pages take the place of lost ones.
+//! After damage, it searches for the next envelope. A checksum depends on the number of its envelope, so that also
+//! tells how many are lost. Empty pages take the place of lost ones.
 //!
-//! A page does not name its table: an earlier envelope does. If that is lost, pages could land in the wrong period. So the
-//! pages after a gap are used only if the footer proves that nothing but pages is lost, or if the gap is too short to hide
-//! the beginning of a table.
+//! A page does not name its table: an earlier envelope does. If that is lost, pages could land in the wrong period. So
+//! the pages after a gap are used only if the footer proves that nothing but pages is lost, or if the gap is too short
+//! to hide the beginning of a table.
 
 use rkyv::util::AlignedVec;
 
@@ -46,8 +46,8 @@ pub(in crate::store) struct Remains {
     pub(in crate::store) lost: Vec<(KeyHash, KeyHash)>,
 }
 
-/// Reads a damaged checkpoint. `None` if no page is left, if more is lost than `tolerance` allows, or if the file is another
-/// checkpoint.
+/// Reads a damaged checkpoint. `None` if no page is left, if more is lost than `tolerance` allows, or if the file is
+/// another checkpoint.
 pub(in crate::store) fn load_remains(
     dir: &mut dyn CheckpointDir,
     preamble: &Preamble,
@@ -60,18 +60,27 @@ pub(in crate::store) fn load_remains(
     let mut envelopes =
         IntactEnvelopes::open(CheckpointStream::new(&mut dir, preamble.file, reference.bytes), preamble)?;
     let mut assembly = Assembly::new(wanted, reference.from, reference.to);
-    let (mut lost, mut envelopes_lost, mut knows_table, mut is_at_trends) = (Vec::new(), 0, true, false);
+
+    // Puts empty pages in the place of those that a table lacks before the page `until`, and notes their hashes.
+    let mut lost = Vec::new();
     let mut fill_gap = |piece: &TablePiece, table: &mut CountersRestore, until| {
         let ranges = table.fill_gap(until, reference.from.index, wanted.range).ok()?;
         lost.extend(ranges.into_iter().map(|range| ((NamespaceId(piece.namespace), piece.period), range)));
         Some(())
     };
+
+    let mut envelopes_lost = 0;
+    // Whether the next page is taken to belong to the last table that was announced.
+    let mut knows_table = true;
+    let mut is_at_trends = false;
     while !assembly.is_whole()
         && let Some((kind, gap)) = envelopes.next()
     {
+        // `gap` envelopes are lost before this one. At the beginning of the file, the header is among them.
         if assembly.head.is_none() && gap > 0 {
             assembly.begin(substitute.clone()).ok()?;
         }
+
         // Only trends and the footer follow the first trend, and a backup has no trends.
         if gap > 0 && !is_at_trends {
             envelopes_lost += u64::from(gap);
@@ -80,6 +89,7 @@ pub(in crate::store) fn load_remains(
         }
         knows_table |= kind == EnvelopeKind::Table;
         is_at_trends |= kind == EnvelopeKind::Slice;
+
         let extent = match kind {
             EnvelopeKind::Slice => continue,
             // They are refused if the beginning of their table is lost.
@@ -99,15 +109,21 @@ pub(in crate::store) fn load_remains(
         }
         assembly.take(kind, &envelopes.archive).ok()?;
     }
+
+    // The last pages of a table may be lost too.
     for (piece, table) in assembly.tables.iter_mut().filter(|(piece, _)| piece.is_gone == 0) {
         fill_gap(piece, table, None)?;
     }
-    let (head, foot) = (assembly.head.take()?, assembly.foot.take());
+
+    // Decide whether the remains may be used. The digest has a meaning only if no envelope is lost.
+    let head = assembly.head.take()?;
+    let foot = assembly.foot.take();
     let is_another = foot.is_some() && !envelopes.has_gaps && envelopes.position.digest() != reference.digest;
     let lacks_only_pages = foot.as_ref().is_some_and(|foot| foot.pages == assembly.pages + envelopes_lost);
     if is_another || assembly.pages == 0 || (tolerance == Tolerance::Pages && !lacks_only_pages) {
         return None;
     }
+
     let foot = foot.unwrap_or(CheckpointFooter {
         index: reference.to.index.0,
         term: reference.to.term.0,
@@ -126,7 +142,10 @@ pub(in crate::store) fn load_remains(
 
 /// Removes the event ids of lost pages. Their counts are gone, so copies of these events must count.
 fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, (KeyHash, KeyHash))]) {
-    for (table, (first, last)) in lost.iter().filter(|_| !mutant!("ids-of-lost-pages-salvaged")) {
+    if mutant!("ids-of-lost-pages-salvaged") {
+        return;
+    }
+    for (table, (first, last)) in lost {
         if let Some(ids) = assembly.ids.get_mut(table) {
             ids.sweep(&(IdKey::first_of(*first)..=IdKey::last_of(*last)), UnixSeconds(u64::MAX));
         }
@@ -172,6 +191,7 @@ impl<'d> IntactEnvelopes<'d> {
             if let Some(header) = header.ok().filter(EnvelopeHeader::is_plausible)
                 && let Some(bytes) = peek(&mut self.stream, ENVELOPE_HEADER_BYTES + header.bytes)
             {
+                // The checksum depends on the number of the envelope, so try each possible number of lost ones.
                 for gap in u32::from(skipped > 0)..=(skipped / ENVELOPE_HEADER_BYTES).min(GAP_ENVELOPES_MAX) as u32 {
                     budget = budget.checked_sub(bytes.len())?;
                     let mut position = self.position.skipping(gap);

@@ -16,8 +16,8 @@ pub(super) const REMOVAL_RETRY_MICROS: u64 = 5_000_000;
 const FAILED_REMOVALS_MAX: usize = 1_024;
 
 impl CheckpointScheduler {
-    /// Schedules the leftover files for removal. [`CheckpointScheduler::take_ops`] must not be called before the log has a new
-    /// durable header. Until then, a late record of the old log may still name one of them.
+    /// Schedules the leftover files for removal. [`CheckpointScheduler::take_ops`] must not be called before the log
+    /// has a new durable header. Until then, a late record of the old log may still name one of them.
     pub fn discard_leftovers(&mut self) {
         self.obsolete.extend(self.leftovers.drain(..).map(|file| (file, 0)));
     }
@@ -46,15 +46,19 @@ impl CheckpointScheduler {
         let Some((task, action)) = self.next_action(now) else { return };
         self.next_op += 1;
         let id = FileOpId(self.next_op);
-        (self.op, self.task) = (Some(id), task);
+        self.op = Some(id);
+        self.task = task;
         out.push(FileOp { id, action });
     }
 
+    /// The most important file operation that is possible now, and what it is for.
     fn next_action(&mut self, now: Micros) -> Option<(FileTask, FileAction)> {
         // The marker comes first: after the next checkpoint, a start may no longer see that the state has shrunk.
         if let Some(action) = self.purge.and_then(Purge::marker_action) {
             return Some((FileTask::MarkingPurge, action));
         }
+
+        // While a checkpoint is running, removals and the reserve wait, even if it has no operation now.
         if let Some(running) = &mut self.running {
             let file = running.file;
             let action = match running.phase {
@@ -78,6 +82,8 @@ impl CheckpointScheduler {
             };
             return Some((FileTask::RunningCheckpoint, action));
         }
+
+        // A file that is no longer needed becomes the reserve if it is at least as large. Otherwise it is removed.
         let retry = || self.failed_removals.pop_front_if(|(at, _)| *at <= now).map(|(_, file)| (file, 0));
         if let Some((file, bytes)) = self.obsolete.pop_front().or_else(retry) {
             return Some(match bytes >= self.reserve.bytes && bytes > 0 {
@@ -85,6 +91,8 @@ impl CheckpointScheduler {
                 false => (FileTask::Removing(file), FileAction::Remove { file }),
             });
         }
+
+        // Last comes the reserve. A purge replaces it, because it may be an old checkpoint with deleted keys.
         let Reserve { bytes: reserved, wanted, retry_at, .. } = self.reserve;
         // Reserve a quarter more, so that it need not be enlarged by a little each time.
         let bytes = (wanted + wanted / 4).next_multiple_of(WAL_BLOCK_BYTES as u64);
@@ -101,6 +109,7 @@ impl CheckpointScheduler {
             self.spare_buffer = Some(buffer);
         }
         assert_eq!(self.op.take(), Some(done.id), "the end of an operation that is not under way");
+
         match (self.task, done.result) {
             (FileTask::RunningCheckpoint, Ok(())) => self.advance(),
             // A write that does not fit on the disk was not begun.
@@ -111,6 +120,7 @@ impl CheckpointScheduler {
                 }
                 self.abandon(now, error.to_string(), error != DiskError::Full);
             }
+
             (FileTask::Reserving(bytes), result) => self.reserved(now, bytes, result),
             (FileTask::ReplacingReserve(bytes), result) => {
                 // The old file may be gone, also after an error.
@@ -126,6 +136,7 @@ impl CheckpointScheduler {
                     purge.marker_action_done(result.is_ok());
                 }
             }
+
             (FileTask::Retiring(_, bytes), Ok(())) => {
                 self.reserve.bytes = bytes;
                 self.reserve.short &= bytes < self.reserve.wanted;

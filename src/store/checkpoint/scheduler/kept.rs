@@ -8,8 +8,9 @@ use crate::wal::{CheckpointFile, CheckpointPair, CheckpointRef};
 const CHECKPOINT_COMPRESSION: u64 = 2;
 
 impl CheckpointScheduler {
-    /// Registers what recovery found for a shard: the valid checkpoints, [`Wal::total_disk_bytes`](crate::wal::Wal::total_disk_bytes)
-    /// when the newest one began, and the files of damaged ones. `first_index` is that of the first entry in the log.
+    /// Registers what recovery found for a shard: the valid checkpoints,
+    /// [`Wal::total_disk_bytes`](crate::wal::Wal::total_disk_bytes) when the newest one began, and the files of damaged
+    /// ones. `first_index` is that of the first entry in the log.
     pub fn adopt(
         &mut self,
         shard: ShardId,
@@ -53,6 +54,7 @@ impl CheckpointScheduler {
             return;
         }
         own.unreadable.push(CheckpointFile { shard, number });
+
         if let Some(running) = self.running.as_mut().filter(|running| running.file.shard == shard)
             && matches!(running.phase, CheckpointPhase::Naming(_))
         {
@@ -69,8 +71,8 @@ impl CheckpointScheduler {
             || self.awaiting_fsync.iter().any(|(_, then)| matches!(then, Cleanup::Remove(one, _) if *one == file))
     }
 
-    /// The shards that a start could not recover, and whose last checkpoint has failed for another reason than space. Empty while
-    /// a new checkpoint waits for the log.
+    /// The shards that a start could not recover, and whose last checkpoint has failed for another reason than space.
+    /// Empty while a new checkpoint waits for the log.
     pub(crate) fn unrecoverable(&self) -> impl Iterator<Item = ShardId> {
         let phase = self.running.as_ref().map(|running| running.phase);
         let is_failing =
@@ -80,15 +82,17 @@ impl CheckpointScheduler {
         self.failing.keys().copied().filter(move |shard| is_failing && self.shards.get(shard).is_some_and(is_lost))
     }
 
-    /// The newest checkpoint of a shard alone, if the older one can be given up now. After appending a record with it, call
-    /// [`CheckpointScheduler::drop_older`].
+    /// The newest checkpoint of a shard alone, if the older one can be given up now. After appending a record with it,
+    /// call [`CheckpointScheduler::drop_older`].
     #[must_use]
     pub fn without_older(&self, shard: ShardId) -> Option<CheckpointPair> {
-        let (kept, is_running) = (self.kept(shard), self.running.as_ref().is_some_and(|one| one.file.shard == shard));
+        let kept = self.kept(shard);
+        let is_running = self.running.as_ref().is_some_and(|one| one.file.shard == shard);
         (kept.older.is_some() && !is_running).then_some(CheckpointPair { older: None, ..kept })
     }
 
-    /// Once the log is durable up to `at`, it no longer names the older checkpoint of a shard, whose file is then freed.
+    /// Once the log is durable up to `at`, it no longer names the older checkpoint of a shard, whose file is then
+    /// freed.
     pub fn drop_older(&mut self, shard: ShardId, at: Lsn) {
         if let Some(older) = self.shards.get_mut(&shard).and_then(|own| own.kept.older.take()) {
             let file = CheckpointFile { shard, number: older.number };
@@ -106,6 +110,7 @@ impl CheckpointScheduler {
         self.drop_requests(shard);
         // A new replica's log starts at a lower index, and an old index must not release its entries.
         self.awaiting_fsync.retain(|(_, then)| !matches!(then, Cleanup::Release(of, _) if *of == shard));
+
         let Some(own) = self.shards.remove(&shard) else { return };
         let file = |number| CheckpointFile { shard, number };
         let kept = own.kept.iter().map(|one| Cleanup::Remove(file(one.number), one.bytes));

@@ -76,7 +76,7 @@ impl CheckpointScheduler {
     /// each page that the table has gained since the last call, up to a bound. Returns the work.
     pub(crate) fn grow(&mut self, machine: &mut StateMachine, at: EntryId, level: FormatLevel) -> usize {
         let Some(running) = &mut self.running else { return 0 };
-        let work = running.builder.advance(machine, (at, level), |bytes| {
+        let work = running.builder.advance(machine, at, level, |bytes| {
             self.rate_limit.spend(bytes);
             self.rate_limit.has_tokens()
         });
@@ -93,6 +93,7 @@ impl CheckpointScheduler {
         self.can_write() && self.rate_limit.has_tokens()
     }
 
+    /// A file operation of the running checkpoint has succeeded. Moves it to its next phase.
     pub(super) fn advance(&mut self) {
         let Some(running) = &mut self.running else { return };
         running.phase = match running.phase {
@@ -108,16 +109,19 @@ impl CheckpointScheduler {
         };
     }
 
+    /// Gives up the running checkpoint. Its shard is retried with exponential backoff.
     pub(super) fn abandon(&mut self, now: Micros, why: String, has_open_write: bool) {
         let Some(running) = self.running.take() else { return };
         let shard = running.file.shard;
         // On a full disk, the log could take the space of a removed file before it is reserved again.
         self.obsolete.push_back((running.file, running.reusable_bytes(has_open_write)));
+
         let failures = self.failing.entry(shard).or_default();
         let wait = CHECKPOINT_RETRY_MICROS_MIN << failures.count.min(16);
         failures.retry_at = now.plus(wait.min(CHECKPOINT_RETRY_MICROS_MAX));
         failures.count = failures.count.saturating_add(1);
         failures.begun_at = running.begun_at;
+
         if failures.count == 1 {
             self.notices.push(CheckpointNotice::Failed { shard, why: why.clone() });
         }
@@ -147,19 +151,25 @@ impl CheckpointScheduler {
         let shard = installed.file.shard;
         let reference = installed.builder.reference();
         self.urgent.remove(&shard);
+
+        // The log now names the new checkpoint and the one before. The files of all others can be freed.
         let own = self.shards.entry(shard).or_default();
         let file = |number| CheckpointFile { shard, number };
         self.obsolete.extend(own.kept.older.map(|older| (file(older.number), older.bytes)));
         self.obsolete.extend(own.unreadable.drain(..).map(|file| (file, 0)));
         own.kept = CheckpointPair { newest: Some(reference), older: own.kept.newest };
-        (own.newest_at, own.newest_plain_bytes) = (installed.begun_at, installed.plain_bytes);
+        own.newest_at = installed.begun_at;
+        own.newest_plain_bytes = installed.plain_bytes;
         own.is_log_cut |= own.kept.released() > Index(0);
+
+        // End the requests that are now fulfilled.
         if own.kept.older.is_some() {
             self.children.remove(&shard);
         }
         if self.purges.get(&shard).is_some_and(|last| *last <= own.kept.released()) {
             self.purges.remove(&shard);
         }
+
         self.completed += 1;
         self.failing.remove(&shard);
         self.notices.push(CheckpointNotice::Completed { shard, reference, images: installed.builder.images() });

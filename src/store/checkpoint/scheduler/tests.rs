@@ -24,7 +24,7 @@ fn reference(number: u64, at: u64) -> CheckpointRef {
 /// The next shard of these, all with new entries.
 fn next(scheduler: &CheckpointScheduler, now: Micros, log: u64, shards: &[ShardId]) -> Option<ShardId> {
     let candidates = shards.iter().map(|&shard| CheckpointCandidate { shard, applied: Index(1_000) });
-    scheduler.due(now, log, false, candidates).0
+    scheduler.due(now, log, false, candidates).shard
 }
 
 /// A restart could not do without the only checkpoint, as long as the log does not reach back to the first entry.
