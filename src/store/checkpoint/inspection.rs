@@ -37,15 +37,17 @@ pub struct Manifest {
 /// Totals of what is between a checkpoint's head and its foot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// Envelopes of the deduplication table before the pages, and the sessions in them. A session that is split over
-    /// several envelopes is counted in each.
-    pub windows: (u64, u64),
+    /// Sessions in the deduplication table before the pages. A session that is split over several envelopes is counted
+    /// in each.
+    pub sessions: u64,
     /// The same after the pages.
-    pub windows_at_end: (u64, u64),
+    pub sessions_at_end: u64,
     /// Requests whose outcomes are remembered, before the pages.
     pub outcomes: u64,
-    /// Pages of counters, and the counters in them.
-    pub pages: (u64, u64),
+    /// Pages of counters.
+    pub pages: u64,
+    /// Counters in these pages.
+    pub counters: u64,
     /// How many of the pages are page images.
     pub images: u64,
     /// Counters that have a deadline.
@@ -54,8 +56,8 @@ pub struct Contents {
     pub event_ids: u64,
     /// The lowest and the highest entry that had been applied when a page was copied; none without pages.
     pub applied: Option<(Index, Index)>,
-    /// Envelopes of the meta shard's registry, and the open sessions in them.
-    pub registry: (u64, u64),
+    /// Open sessions in the meta shard's registry.
+    pub open_sessions: u64,
     /// Names of sessions in the registry.
     pub names: u64,
     /// Size of all archives, decompressed.
@@ -101,7 +103,7 @@ fn read(stream: &mut CheckpointStream<'_>, file: CheckpointFile) -> Result<Manif
             kind => contents.count(kind, &envelopes.archive)?,
         }
     };
-    if contents.pages != (foot.pages, foot.keys) {
+    if contents.pages != foot.pages || contents.counters != foot.keys {
         return Err("the number of pages or counters contradicts its footer".into());
     }
 
@@ -119,8 +121,8 @@ impl Contents {
     fn count_page(&mut self, applied: Index, keys: usize) {
         let (first, last) = self.applied.unwrap_or((applied, applied));
         self.applied = Some((first.min(applied), last.max(applied)));
-        self.pages.0 += 1;
-        self.pages.1 += keys as u64;
+        self.pages += 1;
+        self.counters += keys as u64;
     }
 
     /// Decodes the archive of an envelope between header and footer, and adds it to the totals.
@@ -128,9 +130,8 @@ impl Contents {
         match kind {
             EnvelopeKind::DedupTable => {
                 let piece = DedupPiece::restore(archive)?;
-                let at_end = self.pages.0 > 0;
-                let (envelopes, sessions) = if at_end { &mut self.windows_at_end } else { &mut self.windows };
-                *envelopes += 1;
+                let at_end = self.pages > 0;
+                let sessions = if at_end { &mut self.sessions_at_end } else { &mut self.sessions };
                 *sessions += piece.sessions.len() as u64;
                 self.outcomes += if at_end { 0 } else { piece.sequences.len() as u64 };
             }
@@ -154,8 +155,7 @@ impl Contents {
 
             EnvelopeKind::SessionRegistry => {
                 let piece = RegistryPiece::restore(archive)?;
-                self.registry.0 += 1;
-                self.registry.1 += piece.opened.len() as u64;
+                self.open_sessions += piece.opened.len() as u64;
                 self.names += piece.name_lengths.len() as u64;
             }
             EnvelopeKind::EventIds => {

@@ -265,13 +265,13 @@ fn manifests_match_the_log_and_detect_every_flipped_byte() {
         let bytes = dir.checkpoints[&file.name()].len() as u64;
         let manifest = Manifest::read(&mut dir, file, bytes).expect("it is whole");
         assert_eq!(manifest.reference, reference);
-        let sessions = if shard == SHARD { manifest.contents.windows.1 } else { manifest.contents.registry.1 };
+        let sessions = if shard == SHARD { manifest.contents.sessions } else { manifest.contents.open_sessions };
         assert_eq!((sessions, manifest.contents.names), (1, u64::from(shard == ShardId::META)));
         let (map, pool) = (content().founding_map, Pool::borrowed());
         let checker = CheckpointChecker { store: manifest.preamble.store, map: &map, pool: &pool };
         let loaded = checker.check(&mut dir, &named).expect("it is whole");
         if let LoadedState::Counters(loaded) = loaded.state {
-            assert_eq!(loaded.key_count(), manifest.contents.pages.1);
+            assert_eq!(loaded.key_count(), manifest.contents.counters);
         }
         let other = CheckpointRef { digest: reference.digest ^ 1, ..reference };
         let other = ReferencedCheckpoint { reference: other, ..named };

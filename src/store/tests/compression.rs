@@ -56,7 +56,7 @@ fn a_store_starts_with_and_without_compression_from_the_same_files() {
     let file = CheckpointFile { shard: ShardId(1), number };
     let bytes = subject.dir.checkpoints[&file.name()].len() as u64;
     let contents = Manifest::read(&mut subject.dir, file, bytes).expect("it is whole").contents;
-    assert_eq!(contents.images, contents.pages.0);
+    assert_eq!(contents.images, contents.pages);
     for compression in [None, Some(Compression::DEFAULT)] {
         subject = Subject::open(subject.dir, with(compression));
         assert_eq!(subject.count(&key(KEYS - 1)), Some(1));

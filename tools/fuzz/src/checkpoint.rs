@@ -171,7 +171,7 @@ fn check(preamble: Preamble, bytes: Vec<u8>) {
     let Ok(manifest) = manifest else { return };
     let contents = manifest.contents;
     let (loaded, peak) = peak_of(|| restored(&mut dir, &preamble, &manifest.reference));
-    let bound = 4 * ARCHIVE_BYTES_MAX as u64 + 32 * contents.archive_bytes + (contents.pages.0 << 18);
+    let bound = 4 * ARCHIVE_BYTES_MAX as u64 + 32 * contents.archive_bytes + (contents.pages << 18);
     assert!(peak as u64 <= bound, "{peak} bytes of memory for {contents:?}");
     match loaded {
         Err(_) => {}
@@ -271,7 +271,7 @@ impl CheckpointWriter {
         let preamble = preamble_of(SHARD);
         let mut dir = OneFile::new(preamble.file, self.file);
         let manifest = dir.manifest().expect("it was just made");
-        assert_eq!(manifest.contents.pages, (self.pages, self.keys));
+        assert_eq!((manifest.contents.pages, manifest.contents.counters), (self.pages, self.keys));
         match restored(&mut dir, &preamble, &manifest.reference) {
             Ok(LoadedCheckpoint { state: LoadedState::Counters(loaded), .. }) => *loaded,
             Ok(_) => panic!("counters became a registry"),

@@ -11,7 +11,7 @@ use dkc::raft::configuration::Configuration;
 use dkc::store::checkpoint::CheckpointDir;
 use dkc::store::checkpoint::check::{CheckpointChecker, ReferencedCheckpoint, referenced_checkpoints};
 use dkc::store::checkpoint::envelope::CHECKPOINT_FORMAT;
-use dkc::store::checkpoint::inspection::Manifest;
+use dkc::store::checkpoint::inspection::{Contents, Manifest};
 use dkc::store::command::{self, Command};
 use dkc::types::ids::{Index, ShardId};
 use dkc::wal::inspection::read_headers;
@@ -239,7 +239,7 @@ fn inspect_file(
             Some(format!("checkpoint {}: it is complete, but not the checkpoint that the log refers to", file.name()));
     } else if args.verify {
         match verify(folder, &manifest, &expected, map) {
-            Ok(()) => found.verified = Some(manifest.contents.pages.1),
+            Ok(()) => found.verified = Some(manifest.contents.counters),
             Err(damage) => found.damage = Some(damage),
         }
     }
@@ -302,7 +302,7 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
     )?;
 
     if preamble.file.shard == ShardId::META {
-        let (_, open_sessions) = contents.registry;
+        let open_sessions = contents.open_sessions;
         let names = contents.names;
         writeln!(
             out,
@@ -316,8 +316,7 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         writeln!(out, "    hashes {:016x} to {:016x}, epoch {}", head.range[0], head.range[1], head.epoch)?;
         let applied =
             contents.applied.map_or(String::new(), |(first, last)| format!(", as of entries {first} to {last}"));
-        let (pages, counters) = contents.pages;
-        writeln!(out, "    {} counters on {pages} pages{applied}", HumanCount(counters))?;
+        writeln!(out, "    {} counters on {} pages{applied}", HumanCount(contents.counters), contents.pages)?;
         if contents.event_ids > 0 {
             writeln!(out, "    {} event ids", HumanCount(contents.event_ids))?;
         }
@@ -327,7 +326,7 @@ fn write_manifest(out: &mut dyn Write, manifest: &Manifest, file_bytes: u64) -> 
         writeln!(
             out,
             "    sessions: {} with {} outcomes at A, {} at B; expired up to {}",
-            contents.windows.1, contents.outcomes, contents.windows_at_end.1, head.mark
+            contents.sessions, contents.outcomes, contents.sessions_at_end, head.mark
         )?;
     }
 
@@ -342,7 +341,7 @@ fn write_csv(out: &mut dyn Write, found: &InspectedCheckpoint) -> io::Result<()>
     let columns = found.manifest.as_ref().map_or(",,,,,,".to_owned(), |manifest| {
         let CheckpointRef { from, to, bytes, .. } = manifest.reference;
         let contents = manifest.contents;
-        let (pages, counters) = contents.pages;
+        let Contents { pages, counters, .. } = contents;
         format!("{},{},{},{},{pages},{counters},{bytes}", from.index, from.term, to.index, to.term)
     });
     let damage = found.damage.as_deref().unwrap_or_default();
@@ -388,15 +387,15 @@ fn json_of(found: &InspectedCheckpoint) -> Value {
             "voters": voters_of(head),
             "mark": head.mark,
             "mark_at_end": foot.mark,
-            "pages": contents.pages.0,
-            "counters": contents.pages.1,
+            "pages": contents.pages,
+            "counters": contents.counters,
             "page_images": contents.images,
             "deadlines": contents.deadlines,
             "event_ids": contents.event_ids,
-            "sessions": contents.windows.1,
-            "sessions_at_end": contents.windows_at_end.1,
+            "sessions": contents.sessions,
+            "sessions_at_end": contents.sessions_at_end,
             "outcomes": contents.outcomes,
-            "open_sessions": contents.registry.1,
+            "open_sessions": contents.open_sessions,
             "names": contents.names,
             "archive_bytes": contents.archive_bytes,
         })
