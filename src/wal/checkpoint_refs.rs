@@ -99,8 +99,10 @@ impl CheckpointPair {
         if bytes.len() != CheckpointPair::BYTES {
             return Err("the checkpoint references have the wrong length");
         }
+
         let (newest, older) = bytes.split_at(REFERENCE_BYTES);
         let kept = CheckpointPair { newest: CheckpointRef::decode(newest), older: CheckpointRef::decode(older) };
+
         let in_order = match (kept.newest, kept.older) {
             (Some(newest), Some(older)) => older.number < newest.number && older.from.index <= newest.from.index,
             (None, Some(_)) => false,
@@ -120,8 +122,8 @@ impl CheckpointPair {
 const PURGE_MARKER_SHARD: ShardId = ShardId(u32::MAX);
 
 impl CheckpointFile {
-    /// The empty file that exists while a purge is under way. The log never names it, so programs before 0.5.0 remove it
-    /// like an incomplete checkpoint.
+    /// The empty file that exists while a purge is under way. The log never names it, so programs before 0.5.0 remove
+    /// it like an incomplete checkpoint.
     #[must_use]
     pub fn purge_marker(number: CheckpointNumber) -> CheckpointFile {
         CheckpointFile { shard: PURGE_MARKER_SHARD, number }

@@ -71,6 +71,7 @@ pub fn read_headers(dir: &mut dyn SegmentDir) -> Result<LogView, RecoveryError> 
         .map(|(epoch, bytes)| SegmentView { epoch, bytes, beginning: beginning(dir, epoch, bytes) })
         .collect();
     segments.sort_unstable_by_key(|segment| segment.epoch);
+
     let owner = segments.iter().rev().find_map(|segment| match &segment.beginning {
         Ok(Beginning::Header(store, header)) => owner(segment.epoch, *store, header).ok(),
         _ => None,
@@ -88,6 +89,8 @@ pub fn beginning(dir: &mut dyn SegmentDir, epoch: SegmentEpoch, bytes: u64) -> R
         let what = format!("the file has {bytes} bytes; segments have 4096 to {WAL_SEGMENT_BYTES_MAX}");
         return Err(refusal(RecoveryCase::WrongSize, epoch, bytes, what));
     }
+
+    // Without the header, the largest sizes that fit the file are assumed. Cluster and node are not checked.
     let write_bytes_max = whole.min(WAL_WRITE_BYTES_MAX as u64) as usize;
     let config = WalConfig { segment_bytes: whole, write_bytes_max, keeps_all: false };
     let store = store_of(dir, epoch)?;
@@ -118,7 +121,8 @@ fn owner(
     header: &SegmentHeader,
 ) -> Result<(WalIdentity, WalConfig), RecoveryError> {
     let block = WAL_BLOCK_BYTES as u64;
-    let (segment, write) = (header.segment_bytes, header.write_bytes_max);
+    let segment = header.segment_bytes;
+    let write = header.write_bytes_max;
     let fits = |bytes: u64, max: u64| bytes.is_multiple_of(block) && (block..=max).contains(&bytes);
     if !fits(segment, WAL_SEGMENT_BYTES_MAX) || !fits(write, segment.min(WAL_WRITE_BYTES_MAX as u64)) {
         let what = format!("the header has invalid sizes: {segment} bytes for segments, up to {write} for writes");
@@ -150,14 +154,17 @@ pub fn read_segment(
             return Ok(Recovered { case, ..Recovered::starting_with(&SegmentHeader::default()) });
         }
     };
+
+    // The sizes come from the header, because no store says what to expect.
     let (identity, config) = owner(epoch, store, &header)?;
     if segment.bytes != config.segment_bytes {
         let what = format!("the file has {} bytes, its header says {}", segment.bytes, config.segment_bytes);
         return Err(refusal(RecoveryCase::WrongSize, epoch, segment.bytes, what));
     }
+
     let fixed_end = end_by_successor(dir, segment)?;
     let mut reader = LogReader::new(dir, identity, config);
-    let FirstWrite::Header(header, offset, chain) = reader.first_write(epoch)? else {
+    let FirstWrite::Header(header, after_header) = reader.first_write(epoch)? else {
         return Err(refusal(
             RecoveryCase::HeaderUnreadable,
             epoch,
@@ -165,7 +172,8 @@ pub fn read_segment(
             "the header disappeared while it was being read".into(),
         ));
     };
-    let used = SegmentWithHeader { epoch, header: *header, after_header: (offset, chain) };
+
+    let used = SegmentWithHeader { epoch, header: *header, after_header };
     let mut recovered = Recovered::starting_with(&used.header);
     reader.replay_segment(&used, fixed_end, &mut recovered, visit)?;
     Ok(recovered)
@@ -269,8 +277,8 @@ mod tests {
         assert_eq!(error.case, RecoveryCase::SectorForeign);
     }
 
-    /// A segment with one changed byte is refused, or its records are unchanged and the junk is reported. It never yields
-    /// records that were not written.
+    /// A segment with one changed byte is refused, or its records are unchanged and the junk is reported. It never
+    /// yields records that were not written.
     #[test]
     fn every_flipped_byte_is_told_or_harmless() {
         let (mut dir, records, _) = small_log();

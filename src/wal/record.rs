@@ -137,9 +137,9 @@ pub enum Record {
         /// The replica.
         replica: ReplicaId,
     },
-    /// The shard's log ends with a split entry, and a replica of each child begins with its part of the state. All entries
-    /// before the split entry are committed, and precede this record. The split entry itself may be missing, or other
-    /// entries may have its index. A later `ReplicaRemoved` frees the shard's log and checkpoints.
+    /// The shard's log ends with a split entry, and a replica of each child begins with its part of the state. All
+    /// entries before the split entry are committed, and precede this record. The split entry itself may be missing, or
+    /// other entries may have its index. A later `ReplicaRemoved` frees the shard's log and checkpoints.
     Split {
         /// The parent shard.
         shard: ShardId,
@@ -233,6 +233,7 @@ impl Chain {
         bytes[32..40].copy_from_slice(&header.commit.0.to_le_bytes());
         bytes[40..44].copy_from_slice(&header.shard.0.to_le_bytes());
         bytes[44] = header.kind as u8;
+
         self.crc = self.crc_of(&bytes[4..], payload);
         bytes[..4].copy_from_slice(&self.crc.to_le_bytes());
         stream.extend_from_slice(&bytes);
@@ -253,6 +254,8 @@ impl Chain {
             return Err("a record is longer than its write");
         }
         let (payload, rest) = rest.split_at(payload_bytes);
+
+        // The checksum is checked first, so that damage is not reported as a record of a newer version.
         let crc = self.crc_of(&bytes[4..], payload);
         if crc != u32_at(bytes, 0) {
             return Err("a record's checksum does not match");
@@ -263,6 +266,7 @@ impl Chain {
         if bytes[45..48] != [0; 3] {
             return Err("a record's reserved bytes are not zero");
         }
+
         self.crc = crc;
         let header = RecordHeader {
             kind,

@@ -8,7 +8,7 @@
 //! | the newest segment's header is torn | `TornHeader` | the same: nothing follows a header that is not durable |
 //! | the log of the newest used segment ends where zeros begin | `CleanEnd` | keep all |
 //! | its last write lacks sectors, nothing else is wrong | `TornTail` | drop that write: it was never acknowledged |
-//! | there is junk in unused space (`writes`) | as without it | ignore it, and name the segment in [`Recovered::junk`] |
+//! | there is junk in unused space (`writes`) | as without it | ignore it; name the segment in [`Recovered::junk`] |
 //! | a file does not have the length of a segment | `WrongSize` | refuse |
 //! | a file between others is missing | `SegmentMissing` | refuse |
 //! | a header cannot be read, or is torn although segments follow | `HeaderUnreadable` | refuse |
@@ -30,8 +30,8 @@
 //! Two losses cannot be detected from the log alone: that its newest segment *file* vanished, and that a disk returns
 //! zeros for the whole of its last write. Replication protects against both.
 //!
-//! Before anything recovered is used, the newest segment is made durable again ([`SegmentDir::make_durable`]): its last write
-//! may have been in the page cache only. The segments before it were durable before its header was written.
+//! Before anything recovered is used, the newest segment is made durable again ([`SegmentDir::make_durable`]): its last
+//! write may have been in the page cache only. The segments before it were durable before its header was written.
 
 mod window;
 mod writes;
@@ -150,8 +150,16 @@ pub(super) type RecordVisitor<'v> = dyn FnMut(RecordPosition, Record) -> Result<
 pub(super) struct SegmentWithHeader {
     pub(super) epoch: SegmentEpoch,
     pub(super) header: SegmentHeader,
-    /// Byte offset and checksum chain just past the header's write.
-    pub(super) after_header: (u64, u32),
+    pub(super) after_header: AfterHeader,
+}
+
+/// Where the records of a segment begin.
+#[derive(Clone, Copy)]
+pub(super) struct AfterHeader {
+    /// Byte offset just past the header's write.
+    pub(super) offset: u64,
+    /// Checksum of the header's record, which the next record continues.
+    pub(super) crc: u32,
 }
 
 /// Reads a log, passes every record to `visit` in order, makes the end durable, and removes files that are no longer
@@ -198,6 +206,8 @@ impl LogSummary {
         let mut reader = LogReader::new(dir, identity, config);
         let (epochs, mut remove) = reader.list()?;
         let used = reader.find_used(&epochs, &mut remove)?;
+
+        // The newest header repeats the state of every group, so its segment is enough to find the state at the end.
         let nothing = SegmentHeader::default();
         let found = match used.last() {
             None if opened_before => {
@@ -213,6 +223,7 @@ impl LogSummary {
                 scratch
             }
         };
+
         let Recovered { groups: end, end: ends_at, case, .. } = found;
         Ok(LogSummary { identity, config, used, remove, end, ends_at, case, junk: reader.junk })
     }
@@ -246,9 +257,14 @@ impl LogSummary {
     ) -> Result<Recovered, RecoveryError> {
         let newest = self.used.last().map(|newest| newest.epoch);
         let recovered = self.replay_read_only(dir, &mut |_, record| visit(record))?;
-        if let Some(newest) = newest.filter(|_| !mutant!("accepted-log-not-made-durable")) {
+
+        // The last write may have been in the page cache only.
+        if let Some(newest) = newest
+            && !mutant!("accepted-log-not-made-durable")
+        {
             dir.make_durable(newest, recovered.end.offset).map_err(|error| io(newest, 0, &error))?;
         }
+
         // The newest is removed first. Otherwise a crash between two removals could leave a gap.
         remove(dir, recovered.removed.iter().map(|(name, _)| name.clone()))?;
         Ok(recovered)
@@ -325,7 +341,7 @@ pub(super) struct LogReader<'a> {
 pub(super) enum FirstWrite {
     Blank,
     Torn,
-    Header(Box<SegmentHeader>, u64, u32),
+    Header(Box<SegmentHeader>, AfterHeader),
 }
 
 impl<'a> LogReader<'a> {
@@ -350,6 +366,7 @@ impl<'a> LogReader<'a> {
             offset: 0,
             what: error.to_string(),
         })?;
+
         let mut epochs = Vec::new();
         let mut remove = Vec::new();
         for file in files {
@@ -364,11 +381,13 @@ impl<'a> LogReader<'a> {
                 remove.push((file.name, Removal::Unfinished));
             }
         }
+
         epochs.sort_unstable();
         Ok((epochs, remove))
     }
 
-    /// Reads the headers from the newest to the oldest that the newest one says is needed.
+    /// Reads the headers from the newest to the oldest that the newest one says is needed. Returns these segments,
+    /// oldest first, and adds the other files to `remove`. `epochs` are the numbers of all segment files, ascending.
     fn find_used(
         &mut self,
         epochs: &[SegmentEpoch],
@@ -378,6 +397,7 @@ impl<'a> LogReader<'a> {
         let mut oldest = SegmentEpoch(0);
         let mut above: Option<SegmentEpoch> = None;
         for &epoch in epochs.iter().rev() {
+            // A file is no part of the log if it is older than the newest header needs, or if a header skips it.
             if epoch < oldest {
                 remove.push((segment_file_name(epoch), Removal::Obsolete));
                 continue;
@@ -387,6 +407,7 @@ impl<'a> LogReader<'a> {
                 remove.push((segment_file_name(epoch), Removal::Merged));
                 continue;
             }
+
             // Prepared segments without a header have consecutive epochs.
             let is_next = match before {
                 Some(before) => epoch == before,
@@ -397,6 +418,8 @@ impl<'a> LogReader<'a> {
                 return Err(refusal(RecoveryCase::SegmentMissing, epoch, 0, what));
             }
             above = Some(epoch);
+
+            // Only the files after the newest used segment may lack a header.
             match (self.first_write(epoch)?, used.is_empty()) {
                 (FirstWrite::Blank, true) => remove.push((segment_file_name(epoch), Removal::Unused)),
                 (FirstWrite::Torn, true) => remove.push((segment_file_name(epoch), Removal::TornHeader)),
@@ -404,14 +427,15 @@ impl<'a> LogReader<'a> {
                     let what = "the header is missing or torn, although later segments exist".to_string();
                     return Err(refusal(RecoveryCase::HeaderUnreadable, epoch, 0, what));
                 }
-                (FirstWrite::Header(header, offset, chain), newest) => {
-                    if newest {
+                (FirstWrite::Header(header, after_header), is_newest) => {
+                    if is_newest {
                         oldest = header.oldest;
                     }
-                    used.push(SegmentWithHeader { epoch, header: *header, after_header: (offset, chain) });
+                    used.push(SegmentWithHeader { epoch, header: *header, after_header });
                 }
             }
         }
+
         used.reverse();
         if let Some(first) = used.first()
             && first.epoch != oldest
@@ -435,6 +459,7 @@ impl<'a> LogReader<'a> {
                 let what = format!("this is {}, expected {}", name(found), name(expected));
                 return Err(refusal(RecoveryCase::Foreign, epoch, 0, what));
             }
+
             if header.oldest > epoch || header.oldest == SegmentEpoch(0) || header.previous.epoch >= epoch {
                 let what = "the header names segments that cannot precede it".to_string();
                 return Err(refusal(RecoveryCase::HeaderUnreadable, epoch, 0, what));
@@ -458,15 +483,17 @@ impl<'a> LogReader<'a> {
             FoundWrite::Torn => return Ok(FirstWrite::Torn),
             FoundWrite::Whole(offset) => offset,
         };
+
         let unreadable = |what: &str| refusal(RecoveryCase::HeaderUnreadable, epoch, 0, what.to_string());
         let (record, payload, rest) = chain.open(&self.stream).map_err(unreadable)?;
         if record.kind != RecordKind::SegmentStart || !rest.is_empty() {
             return Err(unreadable("the first write is not a segment header"));
         }
         let header = SegmentHeader::decode(payload).map_err(unreadable)?;
-        Ok(FirstWrite::Header(Box::new(header), offset, chain.crc))
+        Ok(FirstWrite::Header(Box::new(header), AfterHeader { offset, crc: chain.crc }))
     }
 
+    /// Reads the `used` segments in order, up to `ends_at`. Each header must continue the segment before it.
     fn replay(
         &mut self,
         used: &[SegmentWithHeader],
@@ -480,6 +507,7 @@ impl<'a> LogReader<'a> {
                 let what = "the header does not continue the segment before it".to_string();
                 return Err(refusal(RecoveryCase::ChainBroken, segment.epoch, 0, what));
             }
+
             // Only headers record released indexes. Everything else must agree with the records before.
             let agrees = groups.iter().map(|(&shard, &group)| (shard, GroupState { first_index: Index(0), ..group }));
             let replayed =
@@ -488,6 +516,7 @@ impl<'a> LogReader<'a> {
                 let what = "the header's terms, votes or indexes contradict the records before it".to_string();
                 return Err(refusal(RecoveryCase::Contradiction, segment.epoch, 0, what));
             }
+
             recovered.groups = groups;
             let end = used.get(position + 1).map_or(ends_at, |next| next.header.previous);
             self.replay_segment(segment, Some(end), &mut recovered, visit)?;
@@ -496,7 +525,8 @@ impl<'a> LogReader<'a> {
         Ok(recovered)
     }
 
-    /// Reads one segment up to its fixed end, or to the end of the log if no later segment fixes one.
+    /// Reads one segment up to its fixed end, or to the end of the log if no later segment fixes one. The fixed end
+    /// is the one that the next segment's header names. Passes the records to `visit`, and advances `recovered`.
     pub(super) fn replay_segment(
         &mut self,
         segment: &SegmentWithHeader,
@@ -506,12 +536,14 @@ impl<'a> LogReader<'a> {
     ) -> Result<(), RecoveryError> {
         let epoch = segment.epoch;
         let end_moved = |offset, what: &str| refusal(RecoveryCase::EndMoved, epoch, offset, what.to_string());
-        let load = fixed_end.map_or(self.config.segment_bytes, |end| end.offset);
-        let (mut offset, crc) = segment.after_header;
-        if load < offset || load > self.config.segment_bytes || !load.is_multiple_of(WAL_BLOCK_BYTES as u64) {
-            return Err(end_moved(load, "the next segment names an impossible end of this segment"));
+        let limit = fixed_end.map_or(self.config.segment_bytes, |end| end.offset);
+        let AfterHeader { mut offset, crc } = segment.after_header;
+        if limit < offset || limit > self.config.segment_bytes || !limit.is_multiple_of(WAL_BLOCK_BYTES as u64) {
+            return Err(end_moved(limit, "the next segment names an impossible end of this segment"));
         }
-        self.load(epoch, load)?;
+        self.load(epoch, limit)?;
+
+        // Only the last write of the log may be torn. Before a fixed end, every write must be complete.
         let mut chain = Chain { store: self.identity.store, epoch, crc };
         loop {
             if fixed_end.is_some_and(|end| end.offset == offset) {
@@ -536,6 +568,7 @@ impl<'a> LogReader<'a> {
                 }
             }
         }
+
         recovered.end = SegmentEnd { epoch, offset, chain: chain.crc };
         recovered.junk.extend(self.junk.get(&epoch));
         if fixed_end.is_some_and(|end| end != recovered.end) {
@@ -559,12 +592,15 @@ impl<'a> LogReader<'a> {
             let (header, payload, rest) = chain.open(stream).map_err(unreadable)?;
             stream = rest;
             let record = parse_record(&header, payload).map_err(unreadable)?;
+
+            // A record's LSN is the position of its end, so it follows from the lengths of the records.
             let contradiction = |what: String| refusal(RecoveryCase::Contradiction, epoch, offset, what);
             let end = recovered.lsn.0.checked_add(record.stream_bytes() as u64);
             recovered.lsn = Lsn(end.ok_or_else(|| contradiction("the LSN is too large".to_string()))?);
             if header.lsn != recovered.lsn {
                 return Err(contradiction(format!("a record has LSN {}, expected {}", header.lsn, recovered.lsn)));
             }
+
             check_record(&recovered.groups, &record).map_err(|what| contradiction(what.to_string()))?;
             update_group(&mut recovered.groups, &record);
             recovered.records += 1;
@@ -617,10 +653,12 @@ fn replica(payload: &[u8]) -> Result<ReplicaId, &'static str> {
     Ok(ReplicaId(u64::from_le_bytes(bytes)))
 }
 
-/// Checks what must hold for every record, whatever its content.
+/// Checks that a record may follow the records before it, which have left the Raft groups in the states `groups`. The
+/// payload of an entry is not looked at.
 fn check_record(groups: &BTreeMap<ShardId, GroupState>, record: &Record) -> Result<(), &'static str> {
     let group = |shard| groups.get(&shard).copied().unwrap_or_default();
     check_life_cycle(group(record.shard()), record)?;
+
     match *record {
         Record::HardState { shard, term, vote, commit } => {
             let group = group(shard);

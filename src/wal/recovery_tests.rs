@@ -468,11 +468,11 @@ fn read_through(dir: &mut MemoryDir, window_bytes: u64) -> Result<(Recovered, Ve
     let mut reader = LogReader::new(dir, IDENTITY, CONFIG);
     reader.window = Window::of_size(window_bytes);
     let mut records = Vec::new();
-    let FirstWrite::Header(header, offset, chain) = reader.first_write(FIRST)? else {
+    let FirstWrite::Header(header, after_header) = reader.first_write(FIRST)? else {
         return Ok((Recovered::starting_with(&SegmentHeader::default()), records));
     };
     let mut recovered = Recovered::starting_with(&header);
-    let segment = SegmentWithHeader { epoch: FIRST, header: *header, after_header: (offset, chain) };
+    let segment = SegmentWithHeader { epoch: FIRST, header: *header, after_header };
     reader.replay_segment(&segment, None, &mut recovered, &mut |_, record| {
         records.push(record);
         Ok(())

@@ -77,7 +77,8 @@ impl SegmentCheck {
         let mut is_last = false;
         while !records.is_empty() {
             let (header, _, rest) = self.chain.open(records)?;
-            (records, is_last) = (rest, header.lsn == self.end);
+            records = rest;
+            is_last = header.lsn == self.end;
         }
         self.offset += disk_bytes(self.stream.len()) as u64;
         self.stream.clear();

@@ -67,7 +67,8 @@ pub fn spread(stream: &[u8], disk: &mut [u8], store: StoreId, epoch: SegmentEpoc
     let mut pieces = stream.chunks(SECTOR_DATA_BYTES);
     for (number, sector) in disk.chunks_exact_mut(WAL_SECTOR_BYTES).enumerate() {
         sector[..STAMP_BYTES].copy_from_slice(&stamp(store, epoch, first + number as u64, number == 0).to_le_bytes());
-        let (data, piece) = (&mut sector[STAMP_BYTES..], pieces.next().unwrap_or_default());
+        let data = &mut sector[STAMP_BYTES..];
+        let piece = pieces.next().unwrap_or_default();
         if piece.len() == SECTOR_DATA_BYTES {
             data.copy_from_slice(piece);
         } else {

@@ -120,7 +120,7 @@ impl SegmentHeader {
         FIXED_BYTES + groups * GROUP_BYTES
     }
 
-    /// The payload.
+    /// The payload, in the layout at the top of this file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(Self::payload_bytes(self.groups.len()));
@@ -139,6 +139,7 @@ impl SegmentHeader {
         ] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
+
         for (shard, group) in &self.groups {
             let numbers: [u64; GROUP_NUMBERS] = [
                 u64::from(shard.0),
@@ -170,6 +171,8 @@ impl SegmentHeader {
         if bytes.len() < FIXED_BYTES || bytes.len() != Self::payload_bytes(u32_at(bytes, 4) as usize) {
             return Err("the segment header has the wrong length");
         }
+
+        // The length is right, so no read below is out of bounds.
         let number = |at| u64_at(bytes, at);
         let narrow = |at| u32::try_from(number(at)).map_err(|_| "a 32-bit field of the segment header is too large");
         let groups = bytes[FIXED_BYTES..]
@@ -196,6 +199,7 @@ impl SegmentHeader {
         if !groups.is_sorted_by(|a, b| a.0 < b.0) {
             return Err("the groups of the segment header are not in ascending order");
         }
+
         Ok(SegmentHeader {
             cluster: ClusterId(u128::from(number(8)) | (u128::from(number(16)) << 64)),
             node: NodeId(number(24)),

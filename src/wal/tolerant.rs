@@ -8,14 +8,14 @@
 //! | a segment's header | reads the records after it all the same |
 //! | a segment is missing | continues with the next one |
 //!
-//! A record is returned only if its checksum is right. Each has its LSN, so a gap shows when the next record begins later
-//! than the previous one ended. Only a gap at the end of the log has no known size.
+//! A record is returned only if its checksum is right. Each has its LSN, so a gap shows when the next record begins
+//! later than the previous one ended. Only a gap at the end of the log has no known size.
 //!
-//! LSNs also decide where a segment ends: at the start of the next one. That excludes late writes of dead processes (rule
-//! W2) and segments that were merged into a later one, even if headers are damaged.
+//! LSNs also decide where a segment ends: at the start of the next one. That excludes late writes of dead processes
+//! (rule W2) and segments that were merged into a later one, even if headers are damaged.
 //!
-//! If [`recovery`](super::recovery) accepts a log, this reader returns the same records and no gap. It shares the limit of
-//! recovery: a last write that reads as zeros looks like one that never happened.
+//! If [`recovery`](super::recovery) accepts a log, this reader returns the same records and no gap. It shares the limit
+//! of recovery: a last write that reads as zeros looks like one that never happened.
 
 use super::disk_op::{AlignedBuffer, parse_segment_file_name};
 use super::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind, u32_at, u64_at};
@@ -46,8 +46,8 @@ pub enum Found {
     Groups(Vec<(ShardId, GroupState)>),
     /// Records may be missing here.
     Gap,
-    /// Also a gap, but the header is lost that fixed the end of the previous segment. So the last records before it may be
-    /// from a late write, in place of lost ones.
+    /// Also a gap, but the header is lost that fixed the end of the previous segment. So the last records before it may
+    /// be from a late write, in place of lost ones.
     LostHeader,
 }
 
@@ -105,19 +105,25 @@ impl TolerantLog {
         let files = dir.list().unwrap_or_default();
         let mut epochs: Vec<_> = files.iter().filter_map(|file| parse_segment_file_name(&file.name)).collect();
         epochs.sort_unstable();
+
+        // Go from the newest file back to the oldest one that the newest intact header still needs.
         let mut scanner = Scanner::new(dir, identity, config);
         let mut log = TolerantLog { identity, config, segments: Vec::new(), damage: LogDamage::default() };
-        let (mut oldest, mut above) = (None, None);
+        let mut oldest = None;
+        let mut above = None;
         for &epoch in epochs.iter().rev() {
             if Some(epoch) < oldest {
                 break;
             }
+
             let beginning = scanner.beginning(epoch);
             if log.segments.is_empty() {
                 // Prepared segments follow the newest used one without a gap.
                 let is_next = above.replace(epoch).is_none_or(|above| epoch.next() == above);
                 log.damage.is_end_damaged |= !is_next || matches!(beginning, Beginning::Unreadable);
             }
+
+            // A segment that does not precede the one after it was merged into a later one, and is left out.
             let Beginning::Used(segment) = beginning else { continue };
             let precedes =
                 |next: &Segment| segment.start <= next.start && next.previous.is_none_or(|named| epoch <= named);
@@ -128,6 +134,7 @@ impl TolerantLog {
                 log.segments.push(segment);
             }
         }
+
         log.segments.reverse();
         log.damage.is_end_damaged |= log.segments.is_empty() && opened_before;
         log
@@ -141,6 +148,7 @@ impl TolerantLog {
         if damage.is_start_damaged {
             visit(lsn, Found::Gap);
         }
+
         for (position, &Segment { epoch, .. }) in self.segments.iter().enumerate() {
             let next = self.segments.get(position + 1);
             let limit = next.map(|next| next.start);
@@ -148,8 +156,10 @@ impl TolerantLog {
             let ends_cleanly = scanner.scan(epoch, limit.is_none(), &mut |item| {
                 let (start, end, found) = match item {
                     Item::Header(header) => (header.start, header.start, Found::Groups(header.groups)),
-                    Item::Record(start, end, record) => (start, end, Found::Record(record)),
+                    Item::Record { start, end, record } => (start, end, Found::Record(record)),
                 };
+
+                // What lies past the start of the next segment is a late write of a dead process.
                 if start < lsn || limit.is_some_and(|limit| end > limit) {
                     return;
                 }
@@ -161,12 +171,14 @@ impl TolerantLog {
                 lsn = end;
                 visit(end, found);
             });
+
             damage.is_end_damaged |= limit.is_none() && !ends_cleanly;
             if next.is_some_and(|next| next.previous != Some(epoch)) {
                 damage.lost_headers += 1;
                 visit(lsn, Found::LostHeader);
             }
         }
+
         if damage.is_end_damaged {
             visit(lsn, Found::Gap);
         }
@@ -187,7 +199,11 @@ enum Beginning {
 enum Item {
     Header(SegmentHeader),
     /// A record, with the LSNs of its start and its end.
-    Record(Lsn, Lsn, Record),
+    Record {
+        start: Lsn,
+        end: Lsn,
+        record: Record,
+    },
 }
 
 impl Item {
@@ -197,7 +213,7 @@ impl Item {
         }
         let record = parse_record(header, payload).ok()?;
         let start = Lsn(header.lsn.0.checked_sub(record.stream_bytes() as u64)?);
-        Some(Item::Record(start, header.lsn, record))
+        Some(Item::Record { start, end: header.lsn, record })
     }
 }
 
@@ -214,6 +230,7 @@ impl<'d> Scanner<'d> {
         Scanner { reader: LogReader::new(dir, identity, config), stream: Vec::new() }
     }
 
+    /// Finds out where the content of a segment begins: from its header, or else from its first intact record.
     fn beginning(&mut self, epoch: SegmentEpoch) -> Beginning {
         let mut first = None;
         match self.reader.first_write(epoch) {
@@ -226,13 +243,15 @@ impl<'d> Scanner<'d> {
                 }
             }
         }
+
         let WalIdentity { cluster, node, .. } = self.reader.identity;
         match first {
             Some(Item::Header(header)) if (header.cluster, header.node) == (cluster, node) => {
-                let (previous, oldest) = (Some(header.previous.epoch), Some(header.oldest));
+                let previous = Some(header.previous.epoch);
+                let oldest = Some(header.oldest);
                 Beginning::Used(Segment { epoch, start: header.start, previous, oldest })
             }
-            Some(Item::Record(start, ..)) => {
+            Some(Item::Record { start, .. }) => {
                 // Both records of the header's write have the LSN of the segment's start. One of them may be left.
                 gather(&self.reader.window.bytes[..WAL_SECTOR_BYTES], &mut self.stream);
                 let is_first = [0, WRITE_START_BYTES].iter().any(|&record| lsn_of(&self.stream[record..]) == start);
@@ -252,6 +271,7 @@ impl<'d> Scanner<'d> {
             scratch.resize_zeroed(into.len());
             dir.read(epoch, offset as u64, &mut scratch).map(|()| into.copy_from_slice(&scratch)).is_ok()
         };
+
         let mut unreadable = 0;
         for (offset, chunk) in (0..).step_by(READ_BYTES).zip(buffer.chunks_mut(READ_BYTES)) {
             if read(offset, chunk) {
@@ -271,7 +291,8 @@ impl<'d> Scanner<'d> {
     /// it. Only the newest segment can end with a torn write, which is left out.
     fn scan(&mut self, epoch: SegmentEpoch, is_newest: bool, visit: &mut dyn FnMut(Item)) -> bool {
         let mut chain = Chain { store: self.reader.identity.store, epoch, crc: 0 };
-        let (mut offset, mut ends_cleanly) = (0, true);
+        let mut offset = 0;
+        let mut ends_cleanly = true;
         let length = self.reader.window.bytes.len();
         while offset < length {
             let mut probe = chain;
@@ -281,6 +302,8 @@ impl<'d> Scanner<'d> {
             {
                 break;
             }
+
+            // After a damaged write, reading continues at the next block that is stamped as the start of a write.
             let is_start =
                 |offset: &usize| self.reader.sector(epoch, (offset / WAL_SECTOR_BYTES) as u64) == Sector::Start;
             let next_start = (offset..length).step_by(WAL_BLOCK_BYTES).skip(1).find(is_start).unwrap_or(length);
@@ -307,7 +330,9 @@ fn scan_write(stream: &[u8], is_stamped: bool, chain: &mut Chain, visit: &mut dy
         }
         step_over(chain, stream, &[WRITE_START_BYTES])?;
     }
-    let (mut rest, mut damaged) = (records, 0);
+
+    let mut rest = records;
+    let mut damaged = 0;
     while damaged < DAMAGED_RECORDS_MAX && !is_zero(rest.get(..RECORD_HEADER_BYTES)?) {
         let Ok((header, payload, after)) = chain.open(rest) else {
             // The length of a record also follows from its LSN.
@@ -317,7 +342,9 @@ fn scan_write(stream: &[u8], is_stamped: bool, chain: &mut Chain, visit: &mut dy
             damaged += 1;
             continue;
         };
-        (rest, lsn) = (after, header.lsn);
+
+        rest = after;
+        lsn = header.lsn;
         let Some(item) = Item::parse(&header, payload) else { continue };
         visit(item);
         if (records.len() - rest.len()) as u64 == declared {

@@ -185,6 +185,7 @@ impl Wal {
     #[must_use]
     pub fn new(identity: WalIdentity, config: WalConfig, recovered: &Recovered) -> Wal {
         config.check();
+
         Wal {
             identity,
             config,
@@ -455,16 +456,20 @@ impl Wal {
         }
     }
 
+    /// Continues after an operation on a spare segment. A preparation has the steps `Zero`, `SyncFile`, `Publish` (the
+    /// rename) and `SyncDir`. After a failure, `Discard` removes the unfinished file, and the log tries again later.
     fn preparation_done(&mut self, now: Micros, id: DiskOpId, result: Result<(), DiskError>) {
         let (epoch, step) = match self.preparation {
             Preparation::Step { op, epoch, step } if op == id => (epoch, step),
             Preparation::Removing { op, epoch } if op == id => return self.removal_done(now, epoch, result),
             _ => unreachable!("the end of an operation that is not under way"),
         };
+
         match (step, result) {
             (PrepareStep::Discard, _) => {
                 self.preparation = Preparation::Waiting { until: now.plus(WAL_PREPARE_RETRY_MICROS) };
             }
+
             // The file was never used, so it can be removed. The disk may have room later.
             (
                 PrepareStep::Zero { .. } | PrepareStep::SyncFile | PrepareStep::Publish,
@@ -476,6 +481,8 @@ impl Wal {
                 self.prepare(epoch, PrepareStep::Discard, DiskAction::Discard { epoch });
             }
             (_, Err(error)) => self.preparation_failed(epoch, step, &error),
+
+            // Each step that has succeeded starts the next one.
             (PrepareStep::Zero { .. }, Ok(())) => {
                 self.prepare(epoch, PrepareStep::SyncFile, DiskAction::SyncFile { epoch });
             }
@@ -615,6 +622,7 @@ impl Wal {
         disk_bytes(WRITE_START_BYTES + RECORD_HEADER_BYTES + payload)
     }
 
+    /// Ends the current segment, and begins the prepared segment `epoch` with a write of its header.
     fn write_header(&mut self, epoch: SegmentEpoch) {
         // The header names the end of the segment before, so that recovery can tell a complete segment from a cut one.
         let previous = self.current.take().map_or(self.previous, |current| SegmentEnd {
@@ -652,6 +660,7 @@ impl Wal {
         self.submit_write(Some(oldest));
     }
 
+    /// Starts a write of pending records to the current segment.
     fn write_records(&mut self) {
         let current = self.current.as_mut().expect("records are written into a current segment");
 
@@ -718,6 +727,7 @@ fn seal_write_start(chain: &mut Chain, stream: &mut Vec<u8>, lsn: Lsn, records_b
     chain.seal(stream, &own_header(RecordKind::WriteStart, lsn), &payload);
 }
 
+/// Appends a record that ends at `lsn` to `stream`, with its header and the next checksum of the chain.
 fn seal_record(chain: &mut Chain, stream: &mut Vec<u8>, lsn: Lsn, record: &Record) {
     match record {
         Record::HardState { shard, term, vote, commit } => {
@@ -788,6 +798,7 @@ fn seal_kept(chain: &mut Chain, stream: &mut Vec<u8>, header: &RecordHeader, kep
 /// Updates the state of a record's group. Writing and recovery both use it, so they agree.
 pub(super) fn update_group(groups: &mut BTreeMap<ShardId, GroupState>, record: &Record) {
     match *record {
+        // Records of a replica's Raft state.
         Record::HardState { shard, term, vote, commit } => {
             let group = groups.entry(shard).or_default();
             group.term = term;
@@ -817,10 +828,13 @@ pub(super) fn update_group(groups: &mut BTreeMap<ShardId, GroupState>, record: &
                 group.commit = group.commit.max(newest.from.index);
             }
         }
+
+        // Records that begin or end a replica.
         Record::ReplicaAdded { shard, replica } => {
             groups.insert(shard, GroupState { replica, ..GroupState::default() });
         }
         Record::ReplicaRemoved { shard, replica } => {
+            // Of a removed replica, only its id and its split entry are remembered.
             let split = groups.get(&shard).and_then(GroupState::split_entry);
             let EntryId { index: last_index, term: last_term } = split.unwrap_or_default();
             let ended = GroupState { replica, has_ended: true, ..GroupState::default() };
@@ -829,6 +843,8 @@ pub(super) fn update_group(groups: &mut BTreeMap<ShardId, GroupState>, record: &
         Record::Split { shard, replica, entry: EntryId { index, term }, children } => {
             let parent = groups.entry(shard).or_default();
             *parent = GroupState { is_split: true, commit: index, last_index: index, last_term: term, ..*parent };
+
+            // The logs of the children continue after the split entry.
             let child = GroupState { replica, term, commit: index, first_index: index.next(), ..GroupState::default() };
             groups.extend(children.map(|shard| (shard, GroupState { last_index: index, last_term: term, ..child })));
         }

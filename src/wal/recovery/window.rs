@@ -1,4 +1,5 @@
-//! The part of a segment that recovery has in memory. All stores of a node start at once, so none reads a whole segment.
+//! The part of a segment that recovery has in memory. All stores of a node start at once, so none reads a whole
+//! segment.
 
 use super::{LogReader, RecoveryError, io};
 use crate::types::ids::SegmentEpoch;
@@ -30,7 +31,8 @@ impl Window {
 
     /// Widens the window to a whole segment. The caller fills the returned bytes.
     pub(in crate::wal) fn widen(&mut self, segment_bytes: u64) -> &mut [u8] {
-        (self.start, self.limit) = (0, segment_bytes);
+        self.start = 0;
+        self.limit = segment_bytes;
         self.bytes.resize_zeroed(segment_bytes as usize);
         &mut self.bytes
     }

@@ -8,8 +8,8 @@
 //!                         bit per sector
 //! ```
 //!
-//! A write fills whole blocks, and begins where the previous one ends. So if the block after the last write is blank, no
-//! write has followed. If that block holds anything else, it may be an acknowledged write that was overwritten.
+//! A write fills whole blocks, and begins where the previous one ends. So if the block after the last write is blank,
+//! no write has followed. If that block holds anything else, it may be an acknowledged write that was overwritten.
 //!
 //! The write of a dead process may reach the disk between two reads. So one classification reads no sector twice.
 
@@ -90,8 +90,8 @@ impl LogReader<'_> {
         Ok(FoundWrite::Whole(offset + span as u64))
     }
 
-    /// No write starts at the sector `first`. Either nothing was written there, or the first sector of the last write is
-    /// missing.
+    /// No write starts at the sector `first`. Either nothing was written there, or the first sector of the last write
+    /// is missing.
     fn classify_without_start(&mut self, epoch: SegmentEpoch, first: u64) -> Result<FoundWrite, RecoveryError> {
         let reach = self.sectors().min(first + (self.config.write_bytes_max / WAL_SECTOR_BYTES) as u64);
         let mut end = first;
@@ -119,8 +119,8 @@ impl LogReader<'_> {
             .ok_or_else(|| unreadable("a write is longer than its segment or than the maximum"))
     }
 
-    /// Checks that the sectors from `first` to `end` are what arrived of the last write, and that the rest of the segment
-    /// is unused.
+    /// Checks that the sectors from `first` to `end` are what arrived of the last write, and that the rest of the
+    /// segment is unused.
     fn check_last_write(&mut self, epoch: SegmentEpoch, first: u64, end: u64) -> Result<(), RecoveryError> {
         for number in first..self.sectors() {
             let seen = match self.seen.get((number - self.first_seen) as usize) {

@@ -69,7 +69,8 @@ impl Wal {
 
     /// The newest segment that the next header frees because it was abandoned. All segments must be complete.
     pub(super) fn abandoned_and_released(&self) -> Option<SegmentEpoch> {
-        self.abandoned.filter(|_| self.entries_to_release().next().is_none())
+        let abandoned = self.abandoned?;
+        if self.entries_to_release().next().is_none() { Some(abandoned) } else { None }
     }
 }
 

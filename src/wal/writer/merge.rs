@@ -38,6 +38,7 @@ impl Wal {
     /// # Errors
     /// The log cannot be read again, or a disk operation fails. A full disk is no error: then the log stays as it is.
     pub fn merge_segments(&mut self, dir: &mut dyn SegmentDir, may_leave_gap: bool) -> Result<(), RecoveryError> {
+        // The log has three runs of segments: those that are no longer needed, those that are kept, and the small tail.
         let epoch = self.next_epoch;
         let unneeded = self.segments.iter().take_while(|segment| !self.is_needed(segment)).count();
         let mut reader = LogReader::new(dir, self.identity, self.config);
@@ -49,10 +50,14 @@ impl Wal {
         if (unneeded == 0 && tail.len() < 2) || epoch.0 >= u64::MAX - 1 {
             return Ok(());
         }
+
+        // Build the merged segment in memory. The stores of a node share a budget for that.
         let kept: Vec<UsedSegment> = self.segments.range(unneeded..self.segments.len() - tail.len()).cloned().collect();
         let record_bytes = tail.first().map_or(0, |first| self.submitted.0.saturating_sub(first.header.start.0));
         let _memory = reader.dir.reserve_merge_memory(record_bytes);
         let (content, end) = self.merged(&mut reader, &tail, kept.clone(), epoch)?;
+
+        // The old files are removed only when the new one is durable, so a crash leaves a complete log.
         let is_kept = |segment: &&UsedSegment| kept.iter().any(|kept| kept.epoch == segment.epoch);
         let replaced = self.segments.iter().filter(|segment| !is_kept(segment));
         let replaced = replaced.map(|segment| segment_file_name(segment.epoch));
@@ -65,6 +70,8 @@ impl Wal {
             Err(error) => return Err(refusal(RecoveryCase::Io, epoch, 0, error.to_string())),
         }
         remove(dir, replaced)?;
+
+        // The merged segment is never written to or recycled. The log continues in a new one after it.
         self.segments = kept.into();
         self.segments.push_back(UsedSegment::ending(epoch, self.submitted, &self.groups));
         self.previous = end;
@@ -76,18 +83,20 @@ impl Wal {
     /// The longest run of segments at the end of the log that hold little together, oldest first. The oldest `unneeded`
     /// segments are left out.
     fn small_tail(&self, reader: &mut LogReader<'_>, unneeded: usize) -> Result<Vec<SegmentWithHeader>, RecoveryError> {
-        let (mut tail, mut bytes, mut end) = (Vec::new(), 0, self.previous);
+        let mut tail = Vec::new();
+        let mut bytes = 0;
+        let mut end = self.previous;
         for segment in self.segments.range(unneeded..).rev() {
-            let FirstWrite::Header(header, offset, chain) = reader.first_write(segment.epoch)? else {
+            let FirstWrite::Header(header, after_header) = reader.first_write(segment.epoch)? else {
                 let what = "the header disappeared while it was being read".to_string();
                 return Err(refusal(RecoveryCase::HeaderUnreadable, segment.epoch, 0, what));
             };
-            bytes += end.offset - offset;
+            bytes += end.offset - after_header.offset;
             if bytes > self.config.segment_bytes / MERGED_DIVISOR {
                 break;
             }
             end = header.previous;
-            tail.push(SegmentWithHeader { epoch: segment.epoch, header: *header, after_header: (offset, chain) });
+            tail.push(SegmentWithHeader { epoch: segment.epoch, header: *header, after_header });
         }
         tail.reverse();
         Ok(tail)
@@ -112,6 +121,7 @@ impl Wal {
             },
         };
         let mut found = begins.clone();
+
         // A second `Wal` writes the segment to memory, so that it has the same format as any other.
         let mut merged_log = Wal::new(self.identity, self.config, &Recovered { segments: kept, ..begins });
         merged_log.next_epoch = epoch;
@@ -127,7 +137,9 @@ impl Wal {
 
     /// Performs all writes of a log in memory. They must fit in one segment.
     fn write_to_memory(mut self) -> (AlignedBuffer, SegmentEnd) {
-        let (now, mut ops, mut content) = (Micros(0), Vec::new(), AlignedBuffer::zeroed(0));
+        let now = Micros(0);
+        let mut ops = Vec::new();
+        let mut content = AlignedBuffer::zeroed(0);
         loop {
             self.take_ops(now, &mut ops);
             if ops.is_empty() {
@@ -146,6 +158,7 @@ impl Wal {
                 self.done(now, DiskDone { id: op.id, result: Ok(()), buffer });
             }
         }
+
         let current = self.current.expect("a log begins a segment as soon as it has one");
         (content, SegmentEnd { epoch: current.epoch, offset: current.offset, chain: current.chain })
     }
