@@ -297,6 +297,7 @@ impl<'a> IncrementRequest<'a> {
         if let Some(digest) = self.input_digest {
             return digest.get();
         }
+
         let scope = match self.scope {
             Scope { namespace: NamespaceId::DEFAULT, .. } => 0,
             Scope { at, .. } if mutant!("namespace-not-in-the-digest") => mix(at.unwrap_or_default().0),
@@ -304,6 +305,7 @@ impl<'a> IncrementRequest<'a> {
             // Without a time, it is that of the first copy that is applied.
             Scope { namespace, at } => mix(u64::from(namespace.0) ^ mix(at.unwrap_or_default().0)),
         };
+
         let seed = scope
             ^ match self.update {
                 _ if mutant!("bounds-not-in-the-digest") => u64::from(self.want_values),
@@ -315,6 +317,7 @@ impl<'a> IncrementRequest<'a> {
                     xxhash_rust::xxh3::xxh3_64(words.map(i64::to_le_bytes).as_flattened())
                 }
             };
+
         let seed = self.events.as_ref().map_or(seed, |events| events.digest(seed));
         self.columns().iter().fold(seed, |seed, column| xxhash_rust::xxh3::xxh3_64_with_seed(column, seed))
     }
@@ -383,12 +386,18 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
     if payload.len() > REQUEST_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a request", payload.len(), REQUEST_BYTES_MAX));
     }
+
+    // The second argument of `root` is how many tables the payload may have.
     match FrameKind::from_u8(kind) {
         Some(FrameKind::Hello) => decode_hello(root(payload, 1)?),
+
+        // Writes.
         Some(FrameKind::Increment) => decode_increment(root(payload, 1)?),
         Some(FrameKind::Update) => decode_update(root(payload, 1)?),
         Some(FrameKind::Operate) => operations::decode_request(root(payload, 1)?),
         Some(FrameKind::Events) => events::decode_request(root(payload, 1)?),
+
+        // Reads.
         Some(FrameKind::Get) => {
             let table: fb::GetRequest<'_> = root(payload, 1)?;
             let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
@@ -397,7 +406,8 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         }
         Some(FrameKind::Scan) => {
             let table: fb::ScanRequest<'_> = root(payload, 1)?;
-            let (shard, scan) = (ShardId(table.shard()), table.scan());
+            let shard = ShardId(table.shard());
+            let scan = table.scan();
             let request = ScanRequest { shard, scan, piece: table.piece(), cursor: table.cursor() };
             let prefix = table.prefix().map_or(&[][..], |prefix| prefix.bytes());
             match prefix.len() {
@@ -425,11 +435,13 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
                     Ok(Request::TopRecent { k, last_seconds, reading, wants_parts: !table.without_parts(), namespace })
                 }
                 seconds => {
-                    let (seconds, max) = (seconds as usize, TOP_RECENT_SECONDS_MAX as usize);
-                    Err(PayloadError::too_large("seconds of a window", seconds, max))
+                    let max = TOP_RECENT_SECONDS_MAX as usize;
+                    Err(PayloadError::too_large("seconds of a window", seconds as usize, max))
                 }
             }
         }
+
+        // Status and administration.
         Some(FrameKind::Namespaces) => namespaces::decode_request(root(payload, 1)?),
         Some(FrameKind::Status) => root::<fb::StatusRequest<'_>>(payload, 1).map(|_| Request::Status),
         Some(FrameKind::Finalize) => cluster::decode_finalize(root(payload, 1)?),
@@ -441,6 +453,8 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
             .map(|PlanCluster { leaving, joining }| Request::PlanCluster { leaving, joining }),
         Some(FrameKind::Call) => AnyControl::decode(payload).map(Request::Call),
         Some(FrameKind::JoinCluster) => cluster::decode_join(root(payload, 1)?),
+
+        // Sessions.
         Some(FrameKind::OpenSession) => decode_open(root(payload, 1)?),
         Some(FrameKind::AttachSession) => {
             let table: fb::AttachSessionRequest<'_> = root(payload, 1)?;
@@ -456,7 +470,8 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
         }
         Some(FrameKind::ListSessions) => {
             let table: fb::ListSessionsRequest<'_> = root(payload, 1)?;
-            let (after, limit) = (name(table.after())?.unwrap_or_default(), table.limit());
+            let after = name(table.after())?.unwrap_or_default();
+            let limit = table.limit();
             let limit = if limit == 0 { SESSIONS_LISTED_MAX as u32 } else { limit.min(SESSIONS_LISTED_MAX as u32) };
             Ok(Request::ListSessions { after, limit })
         }
@@ -466,6 +481,7 @@ pub fn decode_request(kind: u8, payload: &[u8]) -> Result<Request<'_>, PayloadEr
             Ok(Request::ForgetSession { name, version: NameVersion(table.version()) })
         }
         Some(FrameKind::Resolve) => decode_resolve(root(payload, 1)?),
+
         _ => Err(PayloadError {
             code: ErrorCode::Unsupported,
             text: format!("frame kind {kind} is not a request this server knows"),
@@ -519,6 +535,7 @@ fn decode_increment(table: fb::IncrementRequest<'_>) -> Result<Request<'_>, Payl
 fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
     let request = increments(keys, elements(table.deltas()), table.stamp())?;
+
     let bounds = Bounds { minimum: table.minimum(), maximum: table.maximum() };
     let side = table.own_bound();
     let own = OwnBound::of_numbers(side.0, if side == fb::OwnBound::Minimum { bounds.minimum } else { bounds.maximum });
@@ -537,6 +554,7 @@ fn decode_update(table: fb::UpdateRequest<'_>) -> Result<Request<'_>, PayloadErr
     if bounds.minimum > bounds.maximum {
         return Err(PayloadError::malformed("the lowest count is above the highest one"));
     }
+
     let scope = scope(table.namespace(), table.at());
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, ..request }))
 }

@@ -348,6 +348,7 @@ impl Header {
         if header_checksum(bytes) != u32_at(12) {
             return Err(FrameError::HeaderChecksum);
         }
+
         let request_id = u64::from(u32_at(16)) | u64::from(u32_at(20)) << 32;
         if bytes[4] != FRAME_VERSION {
             return Err(FrameError::Version { version: bytes[4], request_id });
@@ -395,8 +396,8 @@ impl Decoder {
         Decoder { buffer: Vec::new(), start: 0, end: 0, payload_bytes_max, failed: None }
     }
 
-    /// Memory for at least `at_least` more bytes. If no bytes are pending, a buffer of more than twice that size shrinks, so
-    /// an idle connection does not keep the memory of its largest frame.
+    /// Memory for at least `at_least` more bytes. If no bytes are pending, a buffer of more than twice that size
+    /// shrinks, so an idle connection does not keep the memory of its largest frame.
     pub fn space(&mut self, at_least: usize) -> &mut [u8] {
         let pending = self.end - self.start;
         if pending == 0 {
@@ -407,6 +408,8 @@ impl Decoder {
                 self.buffer.shrink_to_fit();
             }
         }
+
+        // Make room: first by moving the pending bytes to the front, and only then by growing.
         if self.buffer.len() - self.end < at_least && self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
             self.start = 0;

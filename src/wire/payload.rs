@@ -100,6 +100,7 @@ impl<'a> Keys<'a> {
         if ends.len() > count_max {
             return Err(PayloadError::too_large("keys of a batch", ends.len(), count_max));
         }
+
         // One pass without branches. A batch is small enough that valid lengths cannot add up to a wrap-around of a
         // u32. So if every length and the last end are valid, every end is in bounds.
         let mut start = 0;
@@ -109,6 +110,7 @@ impl<'a> Keys<'a> {
             valid &= end.wrapping_sub(start).wrapping_sub(1) < KEY_BYTES_MAX as u32;
             start = end;
         }
+
         if !valid {
             return Err(invalid_key(ends));
         }

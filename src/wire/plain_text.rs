@@ -7,8 +7,9 @@ use crate::types::error::ErrorCode;
 use crate::types::limits::{BEFORE_LOGIN_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::types::user::Token;
 
-const FRAME_REMEDY: &str = "this port needs TLS and a login: give the client a credentials file (dkc --credentials FILE). \
-                            `dkc-server credentials` prints one on a node; clients of version 0.0.1 have no TLS";
+const FRAME_REMEDY: &str = "this port needs TLS and a login: give the client a credentials file \
+                            (dkc --credentials FILE). `dkc-server credentials` prints one on a node; clients of \
+                            version 0.0.1 have no TLS";
 /// `NOAUTH` is the error that Redis libraries report instead of retrying.
 const REDIS_REMEDY: &[u8] =
     b"-NOAUTH this port needs TLS and a login: connect to rediss://USER:TOKEN@HOST:PORT, with the \
@@ -42,7 +43,8 @@ pub fn refuse_frame(bytes: &[u8], out: &mut Vec<u8>) -> Option<Refused> {
 /// Appends the reply to the first Redis command. `None` if that is incomplete. The connection stays open: if it were
 /// closed, some libraries would connect again and again, and never show the reply.
 pub fn refuse_command(bytes: &[u8], out: &mut Vec<u8>) -> Option<Refused> {
-    let (mut words, first) = (Words::default(), &bytes[..bytes.len().min(BEFORE_LOGIN_BYTES_MAX)]);
+    let mut words = Words::default();
+    let first = &bytes[..bytes.len().min(BEFORE_LOGIN_BYTES_MAX)];
     let refused = match resp::parse(first, &mut words) {
         Ok(Parsed::Incomplete(_)) if bytes.len() <= BEFORE_LOGIN_BYTES_MAX => return None,
         Ok(Parsed::Command(length)) if words.is_empty() => {

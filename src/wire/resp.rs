@@ -77,7 +77,9 @@ impl Skip {
                 return Ok((at, *bytes == 0));
             }
             let Some((length, start)) = word_header(input, at)? else { return Ok((at, false)) };
-            (at, *bytes, *words) = (start, length + 2, *words - 1);
+            at = start;
+            *bytes = length + 2;
+            *words -= 1;
         }
     }
 }
@@ -169,11 +171,13 @@ pub fn parse(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     }
 }
 
+/// Parses a command that is a RESP array: `*` and the number of words, and for each word `$`, its length and its bytes.
 fn parse_array(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
     let Some((count, mut at)) = length(bytes, 1, RespError::WordCount)? else {
         return Ok(Parsed::Incomplete(bytes.len() + 1));
     };
     let Ok(count) = u64::try_from(count) else { return Ok(Parsed::Command(at)) };
+
     for left in (0..count).rev() {
         // The name is always read first, so that an oversized command can be counted by its name.
         let behind = if words.is_empty() { 0 } else { left.saturating_mul(WORD_BYTES_MIN as u64) };
@@ -186,6 +190,7 @@ fn parse_array(bytes: &[u8], words: &mut Words) -> Result<Parsed, RespError> {
         if needed > COMMAND_BYTES_MAX as u64 {
             return Ok(Parsed::Oversized(at, Skip::Array { bytes: 0, words: left + 1 }));
         }
+
         let Some((length, start)) = word else { return Ok(Parsed::Incomplete(needed as usize)) };
         let end = start + length as usize;
         match bytes.get(end..end + 2) {
@@ -245,10 +250,11 @@ pub fn number(text: &[u8]) -> Option<i64> {
     let negative = digits.iter().try_fold(0_i64, |number, byte| {
         let digit = Some(byte.wrapping_sub(b'0')).filter(|digit| *digit < 10)?;
         number.checked_mul(10)?.checked_sub(i64::from(digit))
-    });
-    negative
-        .filter(|_| !digits.is_empty())
-        .and_then(|number| if is_negative { Some(number) } else { number.checked_neg() })
+    })?;
+    if digits.is_empty() {
+        return None;
+    }
+    if is_negative { Some(negative) } else { negative.checked_neg() }
 }
 
 /// Whether the first word of a line has a byte that no name of a command has. The line need not be whole.
@@ -271,9 +277,11 @@ fn parse_line(bytes: &[u8], words: &mut Words) -> Parsed {
         if bytes.len() < INLINE_BYTES_MAX {
             return Parsed::Incomplete(bytes.len() + 1);
         }
+        // The name is kept, so that an oversized command can be counted by its name.
         words.push(0, bytes[..INLINE_BYTES_MAX].iter().position(|byte| is_space(*byte)).unwrap_or(0));
         return Parsed::Oversized(INLINE_BYTES_MAX, Skip::Line);
     };
+
     let line = &bytes[..end];
     let has_quotes = line.iter().any(|byte| matches!(byte, b'"' | b'\''));
     let mut at = 0;
@@ -284,6 +292,8 @@ fn parse_line(bytes: &[u8], words: &mut Words) -> Parsed {
             words.push(start, at);
             continue;
         }
+
+        // Quotes and escapes change the bytes, so all words of such a line are copied.
         let word_start = words.unquoted.len();
         words.unquoted.extend_from_slice(&line[start..at]);
         if let [quote @ (b'"' | b'\''), quoted @ ..] = &line[at..] {

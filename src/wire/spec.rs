@@ -131,19 +131,23 @@ impl<'a> Spec<'a> {
 }
 
 impl<'a> CallRef<'a> {
-    /// The row of this call.
+    /// The row of this call: who may send it, where it goes, which format level it needs, and how large its reply gets.
     pub(super) fn spec(self) -> Spec<'a> {
         match self {
             CallRef::PlanCluster(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::CALLS)
                 .reply_bytes(CLUSTER_PROBLEMS_MAX * ERROR_TEXT_BYTES_MAX),
             CallRef::LocateShards(_) => Spec::read(Access::Cluster(Monitor), Route::Controller, FormatLevel::SPLITS)
                 .shard_bytes(super::calls::ShardLocations::SHARD_BYTES_MAX),
+
+            // Users.
             CallRef::ListUsers(_) => {
                 Spec::read(Access::Operator, Route::Meta, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
             CallRef::CreateUser(_) | CallRef::DropUser(_) | CallRef::RestoreUsers(_) => {
                 Spec::write(Access::Operator, Route::MetaThenAllStores, FormatLevel::CALLS).reply_bytes(USERS_BYTES_MAX)
             }
+
+            // Backup and restore.
             CallRef::ReadRange(call) => backup(call.from.hash, FormatLevel::CALLS, RangeReply::BYTES_MAX),
             CallRef::ReadKeys(ReadKeys(call)) => backup(call.from.hash, FormatLevel::EVENT_IDS, RangeReply::BYTES_MAX),
             CallRef::ReadEventIds(call) => backup(call.from.0, FormatLevel::EVENT_IDS, EventIdsReply::BYTES_MAX),
@@ -154,10 +158,13 @@ impl<'a> CallRef<'a> {
                 .reply_bytes(CatalogReply::BYTES_MAX),
             CallRef::RestoreNames(_) => Spec::write(Access::Cluster(Admin), Route::Meta, FormatLevel::CALLS),
             CallRef::ResetWindows(_) => Spec::write(Access::Cluster(Admin), Route::AllShards, FormatLevel::CALLS),
+
             CallRef::Admit(call) => {
                 Spec::write(Access::Join(call), Route::Gateway, FormatLevel::CALLS).reply_bytes(CLUSTER_STATE_BYTES_MAX)
             }
             CallRef::ConfirmUsers(_) => Spec::read(Access::Operator, Route::Store, FormatLevel::CALLS),
+
+            // Namespaces with calendars.
             CallRef::CreateCalendar(call) => {
                 Spec::write(Access::NamespaceNamed(Manage, &call.name), Route::Meta, FormatLevel::CALENDARS)
                     .reply_bytes(calendars::REPLY_BYTES_MAX)
@@ -172,6 +179,8 @@ impl<'a> CallRef<'a> {
             }
             CallRef::ReadFullCatalog(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::CALENDARS)
                 .reply_bytes(CatalogReply::BYTES_MAX),
+
+            // Memory quotas.
             CallRef::ListQuotas(_) => Spec::read(Access::AllNamespaces(Read), Route::Meta, FormatLevel::QUOTAS)
                 .reply_bytes(quotas::REPLY_BYTES_MAX),
             CallRef::SetQuotas(_) => {
@@ -186,14 +195,18 @@ impl<'a> CallRef<'a> {
 }
 
 impl Request<'_> {
-    /// The row of this request.
+    /// The row of this request: who may send it, where it goes, which format level it needs, and how large its reply
+    /// gets.
     #[inline]
     #[must_use]
     pub fn spec(&self) -> Spec<'_> {
-        let (first, clusters) = (FormatLevel::FIRST, FormatLevel::CLUSTERS);
+        let first = FormatLevel::FIRST;
+        let clusters = FormatLevel::CLUSTERS;
         let read = |scope: Scope, route| Spec::read(Access::Namespace(Read, scope.namespace), route, level_of(scope));
         let session = |route| Spec::write(Access::Cluster(Count), route, first);
+
         match self {
+            // Writes and reads of counters.
             Request::Increment(request) => {
                 let level = match request.update {
                     _ if request.events.is_some() => FormatLevel::EVENT_IDS,
@@ -218,6 +231,7 @@ impl Request<'_> {
             Request::Scan { request, scope, .. } => {
                 read(*scope, Route::Shard(request.shard)).long().reply_bytes(SCAN_REPLY_BYTES_MAX)
             }
+
             Request::Hello(_) | Request::Login(..) => Spec::read(Access::Anyone, Route::Gateway, first),
             // Redis libraries send `INFO` when they connect, which needs it.
             Request::Status => Spec::read(Access::AnyUser, Route::OwnStores, first)
@@ -226,6 +240,8 @@ impl Request<'_> {
             Request::Namespaces(request) => {
                 request.spec().reply_bytes(NAMESPACES_MAX * (NAMESPACE_NAME_BYTES_MAX + 64))
             }
+
+            // Sessions.
             Request::OpenSession { named: None, .. } | Request::CloseSession { .. } => session(Route::Meta),
             Request::OpenSession { named: Some((name, _)), .. } => {
                 Spec::write(Access::SessionName(name), Route::Meta, first)
@@ -236,6 +252,8 @@ impl Request<'_> {
             Request::ListSessions { limit, .. } => Spec::read(Access::Cluster(Read), Route::Meta, clusters)
                 .reply_bytes(*limit as usize * (SESSION_NAME_BYTES_MAX + 32)),
             Request::ForgetSession { name, .. } => Spec::write(Access::SessionName(name), Route::Meta, clusters),
+
+            // The cluster.
             Request::Finalize { .. } => Spec::write(Access::Cluster(Admin), Route::AllNodes, first)
                 .reply_bytes(CLUSTER_STORES_MAX * size_of::<NodeReadiness>()),
             Request::ClusterStatus => {

@@ -38,7 +38,8 @@ impl CreateCalendar {
     /// A namespace without bounds that keeps one finished period.
     #[must_use]
     pub fn new(name: &str, unit: CalendarUnit, zone: &str) -> CreateCalendar {
-        let (name, zone) = (name.to_owned(), zone.to_owned());
+        let name = name.to_owned();
+        let zone = zone.to_owned();
         CreateCalendar { name, unit, zone, kept: 1, bounds: Bounds::NONE, accepts_changes: false, offsets: None }
     }
 
@@ -131,7 +132,8 @@ impl Payload for SetZone {
 
     fn decode(bytes: &[u8]) -> Result<SetZone, PayloadError> {
         let table: fb::SetZone<'_> = root(bytes, 2)?;
-        let ((zone, offsets), nonce) = (decode_zone(table.zone())?, table.nonce());
+        let (zone, offsets) = decode_zone(table.zone())?;
+        let nonce = table.nonce();
         if nonce == 0 {
             return Err(PayloadError::malformed("a change of a namespace needs a random nonce other than 0"));
         }
@@ -200,7 +202,8 @@ fn create_calendar<'a>(
     id: NamespaceId,
     Calendar { unit, kept, zone, offsets }: &Calendar,
 ) -> WIPOffset<fb::Calendar<'a>> {
-    let (unit, zone) = (fb::CalendarUnit(*unit as u8), Some(create_zone(builder, zone, Some(offsets))));
+    let unit = fb::CalendarUnit(*unit as u8);
+    let zone = Some(create_zone(builder, zone, Some(offsets)));
     fb::Calendar::create(builder, &fb::CalendarArgs { namespace: id.0, unit, kept: *kept, zone })
 }
 
@@ -234,12 +237,14 @@ fn decode_zone(table: fb::TimeZone<'_>) -> Result<(String, Option<UtcOffsets>), 
     if name.len() > TIME_ZONE_NAME_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a time zone's name", name.len(), TIME_ZONE_NAME_BYTES_MAX));
     }
+
     // The name becomes part of a path. Files such as `localtime` and `right/UTC` are no zones.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte);
     if !name.starts_with(|first: char| first.is_ascii_uppercase()) || !name.bytes().all(is_allowed) {
         let text = format!("{name:?} is not the name of a time zone; use a name such as Europe/Berlin or UTC");
         return Err(PayloadError { code: ErrorCode::Refused, text });
     }
+
     let Some(times) = table.times() else { return Ok((name.to_owned(), None)) };
     let offsets = table.offsets().unwrap_or_default();
     expect_length("offsets", offsets.len(), times.len())?;

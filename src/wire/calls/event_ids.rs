@@ -29,8 +29,8 @@ pub struct KeysReply {
     pub has_ids: bool,
 }
 
-/// Reads the next event ids of a table, from the shard that owns the first hash. It is linearizable, and the server keeps
-/// no state for it.
+/// Reads the next event ids of a table, from the shard that owns the first hash. It is linearizable, and the server
+/// keeps no state for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadEventIds {
     /// Namespace and period.
@@ -210,7 +210,8 @@ fn create_ids<'a>(builder: &mut FlatBufferBuilder<'a>, ids: &[HashedId]) -> WIPO
 }
 
 fn ids(table: fb::HashedIds<'_>) -> Result<Vec<HashedId>, PayloadError> {
-    let (hashes, records) = (table.hashes(), table.records().bytes());
+    let hashes = table.hashes();
+    let records = table.records().bytes();
     if hashes.len() > CALL_IDS_MAX {
         return Err(PayloadError::too_large("event ids of a call", hashes.len(), CALL_IDS_MAX));
     }

@@ -1,4 +1,5 @@
-//! The calls of version 0.1.0, as its API names them. Programs may match [`AnyCall`] exhaustively, so it gets no new kind.
+//! The calls of version 0.1.0, as its API names them. Programs may match [`AnyCall`] exhaustively, so it gets no new
+//! kind.
 
 use super::{
     Admit, AnyControl, CallRef, ConfirmUsers, Control, CreateUser, DropUser, ListUsers, LocateShards, Payload,

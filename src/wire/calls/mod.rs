@@ -5,8 +5,8 @@
 //!                            checks its row in `spec`    a write goes through the log as it is
 //! ```
 //!
-//! The layers in between know a call only as an [`AnyControl`], and its reply only as bytes. Clients repeat a call that has
-//! no reply, so a write must be idempotent. docs/CONTRIBUTING.md lists the steps to add one.
+//! The layers in between know a call only as an [`AnyControl`], and its reply only as bytes. Clients repeat a call that
+//! has no reply, so a write must be idempotent. docs/CONTRIBUTING.md lists the steps to add one.
 
 pub mod admission;
 pub mod backups;
@@ -123,7 +123,9 @@ macro_rules! calls {
             /// One of them is not a reply to this call.
             pub fn merge(&self, first: &[u8], next: &[u8]) -> Result<Vec<u8>, PayloadError> {
                 match self {
-                    $(AnyControl::$call(_) => Ok($call::combine(Payload::decode(first)?, Payload::decode(next)?).encode()),)*
+                    $(AnyControl::$call(_) => {
+                        Ok($call::combine(Payload::decode(first)?, Payload::decode(next)?).encode())
+                    })*
                 }
             }
 

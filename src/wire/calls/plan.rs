@@ -35,11 +35,13 @@ impl Payload for PlanCluster {
 
     fn decode(bytes: &[u8]) -> Result<PlanCluster, PayloadError> {
         let table: fb::PlanClusterRequest<'_> = root(bytes, 1)?;
-        let (leaving, joining) = (table.leaving().unwrap_or_default(), table.joining().unwrap_or_default());
+        let leaving = table.leaving().unwrap_or_default();
+        let joining = table.joining().unwrap_or_default();
         let count = leaving.len().max(joining.len());
         if count > PLANNED_NODES_MAX {
             return Err(PayloadError::too_large("nodes of a plan", count, PLANNED_NODES_MAX));
         }
+
         let planned = |node: &fb::PlannedNode| match usize::from(node.stores()) {
             1..=STORES_MAX => Ok(PlannedNode { stores: node.stores(), memory_bytes_max: node.memory_bytes_max() }),
             stores => Err(PayloadError::malformed(format!("a node has 1 to {STORES_MAX} stores, not {stores}"))),
@@ -61,11 +63,10 @@ impl Payload for ClusterPlan {
 
     fn decode(bytes: &[u8]) -> Result<ClusterPlan, PayloadError> {
         let table: fb::PlanClusterReply<'_> = root(bytes, 1)?;
-        let (replicas, bytes, busiest_bytes) = (table.replicas(), table.bytes(), table.busiest_bytes());
         Ok(ClusterPlan {
-            replicas,
-            bytes,
-            busiest_bytes,
+            replicas: table.replicas(),
+            bytes: table.bytes(),
+            busiest_bytes: table.busiest_bytes(),
             problems: problems(table.problems())?,
             splits: table.splits(),
         })

@@ -52,6 +52,7 @@ impl Encoder {
             | ClusterChange::SetNamespace { .. }
             | ClusterChange::SettleNamespaces(_) => panic!("namespaces have requests of their own"),
         };
+
         let args = fb::ChangeClusterRequestArgs { key_low, key_high, ..fields };
         let root = fb::ChangeClusterRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::ChangeCluster, request_id, root);
@@ -205,6 +206,7 @@ pub(in crate::wire) fn join_of(
             false => Err(PayloadError::too_large(what, text.len(), bytes_max)),
         }
     };
+
     let invitation = Invitation {
         number: table.invitation(),
         replaces: Some(NodeNumber(table.replaces())).filter(|node| *node != NodeNumber(0)),
@@ -250,8 +252,7 @@ pub(crate) fn create_settings<'a>(
 }
 
 pub(crate) fn decode_settings(table: fb::ClusterSettings<'_>) -> ClusterSettings {
-    let (copies, dead_after_micros, balance) = (table.copies(), table.dead_after_micros(), table.balance());
-    ClusterSettings { copies, dead_after_micros, balance }
+    ClusterSettings { copies: table.copies(), dead_after_micros: table.dead_after_micros(), balance: table.balance() }
 }
 
 fn decode_node(table: fb::ClusterNode<'_>) -> NodeStatus {

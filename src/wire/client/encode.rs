@@ -25,8 +25,8 @@ use std::fmt;
 /// Encodes requests and replies. Its memory is reused for the next message and stays as large as the largest one, so a
 /// server has one encoder for each core and not for each connection.
 ///
-/// Each method appends one frame to `out`. It does not check the limits of the protocol; the receiver that decodes the frame
-/// does.
+/// Each method appends one frame to `out`. It does not check the limits of the protocol; the receiver that decodes the
+/// frame does.
 #[derive(Default)]
 pub struct Encoder {
     pub(super) builder: FlatBufferBuilder<'static>,
@@ -99,7 +99,7 @@ impl Encoder {
         want_values: bool,
         stamp: Option<&SessionStamp>,
     ) {
-        self.increments(out, request_id, (keys, deltas), want_values, stamp, (0, false));
+        self.increments(out, request_id, (keys, deltas), want_values, stamp, Tracking::default());
     }
 
     /// A batch of increments in a session that tracks its input. The digest is that of all input up to this batch, and
@@ -115,7 +115,7 @@ impl Encoder {
         stamp: &SessionStamp,
         (input_digest, unbounded): (u64, bool),
     ) {
-        self.increments(out, request_id, increments, false, Some(stamp), (input_digest, unbounded));
+        self.increments(out, request_id, increments, false, Some(stamp), Tracking { input_digest, unbounded });
     }
 
     /// A batch with bounds, or of keys to delete. Each delta of a delete is 0.
@@ -130,7 +130,8 @@ impl Encoder {
         update: Update,
         stamp: Option<&SessionStamp>,
     ) {
-        let (stamp, bounds) = (stamp.map(session_stamp), update.bounds().unwrap_or(Bounds::NONE));
+        let stamp = stamp.map(session_stamp);
+        let bounds = update.bounds().unwrap_or(Bounds::NONE);
         assert_eq!(keys.len(), deltas.len(), "one delta for each key");
         let args = fb::UpdateRequestArgs {
             deltas: Some(self.builder.create_vector(deltas)),
@@ -155,7 +156,7 @@ impl Encoder {
         (keys, deltas): (&PackedKeys, &[i64]),
         want_values: bool,
         stamp: Option<&SessionStamp>,
-        (input_digest, unbounded): (u64, bool),
+        Tracking { input_digest, unbounded }: Tracking,
     ) {
         let stamp = stamp.map(session_stamp);
         assert_eq!(keys.len(), deltas.len(), "one delta for each key");
@@ -212,7 +213,8 @@ impl Encoder {
         reading: ReadConsistency,
         fields: &fb::TopKRequestArgs,
     ) {
-        let (namespace, at) = (self.scope.namespace.0, self.scope_at());
+        let namespace = self.scope.namespace.0;
+        let at = self.scope_at();
         let local = reading == ReadConsistency::Local;
         let args = fb::TopKRequestArgs { local, namespace, at, without_parts: self.without_parts, ..*fields };
         let root = fb::TopKRequest::create(&mut self.builder, &args);
@@ -228,7 +230,8 @@ impl Encoder {
         last_seconds: u32,
         reading: ReadConsistency,
     ) {
-        let (namespace, local) = (self.scope.namespace.0, reading == ReadConsistency::Local);
+        let namespace = self.scope.namespace.0;
+        let local = reading == ReadConsistency::Local;
         let args = fb::TopRecentRequestArgs { k, last_seconds, local, namespace, without_parts: self.without_parts };
         let root = fb::TopRecentRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::TopRecent, request_id, root);
@@ -263,7 +266,8 @@ impl Encoder {
     /// Takes over a named session.
     pub fn attach_session(&mut self, out: &mut Vec<u8>, request_id: u64, credentials: &Credentials) {
         let (token_low, token_high) = words(credentials.token.0);
-        let (session, epoch) = (credentials.session.0, credentials.epoch.0);
+        let session = credentials.session.0;
+        let epoch = credentials.epoch.0;
         let args = fb::AttachSessionRequestArgs { session, epoch, token_low, token_high };
         let root = fb::AttachSessionRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::AttachSession, request_id, root);
@@ -325,7 +329,8 @@ impl Encoder {
     /// Asks for a piece of a scan. Only keys with the prefix are wanted.
     pub fn scan(&mut self, out: &mut Vec<u8>, request_id: u64, request: &ScanRequest, prefix: &[u8]) {
         let &ScanRequest { shard, scan, piece, cursor } = request;
-        let (namespace, at) = (self.scope.namespace.0, self.scope_at());
+        let namespace = self.scope.namespace.0;
+        let at = self.scope_at();
         let prefix = self.column(prefix);
         let args = fb::ScanRequestArgs { shard: shard.0, scan, piece, cursor, prefix, namespace, at };
         let root = fb::ScanRequest::create(&mut self.builder, &args);
@@ -349,6 +354,7 @@ impl Encoder {
             .shards
             .iter()
             .map(|range| fb::ShardRange::new(range.start.0, range.node.0, range.shard.0, range.store.0, 0));
+
         let args = fb::WelcomeArgs {
             protocol: welcome.protocol,
             server_version: Some(self.builder.create_string(&welcome.server_version)),
@@ -476,6 +482,7 @@ impl Encoder {
         fb::Warning::create(&mut self.builder, &fb::WarningArgs { kind, text })
     }
 
+    /// One store's table in the reply to `Status`.
     fn store_status(&mut self, store: &StoreStatus) -> WIPOffset<fb::StoreStatus<'static>> {
         let shards: Vec<_> = store.shards.iter().map(|shard| self.shard_status(shard)).collect();
         let warnings: Vec<_> = store.warnings.iter().map(|warning| self.warning(warning)).collect();
@@ -484,6 +491,7 @@ impl Encoder {
         let failure = (!failure.is_empty()).then(|| self.builder.create_string(failure));
         let fingerprints: Vec<_> =
             store.secret_fingerprints.iter().map(|one| self.builder.create_string(one)).collect();
+
         let args = fb::StoreStatusArgs {
             store: store.store.0,
             segment: store.segment,
@@ -524,14 +532,17 @@ impl Encoder {
         fb::StoreStatus::create(&mut self.builder, &args)
     }
 
+    /// One replica's table in the reply to `Status`.
     fn shard_status(&mut self, shard: &ShardStatus) -> WIPOffset<fb::ShardStatus<'static>> {
         let leader = shard.leader.unwrap_or_default();
         let peer = |peer: &PeerStatus| {
             let StoreLocation { node, store } = peer.place;
-            let (matched, silent) = (peer.matched_index.0, peer.silent_micros);
+            let matched = peer.matched_index.0;
+            let silent = peer.silent_micros;
             fb::PeerStatus::new(peer.replica.0, node.0, matched, silent, store.0, peer.is_voter, peer.is_lost, 0)
         };
         let peers = shard.peers.iter().map(peer);
+
         let args = fb::ShardStatusArgs {
             shard: shard.shard.0,
             role: Some(self.builder.create_shared_string(&shard.role)),
@@ -626,7 +637,9 @@ impl Encoder {
     /// Answers `Resolve`.
     pub fn resolve_reply(&mut self, out: &mut Vec<u8>, request_id: u64, reply: &ResolveReply) {
         let part = |part: &super::ResolvedPart| {
-            let (index, shard, first) = (part.applied_index.0, part.shard.0, part.first_position);
+            let index = part.applied_index.0;
+            let shard = part.shard.0;
+            let first = part.first_position;
             fb::ResolvedPart::new(index, shard, first, part.increments, part.overflowed, part.resolution as u8, 0, 0, 0)
         };
         let parts = self.builder.create_vector_from_iter(reply.parts.iter().map(part));
@@ -684,6 +697,15 @@ pub(super) fn session_stamp(stamp: &SessionStamp) -> fb::SessionStamp {
 fn totals(totals: Totals) -> fb::Totals {
     let (low, high) = totals.sum_words();
     fb::Totals::new(totals.keys, low, high)
+}
+
+/// What only [`Encoder::tracked_increment`] sets in a batch of increments.
+#[derive(Clone, Copy, Default)]
+struct Tracking {
+    /// The digest of all input up to this batch; 0 if the session does not track its input.
+    input_digest: u64,
+    /// Whether counts may leave the bounds of the namespace.
+    unbounded: bool,
 }
 
 /// 128 bits as two words, the low one first.

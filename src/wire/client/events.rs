@@ -1,5 +1,5 @@
-//! The request with *events*: increments that have ids. It has a frame kind of its own, so an older server refuses it, and
-//! does not count without the ids.
+//! The request with *events*: increments that have ids. It has a frame kind of its own, so an older server refuses it,
+//! and does not count without the ids.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -43,6 +43,7 @@ impl Encoder {
         update: Update,
         stamp: Option<&SessionStamp>,
     ) {
+        // A bound that is left out is that of the namespace.
         let (minimum, maximum) = match update {
             Update::Add | Update::AddInheriting(OwnBound::Neither) => (None, None),
             Update::AddInheriting(OwnBound::Minimum(minimum)) => (Some(minimum), None),
@@ -50,6 +51,7 @@ impl Encoder {
             Update::AddWithin(bounds) => (Some(bounds.minimum), Some(bounds.maximum)),
             Update::Saturate(_) | Update::SaturateInheriting(_) | Update::Delete => panic!("an event only adds"),
         };
+
         let stamp = stamp.map(session_stamp);
         let args = fb::EventsRequestArgs {
             deltas: Some(self.builder.create_vector(deltas)),
@@ -72,17 +74,22 @@ impl Encoder {
 pub(super) fn decode_request(table: fb::EventsRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
     let request = increments(keys, elements(table.deltas()), table.stamp())?;
+
     expect_length("id_ends", table.id_ends().len(), keys.len())?;
-    let (ids, ttl_seconds) = (ids(table.ids().bytes(), elements(table.id_ends()))?, table.id_ttl_seconds());
+    let ids = ids(table.ids().bytes(), elements(table.id_ends()))?;
+    let ttl_seconds = table.id_ttl_seconds();
     if !(1..=EVENT_TTL_SECONDS_MAX).contains(&ttl_seconds) {
         let text = format!("the TTL of an event id has from 1 to {EVENT_TTL_SECONDS_MAX} seconds, not {ttl_seconds}");
         return Err(PayloadError { code: ErrorCode::TooLarge, text });
     }
+
     let update = Update::adding(table.minimum(), table.maximum());
     if update.bounds().is_some_and(|bounds| bounds.minimum > bounds.maximum) {
         return Err(PayloadError::malformed("the lowest count is above the highest one"));
     }
-    let (scope, events) = (scope(table.namespace(), table.at()), Some(EventColumn { ids, ttl_seconds }));
+
+    let scope = scope(table.namespace(), table.at());
+    let events = Some(EventColumn { ids, ttl_seconds });
     Ok(Request::Increment(IncrementRequest { update, want_values: true, scope, events, ..request }))
 }
 

@@ -53,6 +53,7 @@ impl Encoder {
                 ..Default::default()
             },
         };
+
         let root = fb::NamespacesRequest::create(&mut self.builder, &args);
         self.finish(out, FrameKind::Namespaces, request_id, root);
     }
@@ -90,6 +91,7 @@ pub(crate) fn create_namespace<'a>(
     fb::Namespace::create(builder, &args)
 }
 
+/// Decodes a request that lists or changes the namespaces. Its verb says which fields count.
 pub(super) fn decode_request(table: fb::NamespacesRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let id = NamespaceId(table.namespace());
     let request = match table.verb() {

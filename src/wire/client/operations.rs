@@ -83,6 +83,7 @@ impl Encoder {
             previous = operation;
             case_ends.push(cases.len() as u32);
         }
+
         let stamp = options.stamp.as_ref().map(session_stamp);
         let args = fb::OperateRequestArgs {
             cases: Some(self.builder.create_vector(&cases)),
@@ -100,12 +101,18 @@ impl Encoder {
     }
 }
 
+/// Decodes a batch of conditional operations. The cases of all operations are in one column, and `case_ends` says where
+/// those of each key end.
 pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_>, PayloadError> {
     let keys = request_keys(table.keys().bytes(), elements(table.key_ends()))?;
-    let (all, ends) = (table.cases(), table.case_ends());
+    let all = table.cases();
+    let ends = table.case_ends();
     expect_length("case_ends", ends.len(), keys.len())?;
+
     let mut operations = Operations::with_capacity(keys.len(), keys.bytes().len(), all.len());
-    let (mut cases, mut decoded, mut start) = (Vec::new(), &[][..], 0);
+    let mut cases = Vec::new();
+    let mut decoded = &[][..];
+    let mut start = 0;
     for (key, end) in keys.iter().zip(ends.iter().map(|end| end as usize)) {
         if end < start || end > all.len() {
             return Err(PayloadError::malformed("`case_ends` must ascend, up to the length of `cases`"));
@@ -113,6 +120,8 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
         if end - start > OPERATION_CASES_MAX {
             return Err(PayloadError::too_large("cases of an operation", end - start, OPERATION_CASES_MAX));
         }
+
+        // A throttle travels as a single case with a guard of its own.
         if end - start == 1 && all.get(start).guard() == fb::Guard::Throttle {
             operations.push_any(key, Operation::Throttle(decode_throttle(all.get(start))?));
             start = end;
@@ -132,12 +141,14 @@ pub(super) fn decode_request(table: fb::OperateRequest<'_>) -> Result<Request<'_
         start = end;
     }
     expect_length("cases", all.len(), start)?;
+
     let options = OperateOptions {
         stamp: table.stamp().map(stamp).transpose()?,
         input_digest: NonZero::new(table.input_digest()),
         unbounded: table.unbounded(),
     };
-    let (scope, content) = (scope(table.namespace(), table.at()), [all.bytes(), ends.bytes()]);
+    let scope = scope(table.namespace(), table.at());
+    let content = [all.bytes(), ends.bytes()];
     Ok(Request::Operate(Box::new(OperateRequest { operations, keys, scope, options, content })))
 }
 
@@ -166,6 +177,7 @@ fn decode_throttle(case: &fb::Case) -> Result<Throttle, PayloadError> {
     Throttle::of_numbers(numbers).map_err(|error| PayloadError { code: ErrorCode::Malformed, text: error.to_string() })
 }
 
+/// A case as a struct of fixed size: its guard, its effect on the count, and its effect on the deadline.
 fn encode_case(case: &Case) -> fb::Case {
     let (guard, counts, deadlines) = match case.guard {
         Guard::Always => (fb::Guard::Always, Bounds::NONE, Bounds::NONE),
@@ -175,6 +187,7 @@ fn encode_case(case: &Case) -> fb::Case {
         Guard::Exists(counts, DeadlineGuard::Left(left)) => (fb::Guard::TimeLeft, counts, left),
         Guard::Exists(counts, DeadlineGuard::At(at)) => (fb::Guard::Deadline, counts, at),
     };
+
     let (count_effect, count) = match case.count {
         CountEffect::Keep => (fb::CountEffect::Keep, 0),
         CountEffect::Add(delta) => (fb::CountEffect::Add, delta),
@@ -187,6 +200,7 @@ fn encode_case(case: &Case) -> fb::Case {
         DeadlineEffect::In(millis) => (fb::DeadlineEffect::After, millis),
         DeadlineEffect::At(at) => (fb::DeadlineEffect::At, at.0),
     };
+
     // On the wire 0 means any time, so 1970 begins with millisecond 1.
     let until = case.until.map_or(0, |until| until.0.max(1));
     fb::Case::new(

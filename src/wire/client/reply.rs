@@ -200,8 +200,8 @@ impl GetReply {
 /// The highest counts, highest first, equal counts in ascending byte order of the key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopKReply {
-    /// The index at which each shard was read, and how many of the keys are in it. Empty if the request has declined the
-    /// list.
+    /// The index at which each shard was read, and how many of the keys are in it. Empty if the request has declined
+    /// the list.
     pub parts: Vec<Part>,
     /// The keys.
     pub keys: PackedKeys,
@@ -209,8 +209,8 @@ pub struct TopKReply {
     pub counts: Vec<i64>,
     /// As in [`GetReply`].
     pub age_micros: u64,
-    /// All keys of the cluster. `None` if a server with an older program has answered for some of them. For a window, the
-    /// sum is that by which the counts changed.
+    /// All keys of the cluster. `None` if a server with an older program has answered for some of them. For a window,
+    /// the sum is that by which the counts changed.
     pub totals: Option<Totals>,
     /// If the answer is about a window of time: the counts are then by how much the keys rose.
     pub window: Option<TopWindow>,
@@ -404,11 +404,15 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
     if payload.len() > REPLY_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a reply", payload.len(), REPLY_BYTES_MAX));
     }
+
+    // The second argument of `root` is how many tables the payload may have.
     match FrameKind::from_u8(kind) {
         Some(FrameKind::Welcome) => decode_welcome(root(payload, CLUSTER_STORES_MAX + 1)?).map(Reply::Welcome),
         Some(FrameKind::IncrementReply) => decode_increment(root(payload, 1)?).map(Reply::Increment),
         Some(FrameKind::GetReply) => decode_get(root(payload, 1)?).map(Reply::Get),
         Some(FrameKind::TopKReply) => decode_top_k(root(payload, 1)?).map(Reply::TopK),
+
+        // Status and administration.
         Some(FrameKind::NamespacesReply) => {
             namespaces::decode_reply(root(payload, NAMESPACES_MAX + 1)?).map(Reply::Namespaces)
         }
@@ -428,6 +432,8 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
             let table: fb::JoinClusterReply<'_> = root(payload, 1)?;
             Ok(Reply::JoinCluster { number: NodeNumber(table.number()), state: table.state().bytes().to_vec() })
         }
+
+        // Sessions.
         Some(FrameKind::OpenSessionReply) => decode_opened(root(payload, 1)?),
         Some(FrameKind::AttachSessionReply) => {
             let table: fb::AttachSessionReply<'_> = root(payload, 1)?;
@@ -449,6 +455,7 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
             root::<fb::CloseSessionReply<'_>>(payload, 1).map(|_| Reply::CloseSession)
         }
         Some(FrameKind::ResolveReply) => decode_resolved(root(payload, 1)?),
+
         Some(FrameKind::ScanReply) => decode_scan(root(payload, 1)?).map(Reply::Scan),
         Some(FrameKind::Error) => decode_error(root(payload, 1)?),
         _ => Err(PayloadError {
@@ -460,7 +467,8 @@ pub fn decode_reply(kind: u8, payload: &[u8]) -> Result<Reply, PayloadError> {
 
 fn decode_sessions(table: fb::ListSessionsReply<'_>) -> Result<SessionList, PayloadError> {
     let names = owned_keys(table.names(), table.name_ends(), SESSIONS_LISTED_MAX)?;
-    let (progresses, states) = (elements(table.progresses()), table.states().bytes());
+    let progresses = elements(table.progresses());
+    let states = table.states().bytes();
     let ages = elements(table.ages_micros());
     for (column, length) in [("progresses", progresses.len()), ("states", states.len()), ("ages_micros", ages.len())] {
         expect_length(column, length, names.len())?;
@@ -504,11 +512,15 @@ fn decode_get(table: fb::GetReply<'_>) -> Result<GetReply, PayloadError> {
     if found.iter().any(|&byte| byte > 1) {
         return Err(PayloadError::malformed("an element of `found` is neither 0 nor 1"));
     }
-    let (counts, found, age_micros) = (integers(table.counts()), found.to_vec(), table.age_micros());
+
+    let counts = integers(table.counts());
+    let found = found.to_vec();
+    let age_micros = table.age_micros();
     let deadlines = deadlines(table.deadlines(), keys)?;
     let millis_left: Vec<u64> = table.millis_left().map_or(Vec::new(), |column| column.iter().collect());
     expect_length("millis_left", millis_left.len(), deadlines.len())?;
-    let (period, time) = (time(table.period()), time(table.time()));
+    let period = time(table.period());
+    let time = time(table.time());
     Ok(GetReply { parts, order, counts, found, age_micros, period, time, deadlines, millis_left })
 }
 
@@ -523,16 +535,20 @@ fn decode_top_k(table: fb::TopKReply<'_>) -> Result<TopKReply, PayloadError> {
     let count = if parts.is_empty() { keys.len() } else { count };
     expect_length("keys", keys.len(), count)?;
     expect_length("counts", table.counts().len(), count)?;
+
     let totals = table.totals().map(|one| Totals::of_words(one.keys(), (one.sum_low(), one.sum_high())));
     let window = match table.errors() {
         None => None,
         Some(errors) => {
             expect_length("errors", errors.len(), count)?;
-            let (since, unlisted_max) = (UnixSeconds(table.since()), table.unlisted_max());
+            let since = UnixSeconds(table.since());
+            let unlisted_max = table.unlisted_max();
             Some(TopWindow { since, errors: errors.iter().collect(), unlisted_max })
         }
     };
-    let (age_micros, period) = (table.age_micros(), time(table.period()));
+
+    let age_micros = table.age_micros();
+    let period = time(table.period());
     Ok(TopKReply {
         parts,
         keys,
@@ -560,12 +576,14 @@ fn decode_scan(table: fb::ScanReply<'_>) -> Result<ScanReply, PayloadError> {
     })
 }
 
+/// Decodes the reply to `Hello`, with the addresses of the stores and the map of the shards.
 fn decode_welcome(table: fb::Welcome<'_>) -> Result<Welcome, PayloadError> {
     let stores = table.stores().unwrap_or_default().iter().map(|store| StoreAddress {
         node: NodeId(store.node()),
         store: StoreId(store.store()),
         address: store.address().to_owned(),
     });
+
     let ranges = table.shards().unwrap_or_default();
     if ranges.len() > SHARDS_MAX {
         return Err(PayloadError::too_large("shards of a map", ranges.len(), SHARDS_MAX));
@@ -577,10 +595,12 @@ fn decode_welcome(table: fb::Welcome<'_>) -> Result<Welcome, PayloadError> {
         store: StoreId(range.store()),
     });
     let shards: Vec<ShardRange> = shards.collect();
+    // Only the start of a range is sent. It ends where the next one starts.
     let covering = shards.first().is_none_or(|first| first.start == KeyHash(0));
     if !covering || !shards.is_sorted_by(|a, b| a.start < b.start) {
         return Err(PayloadError::malformed("the shards' ranges do not cover all hashes in ascending order"));
     }
+
     Ok(Welcome {
         protocol: table.protocol(),
         server_version: table.server_version().unwrap_or_default().to_owned(),
@@ -617,11 +637,13 @@ fn decode_status(table: fb::StatusReply<'_>) -> Result<Status, PayloadError> {
     })
 }
 
+/// Decodes one store's table in the reply to `Status`.
 fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
     let warning = |warning: fb::Warning<'_>| Warning {
         kind: WarningKind::from_name(warning.kind().unwrap_or_default()),
         text: printable(warning.text().unwrap_or_default()),
     };
+
     StoreStatus {
         store: StoreId(table.store()),
         segment: table.segment(),
@@ -662,6 +684,7 @@ fn store_status(table: fb::StoreStatus<'_>) -> StoreStatus {
     }
 }
 
+/// Decodes one replica's table in the reply to `Status`.
 fn shard_status(table: fb::ShardStatus<'_>) -> ShardStatus {
     let peer = |peer: &fb::PeerStatus| PeerStatus {
         replica: ReplicaId(peer.replica()),
@@ -672,6 +695,7 @@ fn shard_status(table: fb::ShardStatus<'_>) -> ShardStatus {
         is_lost: peer.is_lost(),
     };
     let leader = StoreLocation { node: NodeId(table.leader_node()), store: StoreId(table.leader_store()) };
+
     ShardStatus {
         shard: ShardId(table.shard()),
         role: table.role().unwrap_or_default().to_owned(),
@@ -785,6 +809,7 @@ fn order(vector: Option<Vector<'_, u32>>, parts: &[Part], keys: usize) -> Result
     if order.is_empty() && parts.len() <= 1 {
         return Ok(order);
     }
+
     expect_length("order", order.len(), keys)?;
     let mut seen = vec![false; keys];
     for &place in &order {
@@ -793,6 +818,7 @@ fn order(vector: Option<Vector<'_, u32>>, parts: &[Part], keys: usize) -> Result
             _ => return Err(PayloadError::malformed("the order of a reply is not a permutation")),
         }
     }
+
     let mut rest = order.as_slice();
     for part in parts {
         let (places, after) = rest.split_at(part.keys as usize);
