@@ -116,6 +116,7 @@ impl Encoder {
     /// Like [`Encoder::message`]. Heartbeats also carry the position up to which the sender's log is durable.
     pub fn message_with_durable(&mut self, out: &mut Vec<u8>, message: &PeerMessage, durable: Lsn) {
         let note = match message {
+            // These two have frame kinds of their own.
             PeerMessage::Raft(envelope) => return self.raft(out, envelope),
             PeerMessage::Heartbeats { beats, disk_full, memory_full, reached_quotas, backlog } => {
                 let fields = fb::BeatsArgs {
@@ -128,6 +129,8 @@ impl Encoder {
                 };
                 return self.beats(out, beats, reached_quotas, fields);
             }
+
+            // All other messages share one table, the *note*.
             PeerMessage::SessionsExpired(mark) => {
                 fb::PeerNoteArgs { kind: fb::NoteKind::SessionMark, session_mark: mark.0, ..Default::default() }
             }
@@ -153,10 +156,12 @@ impl Encoder {
                 fb::PeerNoteArgs { kind: fb::NoteKind::Control, content, ..Default::default() }
             }
         };
+
         let root = fb::PeerNote::create(&mut self.builder, &note);
         self.finish(out, FrameKind::PeerNote, root);
     }
 
+    /// A Raft message. All kinds share one table, so the meaning of a field such as `index` depends on the kind.
     fn raft(&mut self, out: &mut Vec<u8>, envelope: &Envelope) {
         let kind = |kind| fb::RaftMessageArgs { kind, ..Default::default() };
         // Every message that names a log entry has it in the same field of the table.
@@ -174,6 +179,7 @@ impl Encoder {
             Message::VoteReply { granted } => {
                 (fb::RaftMessageArgs { granted: *granted, ..kind(fb::RaftKind::VoteReply) }, None)
             }
+
             Message::Append { number, previous, commit, entries } => {
                 let fields = self.entries(entries);
                 (fb::RaftMessageArgs { number: number.0, index: commit.0, ..fields }, Some(*previous))
@@ -183,14 +189,18 @@ impl Encoder {
             }
             Message::Rejected { number, previous, hint, last } => {
                 let fields = kind(fb::RaftKind::Rejected);
-                let (number, previous, index) = (number.0, previous.0, last.0);
+                let number = number.0;
+                let previous = previous.0;
+                let index = last.0;
                 (fb::RaftMessageArgs { number, previous, index, ..fields }, Some(*hint))
             }
+
             // A heartbeat that is not sent together with others.
             Message::Heartbeat { .. } | Message::HeartbeatReply { .. } => {
                 return self.beats(out, Beat::of(envelope).as_slice(), &[], fb::BeatsArgs::default());
             }
             Message::StaleTerm => (kind(fb::RaftKind::TermIsOver), None),
+
             Message::Chunk(chunk) => {
                 let fields = fb::RaftMessageArgs { chunk: Some(self.chunk(chunk)), ..kind(fb::RaftKind::Chunk) };
                 (with_checkpoint(fields, chunk.checkpoint, chunk.offset), None)
@@ -200,17 +210,21 @@ impl Encoder {
                     fb::RaftMessageArgs { granted: *is_bad, number: *window_bytes, ..kind(fb::RaftKind::ChunkReply) };
                 (with_checkpoint(fields, *checkpoint, *wanted), None)
             }
+
             Message::TimeoutNow { last, round } => {
                 (fb::RaftMessageArgs { number: round.0, ..kind(fb::RaftKind::TimeoutNow) }, Some(*last))
             }
+
             Message::ReadRequest { number } => {
                 (fb::RaftMessageArgs { number: number.0, ..kind(fb::RaftKind::ReadRequest) }, None)
             }
             Message::ReadReply { number, index } => {
-                let (granted, index) = (index.is_some(), index.unwrap_or_default().0);
+                let granted = index.is_some();
+                let index = index.unwrap_or_default().0;
                 (fb::RaftMessageArgs { number: number.0, granted, index, ..kind(fb::RaftKind::ReadReply) }, None)
             }
         };
+
         let at = at.map(entry_id);
         fields.point = at.as_ref();
         let Envelope { shard: ShardId(shard), from: ReplicaId(from), to: ReplicaId(to), term: Term(term), .. } =
@@ -220,6 +234,7 @@ impl Encoder {
         self.finish(out, FrameKind::Raft, root);
     }
 
+    /// The entries of an append as columns: all payloads in a row, where each ends, and the terms.
     fn entries(&mut self, entries: &[Entry]) -> fb::RaftMessageArgs<'static> {
         let kind = fb::RaftKind::Append;
         let (payloads, entry_ends) = match entries {
@@ -237,6 +252,7 @@ impl Encoder {
                 (create_bytes(&mut self.builder, &joined.concat()), self.builder.create_vector(&ends))
             }
         };
+
         fb::RaftMessageArgs {
             kind,
             payloads: Some(payloads),
@@ -266,11 +282,10 @@ impl Encoder {
         fields: fb::BeatsArgs<'static>,
     ) {
         let beat = |beat: &Beat| {
-            let (from, to, term) = (beat.from.0, beat.to.0, beat.term.0);
             fb::Beat::new(
-                from,
-                to,
-                term,
+                beat.from.0,
+                beat.to.0,
+                beat.term.0,
                 beat.round.0,
                 beat.index.0,
                 beat.shard.0,
@@ -279,6 +294,7 @@ impl Encoder {
                 0,
             )
         };
+
         let questions = self.builder.create_vector_from_iter(beats.iter().map(|beat| beat.question.0));
         let beats = self.builder.create_vector_from_iter(beats.iter().map(beat));
         let revisions = reached_quotas.iter().map(|revision| revision.0);
@@ -301,16 +317,22 @@ impl Encoder {
         self.finish(out, FrameKind::Part, root);
     }
 
+    /// What a part asks of its shard. A *part* is the share of a client's request that goes to one shard. All kinds
+    /// share one table, and each sets only the fields that it needs.
     fn body(&mut self, body: &PartBody) -> WIPOffset<fb::PartBody<'static>> {
         let kind = |kind| fb::PartBodyArgs { kind, ..Default::default() };
+        // The stamp is a request's session and number. The table's arguments borrow it, so it has to outlive the match.
         let mut stamp = None;
         let scope = if let PartBody::Scoped(scope, _) = body { *scope } else { PartScope::DEFAULT };
+
         let fields = match body.unscoped() {
             PartBody::Increment { count, encoded, want_values, stamp: own } => {
                 stamp = own.as_ref().map(part_stamp);
                 let fields = kind(fb::PartKind::Increment);
                 fb::PartBodyArgs { count: *count, bytes: self.bytes(encoded), want_values: *want_values, ..fields }
             }
+
+            // Sessions.
             PartBody::Attach { session, epoch } => {
                 fb::PartBodyArgs { session: session.0, epoch: epoch.0, ..kind(fb::PartKind::Attach) }
             }
@@ -319,7 +341,9 @@ impl Encoder {
                 kind(fb::PartKind::Resolve)
             }
             PartBody::OpenSession { name, opening, tracks_input } => {
-                let (bytes, opening, tracks_input) = (self.bytes(name), opening.0, *tracks_input);
+                let bytes = self.bytes(name);
+                let opening = opening.0;
+                let tracks_input = *tracks_input;
                 fb::PartBodyArgs { bytes, opening, tracks_input, ..kind(fb::PartKind::OpenSession) }
             }
             PartBody::CloseSession { session, epoch, progress, input } => {
@@ -340,6 +364,8 @@ impl Encoder {
             PartBody::ListSessions { after, limit } => {
                 fb::PartBodyArgs { bytes: self.bytes(after), count: *limit, ..kind(fb::PartKind::ListSessions) }
             }
+
+            // Reads of counters.
             PartBody::Get { keys, reading } => fb::PartBodyArgs {
                 bytes: self.bytes(&keys.bytes),
                 key_ends: Some(self.builder.create_vector(&keys.ends)),
@@ -361,6 +387,8 @@ impl Encoder {
             PartBody::Scan(scan) => {
                 fb::PartBodyArgs { scan: scan.scan, piece: scan.piece, cursor: scan.cursor, ..kind(fb::PartKind::Scan) }
             }
+
+            // Format levels, the cluster, namespaces and control calls.
             PartBody::AskLevel(level) => fb::PartBodyArgs { level: level.0, ..kind(fb::PartKind::AskLevel) },
             PartBody::AdoptLevel(level) => fb::PartBodyArgs { level: level.0, ..kind(fb::PartKind::AdoptLevel) },
             PartBody::RaiseLevel(level) => fb::PartBodyArgs { level: level.0, ..kind(fb::PartKind::RaiseLevel) },
@@ -379,9 +407,11 @@ impl Encoder {
             PartBody::Call(call) => {
                 fb::PartBodyArgs { bytes: self.bytes(&Payload::encode(&**call)), ..kind(fb::PartKind::Call) }
             }
+
             PartBody::Scoped(..) => unreachable!("only reads of counters have a scope"),
             PartBody::Status(_) => unreachable!("a gateway asks only the stores of its own node for their state"),
         };
+
         let (period_seconds, periods_kept) = Periods::numbers(scope.periods);
         let args = fb::PartBodyArgs {
             stamp: stamp.as_ref(),
@@ -396,13 +426,14 @@ impl Encoder {
 
     /// The answer to a part.
     pub fn reply(&mut self, out: &mut Vec<u8>, reply: &PartReply) {
-        let PartReply { ticket: Ticket { slot, generation, part, .. }, shard, body } = reply;
+        let PartReply { ticket: Ticket { slot, generation, part, .. }, shard, ref body } = *reply;
         let mut leader_at = None;
         let fields = match body {
             PartResult::Redirect { leader, members, body } => {
                 leader_at = leader.map(location);
                 let members = self.builder.create_vector_from_iter(members.iter().map(|member| location(*member)));
-                let (members, body) = (Some(members), Some(self.body(body)));
+                let members = Some(members);
+                let body = Some(self.body(body));
                 fb::PartReplyArgs { kind: fb::AnswerKind::Elsewhere, members, body, ..Default::default() }
             }
             PartResult::Split { body } => {
@@ -410,18 +441,21 @@ impl Encoder {
             }
             other => self.answer(other),
         };
-        let (slot, generation, part, shard) = (*slot, *generation, *part, shard.0);
+
         let totals = if let PartResult::Top { totals, .. } = body { *totals } else { None };
         let totals = totals.map(|totals| {
             let (low, high) = totals.sum_words();
             fb::Totals::new(totals.keys, low, high)
         });
-        let (leader, totals) = (leader_at.as_ref(), totals.as_ref());
-        let args = fb::PartReplyArgs { slot, generation, part, shard, leader, totals, ..fields };
+
+        let leader = leader_at.as_ref();
+        let totals = totals.as_ref();
+        let args = fb::PartReplyArgs { slot, generation, part, shard: shard.0, leader, totals, ..fields };
         let root = fb::PartReply::create(&mut self.builder, &args);
         self.finish(out, FrameKind::PartReply, root);
     }
 
+    /// The fields for the result of a part. All kinds share one table, and each sets only the fields that it needs.
     fn answer(&mut self, answer: &PartResult) -> fb::PartReplyArgs<'static> {
         let kind = |kind| fb::PartReplyArgs { kind, ..Default::default() };
         match answer {
@@ -459,23 +493,20 @@ impl Encoder {
             } => {
                 let fields = self.listed(keys, counts);
                 let errors = window.as_ref().map(|window| self.builder.create_vector(&window.errors));
-                let (unlisted_max, since) =
-                    window.as_ref().map_or((0, 0), |window| (window.unlisted_max, window.since.0));
-                let (index, age_micros, last) = (index.0, *age_micros, *exhausted);
-                let kind = fb::AnswerKind::Top;
                 fb::PartReplyArgs {
-                    kind,
-                    index,
-                    age_micros,
-                    last,
+                    kind: fb::AnswerKind::Top,
+                    index: index.0,
+                    age_micros: *age_micros,
+                    last: *exhausted,
                     errors,
-                    unlisted_max,
-                    since,
+                    unlisted_max: window.as_ref().map_or(0, |window| window.unlisted_max),
+                    since: window.as_ref().map_or(0, |window| window.since.0),
                     expiring: *expiring,
                     highest_due: *highest_due,
                     ..fields
                 }
             }
+
             PartResult::Attached { index, attachment } => fb::PartReplyArgs {
                 index: index.0,
                 floor: attachment.floor.0,
@@ -486,16 +517,25 @@ impl Encoder {
             },
             PartResult::Resolved(fate) => resolved(fate, kind(fb::AnswerKind::Resolved)),
             PartResult::Registered(fields) => registered(fields, kind(fb::AnswerKind::Registered)),
+
             PartResult::Scanned(ScanReply {
                 applied_index, cursor, keys_total, last, keys, counts, deadlines, ..
             }) => {
                 let deadlines = create_deadlines(&mut self.builder, deadlines);
                 let fields = fb::PartReplyArgs { deadlines, ..self.listed(keys, counts) };
-                let (index, cursor, keys_total, last) = (applied_index.0, *cursor, *keys_total, *last);
-                fb::PartReplyArgs { kind: fb::AnswerKind::Scanned, index, cursor, keys_total, last, ..fields }
+                fb::PartReplyArgs {
+                    kind: fb::AnswerKind::Scanned,
+                    index: applied_index.0,
+                    cursor: *cursor,
+                    keys_total: *keys_total,
+                    last: *last,
+                    ..fields
+                }
             }
             PartResult::Sessions(list) => self.sessions(list),
             PartResult::Refused { code } => refused(*code),
+
+            // Format levels, namespaces, the cluster and control calls.
             PartResult::Level(level) => fb::PartReplyArgs { level: level.0, ..kind(fb::AnswerKind::Level) },
             PartResult::Namespaces(namespaces) => self.content(fb::AnswerKind::Namespaces, &namespaces.encode()),
             PartResult::NamespacesLearned => kind(fb::AnswerKind::NamespacesLearned),
@@ -515,6 +555,7 @@ impl Encoder {
                 let fields = self.content(fb::AnswerKind::CallRefused, truncate_text(text).as_bytes());
                 fb::PartReplyArgs { code: fb::ErrorCode(*code as u8), ..fields }
             }
+
             // Other nodes never ask for a status; `reply` encodes the parts that come back.
             PartResult::Status(..) | PartResult::Redirect { .. } | PartResult::Split { .. } => {
                 refused(ErrorCode::Unsupported)
@@ -522,8 +563,10 @@ impl Encoder {
         }
     }
 
+    /// A list of named sessions. `numbers` has three for each name, and then the open sessions and their limit.
     fn sessions(&mut self, list: &SessionList) -> fb::PartReplyArgs<'static> {
-        let (mut names, mut numbers) = (PackedKeys::default(), Vec::with_capacity(3 * list.names.len() + 2));
+        let mut names = PackedKeys::default();
+        let mut numbers = Vec::with_capacity(3 * list.names.len() + 2);
         for one in &list.names {
             names.push(&one.name);
             numbers.extend([one.progress.0, one.state as u64, one.age_micros]);
@@ -580,7 +623,8 @@ fn replica_note(kind: fb::NoteKind, shard: ShardId, replica: ReplicaId) -> fb::P
 }
 
 fn with_checkpoint(fields: fb::RaftMessageArgs<'_>, checkpoint: CheckpointId, offset: u64) -> fb::RaftMessageArgs<'_> {
-    let (checkpoint_maker, checkpoint_number) = (checkpoint.maker.0, checkpoint.number.0);
+    let checkpoint_maker = checkpoint.maker.0;
+    let checkpoint_number = checkpoint.number.0;
     fb::RaftMessageArgs { checkpoint_maker, checkpoint_number, offset, ..fields }
 }
 
@@ -596,7 +640,9 @@ fn refused(code: ErrorCode) -> fb::PartReplyArgs<'static> {
 fn resolved(fate: &RequestOutcome, fields: fb::PartReplyArgs<'static>) -> fb::PartReplyArgs<'static> {
     match *fate {
         RequestOutcome::Applied { index, first_position, increments, refused } => {
-            let (fate, index, overflows) = (fb::FateKind::Applied, index.0, refused);
+            let fate = fb::FateKind::Applied;
+            let index = index.0;
+            let overflows = refused;
             fb::PartReplyArgs { fate, index, first_position, increments, overflows, ..fields }
         }
         RequestOutcome::Fenced(index) => fb::PartReplyArgs { fate: fb::FateKind::Fenced, index: index.0, ..fields },
@@ -604,15 +650,15 @@ fn resolved(fate: &RequestOutcome, fields: fb::PartReplyArgs<'static>) -> fb::Pa
     }
 }
 
+/// Adds the answer of the session registry to `fields`.
 fn registered(registered: &Registered, fields: fb::PartReplyArgs<'static>) -> fb::PartReplyArgs<'static> {
     let kind = match *registered {
         Registered::Opened { session, epoch, progress, resumed, input } => {
-            let (session, epoch, progress) = (session.0, epoch.0, progress.0);
             return fb::PartReplyArgs {
                 registered: fb::RegisteredKind::Opened,
-                session,
-                epoch,
-                progress,
+                session: session.0,
+                epoch: epoch.0,
+                progress: progress.0,
                 resumed,
                 tracks_input: input.is_some(),
                 input_digest: input.unwrap_or_default().digest,
@@ -620,7 +666,8 @@ fn registered(registered: &Registered, fields: fb::PartReplyArgs<'static>) -> fb
             };
         }
         Registered::Complete { progress, digest } => {
-            let (registered, progress) = (fb::RegisteredKind::Complete, progress.0);
+            let registered = fb::RegisteredKind::Complete;
+            let progress = progress.0;
             return fb::PartReplyArgs { registered, progress, input_digest: digest, ..fields };
         }
         Registered::Forgotten { was_known } => {
@@ -630,6 +677,8 @@ fn registered(registered: &Registered, fields: fb::PartReplyArgs<'static>) -> fb
             let registered = fb::RegisteredKind::NameVersion;
             return fb::PartReplyArgs { registered, version: version.0, ..fields };
         }
+
+        // These have nothing but their kind.
         Registered::NameChanged => fb::RegisteredKind::NameChanged,
         Registered::Closed => fb::RegisteredKind::Closed,
         Registered::Expired => fb::RegisteredKind::Expired,

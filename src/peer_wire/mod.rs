@@ -96,6 +96,8 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
     if payload.len() > PEER_FRAME_BYTES_MAX {
         return Err(PayloadError::too_large("bytes of a peer's frame", payload.len(), PEER_FRAME_BYTES_MAX));
     }
+
+    // The second argument of `root` is how many tables the payload may have.
     match FrameKind::from_u8(kind) {
         Some(FrameKind::PeerHello) => hello(root(payload, 1)?).map(PeerFrame::Hello),
         Some(FrameKind::PeerRelay) => hello(root(payload, 1)?).map(PeerFrame::Relay),
@@ -112,6 +114,8 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
             }))
         }
         Some(FrameKind::Error) => refusal(root(payload, 1)?),
+
+        // Messages to the store.
         Some(FrameKind::Raft) => Ok(PeerFrame::Message(PeerMessage::Raft(raft(root(payload, 2)?)?))),
         Some(FrameKind::Beats) => {
             let table: fb::Beats<'_> = root(payload, 1)?;
@@ -125,6 +129,8 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
             Ok(PeerFrame::Beats(said, Lsn(number(table.durable())?)))
         }
         Some(FrameKind::PeerNote) => note(root(payload, 1)?).map(PeerFrame::Message),
+
+        // Parts of clients' requests, and their answers. A ticket tells the gateway which request a part belongs to.
         Some(FrameKind::Part) => {
             let table: fb::PartRequest<'_> = root(payload, 2)?;
             let ticket =
@@ -146,6 +152,7 @@ pub fn decode(kind: u8, payload: &[u8], gateway_at: StoreLocation) -> Result<Pee
                 Ticket { origin: gateway_at, slot: table.slot(), generation: table.generation(), part: table.part() };
             Ok(PeerFrame::Reply(PartReply { ticket, shard: ShardId(table.shard()), body: answer(table)? }))
         }
+
         _ => Err(PayloadError {
             code: ErrorCode::Unsupported,
             text: format!("frame kind {kind} is not part of the protocol between stores"),
@@ -211,6 +218,7 @@ fn start(start: Option<&fb::Start>) -> Result<Start, PayloadError> {
     Ok(Start { number: number(start.number())?, id: start.id(), position: Lsn(number(start.position())?) })
 }
 
+/// Decodes a Raft message. All kinds share one table, so the meaning of a field such as `index` depends on the kind.
 fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
     let entry = entry_id(table.point())?;
     let campaign = Term(number(table.campaign())?);
@@ -219,11 +227,13 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
         maker: ReplicaId(number(table.checkpoint_maker())?),
         number: CheckpointNumber(number(table.checkpoint_number())?),
     };
+
     let message = match table.kind() {
         fb::RaftKind::PreVoteRequest => Message::PreVoteRequest { campaign, last: entry },
         fb::RaftKind::PreVoteReply => Message::PreVoteReply { campaign, granted },
         fb::RaftKind::VoteRequest => Message::VoteRequest { last: entry, transfer: table.transfer() },
         fb::RaftKind::VoteReply => Message::VoteReply { granted },
+
         fb::RaftKind::Append => Message::Append {
             number: AppendNumber(number(table.number())?),
             previous: entry,
@@ -238,6 +248,7 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
             last: index(table.index())?,
         },
         fb::RaftKind::TermIsOver => Message::StaleTerm,
+
         fb::RaftKind::Chunk => {
             let chunk = table.chunk().ok_or_else(|| missing("the chunk of a checkpoint"))?;
             Message::Chunk(Box::new(checkpoint_chunk(chunk, checkpoint, number(table.offset())?)?))
@@ -248,7 +259,9 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
             is_bad: granted,
             window_bytes: table.number(),
         },
+
         fb::RaftKind::TimeoutNow => Message::TimeoutNow { last: entry, round: Round(number(table.number())?) },
+
         // Read numbers start at any value and are only compared.
         fb::RaftKind::ReadRequest => Message::ReadRequest { number: ReadNumber(table.number()) },
         fb::RaftKind::ReadReply => {
@@ -257,6 +270,7 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
         }
         other => return Err(unknown("a Raft message", other.0)),
     };
+
     Ok(Envelope {
         shard: ShardId(table.shard()),
         from: ReplicaId(number(table.from())?),
@@ -266,6 +280,7 @@ fn raft(table: fb::RaftMessage<'_>) -> Result<Envelope, PayloadError> {
     })
 }
 
+/// Decodes the entries of an append. Their indexes are not sent: they follow `previous`.
 fn entries(table: &fb::RaftMessage<'_>, previous: Index) -> Result<Vec<Entry>, PayloadError> {
     let terms: &[[u8; 8]] = elements(table.entry_terms().unwrap_or_default());
     let ends: &[[u8; 4]] = elements(table.entry_ends().unwrap_or_default());
@@ -274,14 +289,19 @@ fn entries(table: &fb::RaftMessage<'_>, previous: Index) -> Result<Vec<Entry>, P
         return Err(PayloadError::too_large("entries of a message", terms.len(), APPEND_ENTRIES_MAX));
     }
     expect_length("entry_ends", ends.len(), terms.len())?;
-    let (mut entries, mut start, mut at) = (Vec::with_capacity(terms.len()), 0, previous);
+
+    let mut entries = Vec::with_capacity(terms.len());
+    let mut start = 0;
+    let mut at = previous;
     for (&term, &end) in terms.iter().zip(ends) {
         let end = u32::from_le_bytes(end) as usize;
         let payload = payloads.get(start..end).ok_or_else(|| missing("the payload of an entry"))?;
-        (start, at) = (end, at.next());
+        start = end;
+        at = at.next();
         let term = Term(number(u64::from_le_bytes(term))?);
         entries.push(Entry { term, index: at, payload: Rc::new(payload.to_vec()) });
     }
+
     expect_length("payloads", payloads.len(), start)?;
     Ok(entries)
 }
@@ -311,6 +331,7 @@ fn beats(table: fb::Beats<'_>) -> Result<Vec<Beat>, PayloadError> {
     if !questions.is_empty() {
         expect_length("questions", questions.len(), beats.len())?;
     }
+
     let beat = |(place, beat): (usize, &fb::Beat)| {
         Ok(Beat {
             shard: ShardId(beat.shard()),
@@ -337,7 +358,8 @@ fn reached_quotas(table: fb::Beats<'_>) -> Result<Vec<Revision>, PayloadError> {
 }
 
 fn note(table: fb::PeerNote<'_>) -> Result<PeerMessage, PayloadError> {
-    let (shard, replica) = (ShardId(table.shard()), ReplicaId(number(table.replica())?));
+    let shard = ShardId(table.shard());
+    let replica = ReplicaId(number(table.replica())?);
     match table.kind() {
         fb::NoteKind::SessionMark => Ok(PeerMessage::SessionsExpired(SessionId(number(table.session_mark())?))),
         fb::NoteKind::Belongs => Ok(PeerMessage::MembershipQuery { shard, replica }),
@@ -362,9 +384,12 @@ fn ranges(table: &fb::PeerNote<'_>) -> Result<Arc<[SessionRange]>, PayloadError>
         return Err(PayloadError::too_large("ranges of sessions", firsts.len(), SESSION_RANGES_MAX));
     }
     expect_length("ended_lasts", lasts.len(), firsts.len())?;
-    let (mut ranges, mut before) = (Vec::with_capacity(firsts.len()), 0);
+
+    let mut ranges = Vec::with_capacity(firsts.len());
+    let mut before = 0;
     for (&first, &last) in firsts.iter().zip(lasts) {
-        let (first, last) = (number(u64::from_le_bytes(first))?, number(u64::from_le_bytes(last))?);
+        let first = number(u64::from_le_bytes(first))?;
+        let last = number(u64::from_le_bytes(last))?;
         if first <= before || last < first {
             return Err(PayloadError::malformed("ranges of sessions are out of order"));
         }
@@ -383,7 +408,8 @@ fn packed(
 }
 
 fn stamp(stamp: &fb::PartStamp) -> Result<RequestSeq, PayloadError> {
-    let (sequence, low_water) = (number(stamp.sequence())?, number(stamp.low_water())?);
+    let sequence = number(stamp.sequence())?;
+    let low_water = number(stamp.low_water())?;
     if low_water >= sequence {
         return Err(PayloadError::malformed("a request number is not above its low_water"));
     }
@@ -407,19 +433,26 @@ fn part(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, PayloadErro
     }
 }
 
+/// Decodes what a part asks of its shard, without the namespace and period that `part` adds. A *part* is the share of a
+/// client's request that goes to one shard. Its *stamp* is the request's session and number.
 fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, PayloadError> {
     let stamp = table.stamp().map(stamp).transpose()?;
     let bytes = || table.bytes().unwrap_or_default().bytes();
-    let (session, epoch) = (SessionId(number(table.session())?), SessionEpoch(table.epoch()));
+    let session = SessionId(number(table.session())?);
+    let epoch = SessionEpoch(table.epoch());
     let reading = ReadConsistency::of(table.local());
+
     Ok(match table.kind() {
         fb::PartKind::Increment => {
-            let (count, encoded) = (table.count(), bytes().to_vec());
+            let count = table.count();
+            let encoded = bytes().to_vec();
             if count as usize > BATCH_KEYS_MAX || !is_increment_part(&encoded, count, stamp.as_ref()) {
                 return Err(PayloadError::malformed("a part has invalid increments"));
             }
             PartBody::Increment { count, encoded, want_values: table.want_values(), stamp }
         }
+
+        // Sessions.
         fb::PartKind::Attach => PartBody::Attach { session, epoch },
         fb::PartKind::Resolve => PartBody::Resolve(stamp.ok_or_else(|| missing("the number of a request"))?),
         fb::PartKind::OpenSession | fb::PartKind::ForgetSession | fb::PartKind::ListSessions
@@ -428,17 +461,21 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
             return Err(PayloadError::too_large("bytes of a session's name", bytes().len(), SESSION_NAME_BYTES_MAX));
         }
         fb::PartKind::OpenSession => {
-            let (opening, tracks_input) = (OpeningId(table.opening()), table.tracks_input());
+            let opening = OpeningId(table.opening());
+            let tracks_input = table.tracks_input();
             PartBody::OpenSession { name: bytes().to_vec(), opening, tracks_input }
         }
         fb::PartKind::CloseSession => {
-            let (progress, input) = (Sequence(number(table.progress())?), input(&table));
+            let progress = Sequence(number(table.progress())?);
+            let input = input(&table);
             PartBody::CloseSession { session, epoch, progress, input }
         }
         fb::PartKind::ForgetSession => {
             PartBody::ForgetSession { name: bytes().to_vec(), version: NameVersion(table.version()) }
         }
         fb::PartKind::ListSessions => PartBody::ListSessions { after: bytes().to_vec(), limit: table.count() },
+
+        // Reads of counters.
         fb::PartKind::Get => PartBody::Get { keys: packed(table.bytes(), table.key_ends(), BATCH_KEYS_MAX)?, reading },
         fb::PartKind::TopK | fb::PartKind::TopRecent if table.count() as usize > TOP_KEYS_MAX => {
             return Err(PayloadError::too_large("k of a TopK", table.count() as usize, TOP_KEYS_MAX));
@@ -450,6 +487,8 @@ fn question(shard: ShardId, table: fb::PartBody<'_>) -> Result<PartBody, Payload
         fb::PartKind::Scan => {
             PartBody::Scan(ScanRequest { shard, scan: table.scan(), piece: table.piece(), cursor: table.cursor() })
         }
+
+        // Format levels, the cluster, namespaces and control calls.
         fb::PartKind::AskLevel => PartBody::AskLevel(FormatLevel(table.level())),
         fb::PartKind::AdoptLevel => PartBody::AdoptLevel(FormatLevel(table.level())),
         fb::PartKind::RaiseLevel => PartBody::RaiseLevel(FormatLevel(table.level())),
@@ -480,15 +519,18 @@ fn input(table: &fb::PartBody<'_>) -> Option<InputProgress> {
     table.tracks_input().then_some(input)
 }
 
+/// Decodes the result of a part. All kinds share one table, and each reads only its own fields.
 fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
     let index = index(table.index())?;
-    let (first_position, age_micros) = (table.first_position(), table.age_micros());
+    let first_position = table.first_position();
+    let age_micros = table.age_micros();
     let counts = || integers(table.counts().unwrap_or_default());
     let keys = |keys_max| {
         let keys = packed(table.keys(), table.key_ends(), keys_max)?;
         expect_length("counts", table.counts().unwrap_or_default().len(), keys.len())?;
         Ok::<_, PayloadError>(keys)
     };
+
     Ok(match table.kind() {
         fb::AnswerKind::Incremented => {
             let places = elements(table.overflowed().unwrap_or_default());
@@ -498,7 +540,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
             PartResult::Incremented { index, first_position, refused, values: counts(), limit }
         }
         fb::AnswerKind::Counts => {
-            let (counts, found) = (counts(), table.found().unwrap_or_default().bytes());
+            let counts = counts();
+            let found = table.found().unwrap_or_default().bytes();
             expect_length("found", found.len(), counts.len())?;
             let deadlines = deadlines(table.deadlines(), counts.len())?;
             let counts = counts.into_iter().zip(found).map(|(count, &found)| (found != 0).then_some(count)).collect();
@@ -511,7 +554,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
                 None => None,
                 Some(errors) => {
                     expect_length("errors", errors.len(), keys.len())?;
-                    let (since, unlisted_max) = (UnixSeconds(table.since()), table.unlisted_max());
+                    let since = UnixSeconds(table.since());
+                    let unlisted_max = table.unlisted_max();
                     Some(Box::new(TopWindow { since, errors: errors.iter().collect(), unlisted_max }))
                 }
             };
@@ -527,6 +571,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
                 highest_due: table.highest_due(),
             }
         }
+
         fb::AnswerKind::Attached => {
             let attachment = Attachment {
                 floor: Sequence(number(table.floor())?),
@@ -538,7 +583,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
         }
         fb::AnswerKind::Resolved => PartResult::Resolved(match table.fate() {
             fb::FateKind::Applied => {
-                let (increments, refused) = (table.increments(), table.overflows());
+                let increments = table.increments();
+                let refused = table.overflows();
                 RequestOutcome::Applied { index, first_position, increments, refused }
             }
             fb::FateKind::Fenced => RequestOutcome::Fenced(index),
@@ -546,6 +592,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
             other => return Err(unknown("a fate", other.0)),
         }),
         fb::AnswerKind::Registered => PartResult::Registered(registered(&table)?),
+
         fb::AnswerKind::Level => PartResult::Level(FormatLevel(table.level())),
         fb::AnswerKind::Scanned => PartResult::Scanned(ScanReply {
             shard: ShardId(table.shard()),
@@ -564,6 +611,8 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
         | fb::AnswerKind::ClusterPlan
         | fb::AnswerKind::ClusterChanged
         | fb::AnswerKind::ChangeRefused => about_cluster(&table)?,
+
+        // The part comes back with these two, so that the gateway can send it again.
         fb::AnswerKind::Elsewhere => {
             let members = table.members().unwrap_or_default();
             if members.len() > GROUP_MEMBERS_MAX {
@@ -576,6 +625,7 @@ fn answer(table: fb::PartReply<'_>) -> Result<PartResult, PayloadError> {
             }
         }
         fb::AnswerKind::Split => PartResult::Split { body: returned_part(&table)? },
+
         fb::AnswerKind::Refused => PartResult::Refused { code: refusal_code(&table) },
         fb::AnswerKind::Called => PartResult::Called(table.content().unwrap_or_default().bytes().to_vec()),
         fb::AnswerKind::CallRefused => {
@@ -649,6 +699,7 @@ fn keys_of_names(table: &fb::PartReply<'_>) -> Result<PackedKeys, PayloadError> 
     packed(table.keys(), table.key_ends(), SESSIONS_LISTED_MAX)
 }
 
+/// Decodes a list of named sessions. `numbers` has three for each name, and then the open sessions and their limit.
 fn sessions(table: &fb::PartReply<'_>, names: &PackedKeys) -> Result<SessionList, PayloadError> {
     let numbers: &[[u8; 8]] = elements(table.numbers().unwrap_or_default());
     expect_length("numbers", numbers.len(), 3 * names.len() + 2)?;
@@ -659,6 +710,7 @@ fn sessions(table: &fb::PartReply<'_>, names: &PackedKeys) -> Result<SessionList
         state: NamedState::from_u8(number(3 * place + 1) as u8),
         age_micros: number(3 * place + 2),
     };
-    let (open, open_max) = (number(3 * names.len()), number(3 * names.len() + 1));
+    let open = number(3 * names.len());
+    let open_max = number(3 * names.len() + 1);
     Ok(SessionList { names: names.iter().enumerate().map(one).collect(), last: table.last(), open, open_max })
 }
