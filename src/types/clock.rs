@@ -1,6 +1,7 @@
 //! The time of day.
 //!
-//! No vote or commit depends on it. It says to which minute or period an increment belongs, and when periods and keys expire.
+//! No vote or commit depends on it. It says to which minute or period an increment belongs, and when periods and keys
+//! expire.
 
 use crate::types::ids::{Micros, UnixMillis, UnixSeconds};
 
@@ -63,18 +64,20 @@ impl ClockBounds {
         ClockBounds { earliest: clock, latest: clock }
     }
 
-    /// A clock that showed `unix_micros` at some moment between a request and its reply (Cristian 1989). A delay makes the
-    /// bounds wider, and never wrong.
+    /// A clock that showed `unix_micros` at some moment between a request and its reply (Cristian 1989). A delay makes
+    /// the bounds wider, and never wrong.
     #[must_use]
     pub fn of_round_trip(sent: Micros, received: Micros, unix_micros: u64) -> ClockBounds {
-        let (one, other) = (WallClock::showing(received, unix_micros), WallClock::showing(sent, unix_micros));
+        let one = WallClock::showing(received, unix_micros);
+        let other = WallClock::showing(sent, unix_micros);
         ClockBounds { earliest: one.min(other), latest: one.max(other) }
     }
 
-    /// Bounds of the median of `voters` clocks, whatever the clocks without a sample show. `None` without samples of a majority.
+    /// Bounds of the median of `voters` clocks, whatever the clocks without a sample show. `None` without samples of a
+    /// majority.
     ///
-    /// A majority is not later than the upper bound, and a majority is not earlier than the lower one. If only a minority of the
-    /// clocks is wrong, each of these majorities has a right clock.
+    /// A majority is not later than the upper bound, and a majority is not earlier than the lower one. If only a
+    /// minority of the clocks is wrong, each of these majorities has a right clock.
     #[must_use]
     pub fn of_median(samples: &[ClockBounds], voters: usize) -> Option<ClockBounds> {
         let majority = voters / 2 + 1;

@@ -133,8 +133,8 @@ pub enum ClusterChange {
     ClearNamespace {
         /// The namespace.
         id: NamespaceId,
-        /// When it was last cleared. If it was cleared again since, this changes nothing: so a late copy of the request does
-        /// no harm.
+        /// When it was last cleared. If it was cleared again since, this changes nothing: so a late copy of the request
+        /// does no harm.
         after: Revision,
     },
     /// Remove a namespace for ever.
@@ -152,8 +152,8 @@ pub enum ClusterChange {
     },
     /// All shards know the namespaces as of this revision, so the clears and drops up to it are complete.
     SettleNamespaces(Revision),
-    /// Split all shards until there are at least this many. 0 removes the setting; shards are never merged. Needs format
-    /// level 6.
+    /// Split all shards until there are at least this many. 0 removes the setting; shards are never merged. Needs
+    /// format level 6.
     SetMinShards(u32),
 }
 

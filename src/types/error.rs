@@ -4,10 +4,11 @@
 
 use std::fmt;
 
-/// The text of [`ErrorCode::Unavailable`] for a request that needs the cluster's time. Clients recognize it, so it must not
-/// change. Like [`ErrorCode::cause`], it does not say whether anything was applied.
-pub(crate) const NO_CLUSTER_TIME: &str = "the cluster's time is not known, and TTLs, periods and windows need it: most nodes \
-                                          must be reachable, and their clocks must agree (see `dkc status`)";
+/// The text of [`ErrorCode::Unavailable`] for a request that needs the cluster's time. Clients recognize it, so it must
+/// not change. Like [`ErrorCode::cause`], it does not say whether anything was applied.
+pub(crate) const NO_CLUSTER_TIME: &str = "the cluster's time is not known, and TTLs, periods and windows need it: \
+                                          most nodes must be reachable, and their clocks must agree \
+                                          (see `dkc status`)";
 
 /// Why a request, or one increment of it, was refused. The numbers are those of `schema/common.fbs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,8 +201,8 @@ impl ErrorCode {
     }
 
     /// One sentence for people: what happened, and what to do. A refusal speaks of one copy of the request, so it must
-    /// not say that nothing was applied, unless [`ErrorCode::settles`] is true. Only the client knows whether there were
-    /// other copies.
+    /// not say that nothing was applied, unless [`ErrorCode::settles`] is true. Only the client knows whether there
+    /// were other copies.
     #[must_use]
     pub fn advice(self) -> &'static str {
         match self {
@@ -243,12 +244,13 @@ impl ErrorCode {
             }
             ErrorCode::Fenced => "the request was resolved before it arrived: it was not applied, and never will be",
             ErrorCode::SessionTaken => {
-                "the named session was opened again elsewhere; this attempt was not applied, an earlier one may have been"
+                "the named session was opened again elsewhere; this attempt was not applied, an earlier one may have \
+                 been"
             }
             ErrorCode::BadSession => "the session does not exist, or its token is wrong",
             ErrorCode::ScanLost => {
-                "the scan cannot continue: its client paused for too long, too many keys changed, or the server was restarted; start \
-                 it again"
+                "the scan cannot continue: its client paused for too long, too many keys changed, or the server was \
+                 restarted; start it again"
             }
             ErrorCode::Refused => "the cluster cannot be changed in this way now; nothing was changed",
             ErrorCode::NodeRemoved => "the node was removed from the cluster for ever; use another one",

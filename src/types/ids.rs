@@ -156,13 +156,13 @@ pub struct EntryId {
 impl FormatLevel {
     /// The formats of the first release (commit 0bcafbb).
     pub const FIRST: FormatLevel = FormatLevel(0);
-    /// From this level on, sessions end when they are closed, named sessions can track their input, and nodes can join and
-    /// leave.
+    /// From this level on, sessions end when they are closed, named sessions can track their input, and nodes can join
+    /// and leave.
     pub const CLUSTERS: FormatLevel = FormatLevel(1);
     /// From this level on, increments can have bounds, and keys can be deleted.
     pub const UPDATES: FormatLevel = FormatLevel(2);
-    /// From this level on, log entries of counting shards have a time, so that clients can ask what is rising, and there are
-    /// namespaces.
+    /// From this level on, log entries of counting shards have a time, so that clients can ask what is rising, and
+    /// there are namespaces.
     pub const TIMES: FormatLevel = FormatLevel(3);
     /// From this level on, log entries delete expired periods. Commit 2b067a5 knows the levels below.
     pub const RETENTION: FormatLevel = FormatLevel(4);
@@ -178,8 +178,8 @@ impl FormatLevel {
     pub const LEADER_ANNOUNCEMENTS: FormatLevel = FormatLevel(4);
     /// Nodes relay messages around a broken link.
     pub const RELAYS: FormatLevel = FormatLevel(4);
-    /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and invitations
-    /// without the cluster's secret.
+    /// From this level on, control requests travel as calls. They bring users, range reads, replica checks and
+    /// invitations without the cluster's secret.
     pub const CALLS: FormatLevel = FormatLevel(5);
     /// From this level on, shards can split, and idle Raft groups send fewer heartbeats.
     pub const SPLITS: FormatLevel = FormatLevel(6);

@@ -1,7 +1,7 @@
 //! A latency histogram that is small enough for status replies.
 
-/// How many durations have fallen into each bucket. Each power of two has four buckets, so a bucket is at most 25 % wide.
-/// The first one ends at 16 µs, and the last one takes everything above 25 s.
+/// How many durations have fallen into each bucket. Each power of two has four buckets, so a bucket is at most 25 %
+/// wide. The first one ends at 16 µs, and the last one takes everything above 25 s.
 ///
 /// The bounds are part of the protocol. Empty buckets at the end are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,8 @@ impl LatencyHistogram {
         let mut rank = share * self.0.iter().map(|count| *count as f64).sum::<f64>();
         for (bucket, count) in self.0.iter().map(|count| *count as f64).enumerate().filter(|(_, count)| *count > 0.0) {
             if rank <= count {
-                let (low, high) = (bucket.checked_sub(1).map_or(0, upper_bound_micros), upper_bound_micros(bucket));
+                let low = bucket.checked_sub(1).map_or(0, upper_bound_micros);
+                let high = upper_bound_micros(bucket);
                 return Some(low + ((high - low) as f64 * rank / count).round() as u64);
             }
             rank -= count;

@@ -123,11 +123,11 @@ pub const CONNECTION_REQUESTS_MAX: usize = 1_024;
 /// bytes, the server stops reading from it. One request may exceed the limit; otherwise a large one could never be
 /// accepted.
 pub const CONNECTION_REQUEST_BYTES_MAX: usize = 32 << 20;
-/// Backpressure: when this many bytes of replies are queued for a connection, the server stops reading from it. Requests
-/// that it has already read are still answered.
+/// Backpressure: when this many bytes of replies are queued for a connection, the server stops reading from it.
+/// Requests that it has already read are still answered.
 pub const CONNECTION_REPLY_BYTES_MAX: usize = 1 << 20;
-/// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps its
-/// receive buffer.
+/// A partial frame of at most this many bytes is copied to a small buffer until the rest arrives. A larger one keeps
+/// its receive buffer.
 pub const PARTIAL_FRAME_BYTES_COPIED: usize = 4 << 10;
 /// Memory of a store for partial frames, bytes. When it is used up, the connections with the oldest partial frames get
 /// `Overloaded` and are closed.
@@ -233,8 +233,8 @@ pub const OVERLOADED_REPLY_MICROS: u64 = 3_000_000;
 pub const PART_WAIT_MICROS_MAX: u64 = 8_000_000;
 /// Timeout of a request in a gateway. After that it is answered with `Unknown`, a read with `Unavailable`.
 pub const REQUEST_WAIT_MICROS_MAX: u64 = 10_000_000;
-// Each wait outlasts the one before it. So a disk stall causes no error, and a refusal arrives before a timeout leaves the
-// outcome of a write unknown.
+// Each wait outlasts the one before it. So a disk stall causes no error, and a refusal arrives before a timeout leaves
+// the outcome of a write unknown.
 const _: () = assert!(
     DISK_STALL_MICROS_MAX < WRITE_QUEUE_MICROS_MAX
         && WRITE_QUEUE_MICROS_MAX < SHARD_STALL_MICROS
@@ -244,8 +244,8 @@ const _: () = assert!(
         && OVERLOADED_REPLY_MICROS < PART_WAIT_MICROS_MAX
         && PART_WAIT_MICROS_MAX < REQUEST_WAIT_MICROS_MAX
 );
-/// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if it is known
-/// this exactly.
+/// A node's clock that differs from the cluster's by more than this gets a warning. A store takes a first time only if
+/// it is known this exactly.
 pub const CLOCK_SKEW_MICROS_MAX: u64 = 1_000_000;
 /// After a start or a step of the clock, no period is deleted until the new time has held for this long.
 pub const CLOCK_HOLD_MICROS: u64 = 15 * 60 * 1_000_000;
@@ -265,7 +265,8 @@ pub const SHORT_TURN_WORK_MAX: usize = TURN_WORK_MAX / 4;
 pub const DELETE_REQUEST_KEYS: usize = TURN_WORK_MAX;
 /// How many small requests a backup, a restore or a scan of `dkc` sends together, as one *round*.
 pub const ROUND_REQUESTS_MAX: usize = 64;
-/// The expected size of the replies of a round, bytes. The slowest supported link carries that in a quarter of a second.
+/// The expected size of the replies of a round, bytes. The slowest supported link carries that in a quarter of a
+/// second.
 pub const ROUND_REPLY_BYTES_TARGET: usize = 640 << 10;
 /// How long a stopping server gives the requests that it has accepted.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
@@ -347,8 +348,8 @@ pub const SESSION_AGE_MICROS_DEFAULT: u64 = 24 * 3_600 * 1_000_000;
 /// Limits nothing. The constant remains because releases have exported it.
 #[doc(hidden)]
 pub const SESSIONS_NAMED_MAX: usize = SESSIONS_MAX / 2;
-/// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner. To be
-/// ended for its memory, it must also have been idle for this time.
+/// Age from which a session without a name may be ended to make room for others. Clients open the next one sooner. To
+/// be ended for its memory, it must also have been idle for this time.
 pub const SESSION_EVICTABLE_MICROS: u64 = 120_000_000;
 /// How many sessions a connection may open within [`SESSION_EVICTABLE_MICROS`] without closing them.
 pub const CONNECTION_SESSIONS_MAX: u32 = 4_096;
@@ -388,8 +389,8 @@ pub const RAFT_HEARTBEAT_MICROS: u64 = 50_000;
 /// A follower's question about the age of its state is answered with a heartbeat. Leaders of earlier versions do not
 /// answer it; after this time the follower asks for a read index instead.
 pub const AGE_QUESTION_MICROS_MAX: u64 = 1_000_000;
-/// Election timeout on a local network; two round trips are added. A follower without contact to a leader campaigns after
-/// this time, or after up to almost twice as long, drawn at random.
+/// Election timeout on a local network; two round trips are added. A follower without contact to a leader campaigns
+/// after this time, or after up to almost twice as long, drawn at random.
 pub const RAFT_ELECTION_MICROS: u64 = 400_000;
 /// A Raft group is idle after this time without work.
 pub const RAFT_IDLE_AFTER_MICROS: u64 = 2_000_000;
@@ -512,8 +513,8 @@ pub const NODE_CHECKPOINT_RATE_DEFAULT: u64 = 512 << 20;
 pub const CHECKPOINT_RATE_MIN: u64 = 1 << 20;
 /// Write amplification: for each byte of the log, checkpoints write at most this many bytes, even if shards are large.
 pub const CHECKPOINTS_PER_LOG: u64 = 2;
-/// After most keys of a store were deleted, new checkpoints remove them from the disk once the state has kept its size for
-/// this time.
+/// After most keys of a store were deleted, new checkpoints remove them from the disk once the state has kept its size
+/// for this time.
 pub const PURGE_WAIT_MICROS: u64 = 60_000_000;
 /// First pause before a failed checkpoint is tried again. It doubles with each failure.
 pub const CHECKPOINT_RETRY_MICROS_MIN: u64 = 1_000_000;
@@ -526,8 +527,8 @@ pub const BLOCK_BYTES: usize = 1_024;
 pub const PAGE_BLOCKS_MAX: usize = 64;
 /// Maximum size of a key that is stored in its page's blocks, bytes. A longer one is stored out of line.
 pub const KEY_INLINE_BYTES_MAX: usize = 126;
-/// Maximum number of counters in a table page; a page splits in two by then. It is what an index of 4,096 buckets holds at
-/// hashbrown's load limit of 7/8. One more would double the index.
+/// Maximum number of counters in a table page; a page splits in two by then. It is what an index of 4,096 buckets holds
+/// at hashbrown's load limit of 7/8. One more would double the index.
 pub const PAGE_KEYS_MAX: usize = 3_584;
 /// By how many bits the depth of a table's directory may exceed log2(keys / `PAGE_KEYS_MAX`). So the directory has at
 /// most 64 slots for as many keys as fill a page, even if the keys were chosen for their hashes.
@@ -535,8 +536,8 @@ pub const DIRECTORY_DEPTH_SLACK: u32 = 6;
 /// A TopK first asks each shard for its even share of the keys, and for a margin of this many standard deviations. A
 /// shard that may have more is asked again.
 pub const TOP_FIRST_MARGIN: usize = 4;
-/// How many candidates the top-k set of a small table certifies in a cluster's only shard. With more shards, each certifies
-/// fewer. A set holds up to twice as many before it is compacted.
+/// How many candidates the top-k set of a small table certifies in a cluster's only shard. With more shards, each
+/// certifies fewer. A set holds up to twice as many before it is compacted.
 pub const TOP_CANDIDATES: usize = 2_048;
 /// How many candidates the top-k set of a shard certifies, at least, if there are many shards.
 pub const TOP_CANDIDATES_MIN: usize = 128;

@@ -1,5 +1,5 @@
-//! Types that several modules share, with the rules that need nothing but their values, such as the token bucket and the
-//! congestion window. This module imports no other.
+//! Types that several modules share, with the rules that need nothing but their values, such as the token bucket and
+//! the congestion window. This module imports no other.
 
 pub mod clock;
 pub mod cluster;

@@ -2,7 +2,8 @@
 
 use crate::types::ids::{NamespaceId, Sequence, SessionEpoch, SessionId, SessionToken};
 
-/// A session name that ends with these words and a number belongs to the namespace with that number. Rights depend on it.
+/// A session name that ends with these words and a number belongs to the namespace with that number. Rights depend on
+/// it.
 pub const SESSION_NAMESPACE_MARK: &str = " in namespace ";
 
 /// `dkc` adds this to the name of a session that continues the job of an older version.
@@ -16,7 +17,10 @@ pub fn namespace_of_session(name: &[u8]) -> NamespaceId {
     let (text, digits) = name.split_at(name.iter().rposition(|byte| !byte.is_ascii_digit()).map_or(0, |at| at + 1));
     let number =
         str::from_utf8(digits).ok().filter(|digits| !digits.starts_with('0')).and_then(|digits| digits.parse().ok());
-    number.filter(|_| text.ends_with(SESSION_NAMESPACE_MARK.as_bytes())).map_or(NamespaceId::DEFAULT, NamespaceId)
+    match number {
+        Some(number) if text.ends_with(SESSION_NAMESPACE_MARK.as_bytes()) => NamespaceId(number),
+        _ => NamespaceId::DEFAULT,
+    }
 }
 
 /// A session, with the proof that its client may use it.

@@ -167,8 +167,8 @@ pub struct ShardStatus {
     pub last_index: Index,
     /// Index of the last entry known to be committed.
     pub commit_index: Index,
-    /// Whether it has caught up: within the last [`CAUGHT_UP_MICROS_MAX`](crate::types::limits::CAUGHT_UP_MICROS_MAX) it had
-    /// everything that was committed.
+    /// Whether it has caught up: within the last [`CAUGHT_UP_MICROS_MAX`](crate::types::limits::CAUGHT_UP_MICROS_MAX)
+    /// it had everything that was committed.
     #[cfg_attr(feature = "serde", serde(flatten, serialize_with = "json::in_step"))]
     pub in_step: bool,
     /// Index of the last entry applied to the counters.
@@ -213,8 +213,8 @@ impl ShardStatus {
 
 /// Fields that JSON has under two names.
 ///
-/// - Hashes need all 64 bits, but most JSON parsers keep only 53 bits of a number (RFC 8259, section 6). So each hash is
-///   written as text, too.
+/// - Hashes need all 64 bits, but most JSON parsers keep only 53 bits of a number (RFC 8259, section 6). So each hash
+///   is written as text, too.
 /// - Some names of the first release are not the usual ones. Programs may read them, so both are written.
 #[cfg(feature = "serde")]
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde hands over references")]

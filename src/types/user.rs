@@ -115,8 +115,8 @@ impl Rights {
         self.has(right) && self.namespaces.as_ref().is_none_or(matches_all)
     }
 
-    /// The name of the namespace, if the rights are limited to exactly one that is not the default one. The Redis strings of
-    /// such a user live there.
+    /// The name of the namespace, if the rights are limited to exactly one that is not the default one. The Redis
+    /// strings of such a user live there.
     #[must_use]
     pub fn sole_namespace(&self) -> Option<&str> {
         let NamespaceFilter { patterns, has_default } = self.namespaces.as_ref()?;

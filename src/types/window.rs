@@ -1,7 +1,9 @@
-//! A congestion window that follows the queueing delay, as in LEDBAT (RFC 6817). Gateways and clients have one for writes.
+//! A congestion window that follows the queueing delay, as in LEDBAT (RFC 6817). Gateways and clients have one for
+//! writes.
 //!
-//! Without any delay, a window that is in use doubles in each round trip. It grows more slowly as the delay nears the target,
-//! and above the target it shrinks. So it settles at the bytes that the cluster handles in a round trip plus the target.
+//! Without any delay, a window that is in use doubles in each round trip. It grows more slowly as the delay nears the
+//! target, and above the target it shrinks. So it settles at the bytes that the cluster handles in a round trip plus
+//! the target.
 
 /// The largest window, bytes.
 const WINDOW_BYTES_MAX: usize = 64 << 20;
@@ -56,11 +58,12 @@ impl CongestionWindow {
         self.used_bytes -= bytes;
     }
 
-    /// Adapts the limit to a request's latency, of which `transit_micros` are no queueing delay. Call it before the request's
-    /// bytes are released.
+    /// Adapts the limit to a request's latency, of which `transit_micros` are no queueing delay. Call it before the
+    /// request's bytes are released.
     #[inline]
     pub(crate) fn adapt(&mut self, bytes: usize, latency_micros: u64, transit_micros: u64) {
-        let (delay, target) = (latency_micros.saturating_sub(transit_micros), self.target_micros);
+        let delay = latency_micros.saturating_sub(transit_micros);
+        let target = self.target_micros;
         let share = |part: u64, whole: u64| (bytes as u64 * part / whole) as usize;
         if delay > target {
             let excess = bytes - share(target + transit_micros, latency_micros);
@@ -72,7 +75,8 @@ impl CongestionWindow {
         }
     }
 
-    /// The delay that a burst would cause by filling the window. A window that is partly used must not grow beyond the target.
+    /// The delay that a burst would cause by filling the window. A window that is partly used must not grow beyond the
+    /// target.
     fn delay_when_full(&self, delay_micros: u64) -> u64 {
         delay_micros * self.limit_bytes as u64 / self.flight_bytes.max(1) as u64
     }

@@ -1,7 +1,7 @@
 //! Calendar periods: days, weeks from Monday, and months, in a time zone.
 //!
-//! Shards have no calendar. To them the namespace has periods of a quarter hour, called *slots* here. The gateway rounds
-//! each time down to the start of its calendar period, so only the first slot of a period gets a table.
+//! Shards have no calendar. To them the namespace has periods of a quarter hour, called *slots* here. The gateway
+//! rounds each time down to the start of its calendar period, so only the first slot of a period gets a table.
 //!
 //! A calendar contains the UTC offsets of its zone. So all nodes and clients agree, whichever tz database they have.
 //! Otherwise two nodes could choose different tables, and a quota would pass twice.
@@ -79,7 +79,8 @@ impl CalendarUnit {
             CalendarUnit::Month => {
                 // These years begin in March, so a leap day comes last, and each five months have 153 days.
                 let months = period + 1970 * 12 - 2;
-                let (year, month) = (months / 12, months % 12);
+                let year = months / 12;
+                let month = months % 12;
                 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 - 719_468
             }
         }
@@ -104,8 +105,9 @@ impl CalendarUnit {
 pub struct UtcOffsets(Arc<[(u32, i8)]>);
 
 impl UtcOffsets {
-    /// Takes each change as a Unix time and the offset from then on, in quarter hours. The offset is 0 before the first.
-    /// `None` if the times do not ascend, an offset is impossible, or there are more than [`TIME_ZONE_CHANGES_MAX`].
+    /// Takes each change as a Unix time and the offset from then on, in quarter hours. The offset is 0 before the
+    /// first. `None` if the times do not ascend, an offset is impossible, or there are more than
+    /// [`TIME_ZONE_CHANGES_MAX`].
     #[must_use]
     pub fn new(changes: impl IntoIterator<Item = (u32, i8)>) -> Option<UtcOffsets> {
         let changes: Arc<[_]> = changes.into_iter().take(TIME_ZONE_CHANGES_MAX + 1).collect();
@@ -174,10 +176,12 @@ impl UtcOffsets {
     /// These offsets up to and including a time, and other offsets after it. `None` if the result breaks a limit.
     #[must_use]
     pub fn followed_by(&self, last: UnixSeconds, next: &UtcOffsets) -> Option<UtcOffsets> {
-        let (last, first) = (signed(last), signed(last) + 1);
+        let last = signed(last);
+        let first = last + 1;
         let step = (u32::try_from(first).ok()?, next.slots_at(first));
         let step = (step.1 != self.slots_at(last)).then_some(step);
-        let (before, after) = (&self.0[..self.changes_up_to(last)], &next.0[next.changes_up_to(first)..]);
+        let before = &self.0[..self.changes_up_to(last)];
+        let after = &next.0[next.changes_up_to(first)..];
         UtcOffsets::new(before.iter().chain(&step).chain(after).copied())
     }
 }
@@ -229,15 +233,16 @@ impl Calendar {
         self.start(now, 0i32.saturating_sub_unsigned(self.kept))
     }
 
-    /// The periods as shards see them. A table is in the first slot of its period, so it must outlast `kept` + 1 periods.
+    /// The periods as shards see them. A table is in the first slot of its period, so it must outlast `kept` + 1
+    /// periods.
     #[must_use]
     pub fn slots(&self) -> Periods {
         let kept = (i64::from(self.kept) + 1) * self.unit.days_max() * (DAY / SLOT) + self.offsets.spread();
         Periods { seconds: SLOT_SECONDS, kept: kept.try_into().unwrap_or(u32::MAX) }
     }
 
-    /// Replaces a calendar that is lost. Finds the longest unit whose periods can begin at all of these ascending times,
-    /// and about the retention of `slots`.
+    /// Replaces a calendar that is lost. Finds the longest unit whose periods can begin at all of these ascending
+    /// times, and about the retention of `slots`.
     #[must_use]
     pub fn fitting(zone: &str, slots: Periods, starts: &[UnixSeconds]) -> Option<Calendar> {
         let fit = |unit: CalendarUnit, offset_max: i64| {

@@ -7,8 +7,8 @@
 //! outcome     the state before, the time of the log entry, and which case was applied
 //! ```
 //!
-//! A key is *due* once its deadline is reached, and then counts as missing. [`evaluate`] is the only definition of what an
-//! operation does: shards apply it, and gateways and clients derive their replies from it.
+//! A key is *due* once its deadline is reached, and then counts as missing. [`evaluate`] is the only definition of what
+//! an operation does: shards apply it, and gateways and clients derive their replies from it.
 
 use crate::types::ids::UnixMillis;
 use crate::types::keys::PackedKeys;
@@ -257,7 +257,8 @@ impl Outcome {
     }
 }
 
-/// What an operation does to a `stored` key at `time`, in a namespace with `bounds`: its outcome, and the state after it.
+/// What an operation does to a `stored` key at `time`, in a namespace with `bounds`: its outcome, and the state after
+/// it.
 #[must_use]
 pub fn evaluate(
     cases: impl IntoIterator<Item = Case>,

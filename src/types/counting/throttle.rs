@@ -1,10 +1,11 @@
 //! Token buckets, by the generic cell rate algorithm (GCRA).
 //!
-//! A bucket is an ordinary key. Its count is the tokens taken since it was last full. Its deadline is when it is full again,
-//! rounded up to a millisecond. A full bucket has no key. So checkpoints, splits, backups and sweeps know nothing of buckets.
+//! A bucket is an ordinary key. Its count is the tokens taken since it was last full. Its deadline is when it is full
+//! again, rounded up to a millisecond. A full bucket has no key. So checkpoints, splits, backups and sweeps know
+//! nothing of buckets.
 //!
-//! The *debt* is the tokens that a bucket lacks, times the period. The count gives the remainder of the deadline's rounding,
-//! so the debt is exact, also if many tokens come in one millisecond:
+//! The *debt* is the tokens that a bucket lacks, times the period. The count gives the remainder of the deadline's
+//! rounding, so the debt is exact, also if many tokens come in one millisecond:
 //!
 //! ```text
 //! debt      (deadline − time) × rate − (−count × period) mod rate
@@ -66,15 +67,15 @@ impl Throttle {
         Throttle { cost, ..self }
     }
 
-    /// Takes the tokens even if the bucket lacks them, for a cost that is known only afterwards. Later requests wait until
-    /// that debt is paid. Only a debt of more than [`BUCKET_REFILL_MILLIS_MAX`] is refused.
+    /// Takes the tokens even if the bucket lacks them, for a cost that is known only afterwards. Later requests wait
+    /// until that debt is paid. Only a debt of more than [`BUCKET_REFILL_MILLIS_MAX`] is refused.
     #[must_use]
     pub fn force(self, is_forced: bool) -> Throttle {
         Throttle { is_forced, ..self }
     }
 
-    /// The numbers in messages and files: rate, period in milliseconds, burst and cost. A forced throttle has the largest
-    /// burst.
+    /// The numbers in messages and files: rate, period in milliseconds, burst and cost. A forced throttle has the
+    /// largest burst.
     #[must_use]
     pub fn numbers(self) -> [i64; 4] {
         [self.rate, self.period_millis, self.burst_in_effect(), self.cost]

@@ -92,10 +92,12 @@ impl Bounds {
         }
     }
 
-    /// What is added to `count` instead of `delta`, so that the sum is within the bounds. 0 if that has more than 64 bits.
+    /// What is added to `count` instead of `delta`, so that the sum is within the bounds. 0 if that has more than 64
+    /// bits.
     #[must_use]
     pub fn capped_delta(self, count: i64, delta: i64) -> i64 {
-        let (minimum, maximum) = (i128::from(self.minimum), i128::from(self.maximum));
+        let minimum = i128::from(self.minimum);
+        let maximum = i128::from(self.maximum);
         let new = (i128::from(count) + i128::from(delta)).max(minimum).min(maximum);
         i64::try_from(new - i128::from(count)).unwrap_or(0)
     }
