@@ -32,8 +32,8 @@ pub enum ControlMessage {
     /// What a node is like now, and where. Every connection to another node begins with it, because the other one may
     /// have an old address, and must be able to answer.
     Describe(NodeDescription),
-    /// A store tells the controller what its clock shows, in microseconds since 1970. Needs [`FormatLevel::TIMES`], like the
-    /// next one.
+    /// A store tells the controller what its clock shows, in microseconds since 1970. Needs [`FormatLevel::TIMES`],
+    /// like the next one.
     Clock(u64),
     /// The controller tells a store what the clocks of most nodes show.
     Time(u64),

@@ -135,8 +135,8 @@ impl FoundingMap {
         self.shards.first().map_or(self.meta.len(), |home| home.locations.len())
     }
 
-    /// Where the replicas of the meta shard, or of a shard's founding ancestor, were created. Empty for a number that no
-    /// shard can have.
+    /// Where the replicas of the meta shard, or of a shard's founding ancestor, were created. Empty for a number that
+    /// no shard can have.
     #[must_use]
     pub fn locations_of(&self, shard: ShardId) -> &[StoreLocation] {
         if shard == ShardId::META {
@@ -190,7 +190,8 @@ impl FoundingMap {
     /// Why the bytes are not a valid map.
     pub fn decode(bytes: &[u8]) -> Result<FoundingMap, &'static str> {
         let mut rest = MapReader(bytes);
-        let (epoch, routing_seed) = (rest.u64()?, rest.u64()?);
+        let epoch = rest.u64()?;
+        let routing_seed = rest.u64()?;
         let meta = rest.locations()?;
         let count = rest.u32()? as usize;
         if count == 0 || count > SHARDS_MAX {

@@ -205,7 +205,8 @@ impl Namespaces {
         self.changes.as_ref().is_some_and(|changes| changes.dropping.contains(&id))
     }
 
-    /// How many namespaces there can be, with the present ones. Each takes a period, so long retentions leave room for fewer.
+    /// How many namespaces there can be, with the present ones. Each takes a period, so long retentions leave room for
+    /// fewer.
     #[must_use]
     pub fn capacity(&self) -> usize {
         let periods: usize = self.existing.iter().map(|one| period_count(one, self.calendars.get(&one.id))).sum();
@@ -258,7 +259,8 @@ impl Namespaces {
         }
         if let Some(known) = self.existing.iter_mut().find(|known| known.name == wanted.name) {
             if mutant!("settings-of-namespaces-change") {
-                (known.periods, known.bounds) = (wanted.periods, wanted.bounds);
+                known.periods = wanted.periods;
+                known.bounds = wanted.bounds;
             }
             // A retry, or somebody was faster.
             let is_same = (known.periods, known.bounds) == (wanted.periods, wanted.bounds)
@@ -294,8 +296,8 @@ impl Namespaces {
             free => format!("keep at most {}", free - 1),
         };
         Err(ChangeError::BadSetting(format!(
-            "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the others \
-             have {others}, and this one would have {}; {advice}",
+            "all namespaces together have at most {NAMESPACE_PERIODS_MAX} periods, the present ones included; the \
+             others have {others}, and this one would have {}; {advice}",
             period_count(wanted, calendar)
         )))
     }
@@ -327,11 +329,14 @@ impl Namespaces {
         if self.is_retry(nonce) {
             return Ok(false);
         }
+
         let at = self.existing.iter().position(|namespace| namespace.id == id).ok_or(ChangeError::NoSuchNamespace)?;
         let mut wanted = self.existing[at].clone();
         if self.is_dropping(id) {
             return Err(ChangeError::NamespaceDropping(wanted.name));
         }
+
+        // The change is made on a copy, so that a refusal leaves the namespace as it was.
         let (_, kept_before) = Periods::numbers(wanted.periods);
         wanted.bounds.minimum = change.minimum.unwrap_or(wanted.bounds.minimum);
         wanted.bounds.maximum = change.maximum.unwrap_or(wanted.bounds.maximum);
@@ -344,13 +349,18 @@ impl Namespaces {
         }
         check(&wanted)?;
         self.check_periods(&wanted, calendar.as_ref())?;
+
+        // The first change records the settings that the namespace was created with.
         let Some(changes) = &mut self.changes else { return Ok(false) };
         if changes.first_kept.iter().all(|(changed, _)| *changed != id) {
             changes.first_kept.push((id, kept_before));
             changes.first_bounded.extend((self.existing[at].bounds != Bounds::NONE).then_some(id));
         }
+
+        // A retry is recognised by its nonce.
         changes.nonces.push(nonce);
         changes.nonces.drain(..changes.nonces.len().saturating_sub(NONCES_MAX));
+
         self.existing[at] = wanted;
         self.calendars.extend(calendar.map(|calendar| (id, calendar)));
         Ok(true)
@@ -370,8 +380,9 @@ impl Namespaces {
     /// Removes a namespace for ever: when that is settled, or at once below format level 4.
     fn remove(&mut self, revision: Revision, id: NamespaceId) -> bool {
         let Some(at) = self.existing.iter().position(|namespace| namespace.id == id) else { return false };
-        match self.changes.as_mut().filter(|_| !mutant!("names-free-before-shards-know")) {
+        match &mut self.changes {
             None => _ = self.existing.remove(at),
+            Some(_) if mutant!("names-free-before-shards-know") => _ = self.existing.remove(at),
             Some(changes) if changes.dropping.contains(&id) => return false,
             Some(changes) => {
                 changes.dropping.push(id);
@@ -383,8 +394,11 @@ impl Namespaces {
 
     /// All shards have learned the list with this revision.
     fn settle(&mut self, known: Revision) -> bool {
-        let settles = self.would_settle(known);
-        let Some(changes) = self.changes.as_mut().filter(|_| settles) else { return false };
+        if !self.would_settle(known) {
+            return false;
+        }
+        let Some(changes) = &mut self.changes else { return false };
+
         changes.settled = known.min(self.revision);
         let is_gone = |one: &mut Namespace| one.cleared <= known && changes.dropping.contains(&one.id);
         let gone: Vec<NamespaceId> = self.existing.extract_if(.., is_gone).map(|one| one.id).collect();

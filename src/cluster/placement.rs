@@ -61,7 +61,8 @@ pub fn place_replicas(nodes: &[(NodeId, u16)], shards: u32, copies: usize) -> Ve
 #[must_use]
 pub fn place_in_ring(nodes: &[(NodeId, u16)], shards: u32, copies: usize) -> Vec<Vec<StoreLocation>> {
     assert!((1..=nodes.len()).contains(&copies), "each replica of a shard has a node of its own");
-    let (count, shards) = (nodes.len(), shards as usize);
+    let count = nodes.len();
+    let shards = shards as usize;
     let mut given = Given::new(nodes);
     (0..shards)
         .map(|number| {

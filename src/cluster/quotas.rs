@@ -1,4 +1,5 @@
-//! Changes of the memory quotas. They are part of the cluster state, so every store has them. `store/quotas` enforces them.
+//! Changes of the memory quotas. They are part of the cluster state, so every store has them. `store/quotas` enforces
+//! them.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! The cluster state: which nodes there are, the settings, which shards were split, and where the replicas of each shard
-//! should be.
+//! The cluster state: which nodes there are, the settings, which shards were split, and where the replicas of each
+//! shard should be.
 //!
-//! It is part of the meta shard, beside the founding map. That map never changes; it says where replicas were *created*.
-//! The state only changes by log entries, and each change is checked when it is applied, against this state alone. So
-//! if two operators each decommission one of four nodes at the same time, the second one is refused.
+//! It is part of the meta shard, beside the founding map. That map never changes; it says where replicas were
+//! *created*. The state only changes by log entries, and each change is checked when it is applied, against this state
+//! alone. So if two operators each decommission one of four nodes at the same time, the second one is refused.
 //!
 //! ```text
 //! Active ──decommission──► Leaving ──no placement names it, no replica is left──► Removed, for ever
@@ -60,15 +60,15 @@ pub struct ClusterState {
     nodes: Vec<NodeRecord>,
     /// Only present shards that were ever placed, or whose ancestors were. The others are where they were created.
     placements: BTreeMap<ShardId, Placement>,
-    /// The cluster's format level, from [`FormatLevel::UPDATES`] on; 0 below that, because older programs could not read
-    /// it.
+    /// The cluster's format level, from [`FormatLevel::UPDATES`] on; 0 below that, because older programs could not
+    /// read it.
     level: FormatLevel,
     /// Empty below [`FormatLevel::TIMES`].
     namespaces: Namespaces,
     /// Empty below [`FormatLevel::CALLS`].
     users: Users,
-    /// The invitations with which nodes have repeated their requests after their admission, and those nodes. Empty below
-    /// [`FormatLevel::CALLS`].
+    /// The invitations with which nodes have repeated their requests after their admission, and those nodes. Empty
+    /// below [`FormatLevel::CALLS`].
     further_invitations: Vec<(u64, NodeNumber)>,
     /// Empty below [`FormatLevel::SPLITS`].
     splits: BTreeMap<ShardId, EntryId>,
@@ -123,7 +123,8 @@ pub enum ChangeError {
     NoSuchNode(NodeNumber),
     /// It was removed.
     #[error(
-        "node {0} was removed from the cluster for ever; to add its machine again, use a new invitation and an empty data directory"
+        "node {0} was removed from the cluster for ever; to add its machine again, use a new invitation and an empty \
+         data directory"
     )]
     Removed(NodeNumber),
     /// It is already leaving, or is not leaving.
@@ -137,12 +138,15 @@ pub enum ChangeError {
     InvitationUsed(NodeNumber),
     /// Two nodes with one address.
     #[error(
-        "node {0} has the address {1}; choose another one, or invite the new node with `dkc-server invite --replaces {0}`"
+        "node {0} has the address {1}; choose another one, or invite the new node with \
+         `dkc-server invite --replaces {0}`"
     )]
     AddressInUse(NodeNumber, String),
     /// A node and its successor both have the address, and an invitation replaces only one node.
     #[error(
-        "node {0} and its successor, node {1}, both have the address {2} until they are removed; join with other addresses (other ports are enough) and an empty data directory. If node {1} is lost, too, invite with `dkc-server invite --replaces {1}`"
+        "node {0} and its successor, node {1}, both have the address {2} until they are removed; join with other \
+         addresses (other ports are enough) and an empty data directory. If node {1} is lost, too, invite with \
+         `dkc-server invite --replaces {1}`"
     )]
     AddressInUseTwice(NodeNumber, NodeNumber, String),
     /// A node cannot join with this description.
@@ -150,7 +154,8 @@ pub enum ChangeError {
     BadDescription(String),
     /// Too few nodes for the number of replicas.
     #[error(
-        "each shard has {copies} replicas on nodes of their own, and only {left} nodes would be left; add a node first, or lower `dkc cluster set --replication-factor`"
+        "each shard has {copies} replicas on nodes of their own, and only {left} nodes would be left; add a node \
+         first, or lower `dkc cluster set --replication-factor`"
     )]
     TooFewNodes {
         /// Replicas of each shard.
@@ -163,12 +168,14 @@ pub enum ChangeError {
     BadSetting(String),
     /// There is another namespace with this name.
     #[error(
-        "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits and its retention. For another length of periods, choose another name"
+        "there is a namespace {0:?} with other settings; `dkc namespace set` changes its limits and its retention. \
+         For another length of periods, choose another name"
     )]
     NamespaceExists(String),
     /// The namespace has settings, which only an explicit drop may discard.
     #[error(
-        "namespace {0:?} has periods or limits; `dkc namespace clear` deletes its keys, and `dkc namespace drop` removes it"
+        "namespace {0:?} has periods or limits; `dkc namespace clear` deletes its keys, and `dkc namespace drop` \
+         removes it"
     )]
     NamespaceNotPlain(String),
     /// Its name is not free yet.
@@ -252,7 +259,8 @@ impl ClusterState {
     ) -> Result<(), ChangeError> {
         if change(&mut self.namespaces)? {
             self.revision = Revision(self.revision.0 + 1);
-            (self.nodes_revision, self.namespaces.revision) = (self.revision, self.revision);
+            self.nodes_revision = self.revision;
+            self.namespaces.revision = self.revision;
         }
         Ok(())
     }
@@ -351,43 +359,50 @@ impl ClusterState {
         let before = self.revision;
         self.revision = Revision(before.0 + 1);
         let applied = self.change(command);
-        if !matches!(applied, Ok((_, true))) {
+        if !matches!(applied, Ok(Applied { has_changed: true, .. })) {
             self.revision = before;
         } else if !matches!(command, ClusterCommand::Place { .. }) {
             self.nodes_revision = self.revision;
         }
-        applied.map(|(number, _)| number)
+        applied.map(|applied| applied.node)
     }
 
-    /// Returns the node, and whether anything has changed.
-    fn change(&mut self, command: &ClusterCommand) -> Result<(NodeNumber, bool), ChangeError> {
+    /// Carries out a command. `apply` has already advanced the revision, and takes that back if nothing changes.
+    fn change(&mut self, command: &ClusterCommand) -> Result<Applied, ChangeError> {
         match command {
+            // Changes of the nodes.
             ClusterCommand::Change(ClusterChange::Join { invitation, replaces, description }) => {
                 self.join(*invitation, *replaces, description)
             }
             ClusterCommand::Change(ClusterChange::Drain { node, micros }) => {
-                let (micros, revision) = ((*micros).min(DEAD_AFTER_MICROS_MAX), self.revision);
+                let micros = (*micros).min(DEAD_AFTER_MICROS_MAX);
+                let revision = self.revision;
                 let record = self.present(*node)?;
                 let changes = record.drain_micros != 0 || micros != 0;
-                (record.drain_micros, record.drained_at) = (micros, revision);
-                Ok((*node, changes))
+                record.drain_micros = micros;
+                record.drained_at = revision;
+                Ok(Applied { node: *node, has_changed: changes })
             }
             ClusterCommand::Change(ClusterChange::Decommission(node)) => self.decommission(*node),
             ClusterCommand::Change(ClusterChange::Recommission(node)) => self.recommission(*node),
+
+            // Changes of the settings, the shards and the namespaces.
             ClusterCommand::Change(ClusterChange::Configure(settings)) => self.configure(*settings),
             ClusterCommand::Change(ClusterChange::SetMinShards(shards)) => {
-                self.set_min_shards(*shards).map(|changes| (NodeNumber(0), changes))
+                self.set_min_shards(*shards).map(Applied::without_node)
             }
             ClusterCommand::Split { parent, entry, children } => {
-                self.split(*parent, *entry, *children).map(|changes| (NodeNumber(0), changes))
+                self.split(*parent, *entry, *children).map(Applied::without_node)
             }
             ClusterCommand::Change(change) => {
                 self.require_level(change.level())?;
-                self.namespaces.apply(self.revision, change).map(|changes| (NodeNumber(0), changes))
+                self.namespaces.apply(self.revision, change).map(Applied::without_node)
             }
+
+            // What the cluster records by itself.
             ClusterCommand::Found(nodes, copies) => {
                 if !self.nodes.is_empty() || nodes.len() > NODES_MAX {
-                    return Ok((NodeNumber(0), false));
+                    return Ok(Applied::without_node(false));
                 }
                 let record = |description: &NodeDescription| NodeRecord {
                     description: description.clone(),
@@ -395,7 +410,7 @@ impl ClusterState {
                 };
                 self.nodes = nodes.iter().map(record).collect();
                 self.settings.copies = *copies;
-                Ok((NodeNumber(0), true))
+                Ok(Applied::without_node(true))
             }
             ClusterCommand::Describe(description) => self.describe(description),
             ClusterCommand::Place { shard, locations, after } => self.place(*shard, locations, *after),
@@ -411,14 +426,14 @@ impl ClusterState {
                 }
                 record.state = NodeState::Removed;
                 record.drain_micros = 0;
-                Ok((*node, true))
+                Ok(Applied { node: *node, has_changed: true })
             }
             ClusterCommand::EndDrain(node, drained_at) => {
                 let record = self.present(*node)?;
                 if record.drained_at != *drained_at {
                     return Err(ChangeError::Outdated);
                 }
-                Ok((*node, std::mem::take(&mut record.drain_micros) > 0))
+                Ok(Applied { node: *node, has_changed: std::mem::take(&mut record.drain_micros) > 0 })
             }
         }
     }
@@ -441,19 +456,21 @@ impl ClusterState {
         }
     }
 
+    /// Admits a node with an invitation. The node that it `replaces` begins to leave.
     fn join(
         &mut self,
         invitation: u64,
         replaces: Option<NodeNumber>,
         description: &NodeDescription,
-    ) -> Result<(NodeNumber, bool), ChangeError> {
-        // If the first answer was lost, it may ask again with another invitation.
+    ) -> Result<Applied, ChangeError> {
+        // If the first answer was lost, the node may ask again with another invitation.
         let same =
             self.find(description.node).filter(|(_, node)| node.description.incarnation == description.incarnation);
         if let Some((number, node)) = same {
             let is_removed = node.state == NodeState::Removed;
             return if is_removed { Err(ChangeError::Removed(number)) } else { self.join_again(number, invitation) };
         }
+
         if let Some(number) = self.user_of(invitation)
             && !mutant!("invitations-used-again")
         {
@@ -468,6 +485,8 @@ impl ClusterState {
                 "a cluster admits {NODES_MAX} nodes, removed ones included; restore a backup into a new cluster"
             )));
         }
+
+        // A node may share an address only with the node that it replaces.
         if let Some((number, shared)) = self.shared_address(description, replaces) {
             let twin = self.shared_address(description, Some(number)).filter(|(_, address)| *address == shared);
             return Err(match twin {
@@ -475,30 +494,32 @@ impl ClusterState {
                 None => ChangeError::AddressInUse(number, shared),
             });
         }
+
         if let Some(replaced) = replaces {
             self.present(replaced)?.state = NodeState::Leaving;
         }
         let description = description.clone();
         self.nodes.push(NodeRecord { description, invitation, ..NodeRecord::default() });
-        Ok((NodeNumber(self.nodes.len() as u32), true))
+        Ok(Applied { node: NodeNumber(self.nodes.len() as u32), has_changed: true })
     }
 
     /// A member repeats its request to join. From [`FormatLevel::CALLS`] on the reply has the cluster's secret, so the
     /// invitation must be the node's own, or unused. An unused one is used up.
-    fn join_again(&mut self, number: NodeNumber, invitation: u64) -> Result<(NodeNumber, bool), ChangeError> {
+    fn join_again(&mut self, number: NodeNumber, invitation: u64) -> Result<Applied, ChangeError> {
         if self.level < FormatLevel::CALLS || mutant!("second-invitation-stays-valid") {
-            return Ok((number, false));
+            return Ok(Applied { node: number, has_changed: false });
         }
         match self.user_of(invitation) {
-            Some(user) if user == number => Ok((number, false)),
+            Some(user) if user == number => Ok(Applied { node: number, has_changed: false }),
             Some(user) => Err(ChangeError::InvitationUsed(user)),
             None if self.further_invitations.len() >= NODES_MAX => Err(ChangeError::BadDescription(
-                "too many nodes have joined with a second invitation; join with an empty data directory, and `--replaces`"
+                "too many nodes have joined with a second invitation; join with an empty data directory, and \
+                 `--replaces`"
                     .into(),
             )),
             None => {
                 self.further_invitations.push((invitation, number));
-                Ok((number, true))
+                Ok(Applied { node: number, has_changed: true })
             }
         }
     }
@@ -523,7 +544,7 @@ impl ClusterState {
             .find(|(_, address)| own.contains(address))
     }
 
-    fn recommission(&mut self, number: NodeNumber) -> Result<(NodeNumber, bool), ChangeError> {
+    fn recommission(&mut self, number: NodeNumber) -> Result<Applied, ChangeError> {
         let record = self.present(number)?;
         if record.state != NodeState::Leaving {
             return Err(ChangeError::NotLeaving(number));
@@ -533,32 +554,34 @@ impl ClusterState {
             return Err(ChangeError::Replaced(number, successor));
         }
         self.present(number)?.state = NodeState::Active;
-        Ok((number, true))
+        Ok(Applied { node: number, has_changed: true })
     }
 
-    fn decommission(&mut self, number: NodeNumber) -> Result<(NodeNumber, bool), ChangeError> {
+    fn decommission(&mut self, number: NodeNumber) -> Result<Applied, ChangeError> {
         if self.present(number)?.state == NodeState::Leaving {
-            return Ok((number, false));
+            return Ok(Applied { node: number, has_changed: false });
         }
-        let (left, copies) = (self.active() - 1, self.settings.copies);
+        let left = self.active() - 1;
+        let copies = self.settings.copies;
         if left < usize::from(copies) {
             return Err(ChangeError::TooFewNodes { copies, left });
         }
         self.present(number)?.state = NodeState::Leaving;
-        Ok((number, true))
+        Ok(Applied { node: number, has_changed: true })
     }
 
     fn active(&self) -> usize {
         self.nodes.iter().filter(|node| node.state == NodeState::Active).count()
     }
 
-    fn configure(&mut self, settings: ClusterSettings) -> Result<(NodeNumber, bool), ChangeError> {
+    fn configure(&mut self, settings: ClusterSettings) -> Result<Applied, ChangeError> {
         let ClusterSettings { copies, dead_after_micros, .. } = settings;
         let replication_factor_max = self.active().min(GROUP_VOTERS_MAX);
         if copies != self.settings.copies {
             if usize::from(copies) > replication_factor_max || copies == 0 {
                 return Err(ChangeError::BadSetting(format!(
-                    "each replica of a shard needs a node of its own: {replication_factor_max} replicas are possible now, not {copies}"
+                    "each replica of a shard needs a node of its own: {replication_factor_max} replicas are possible \
+                     now, not {copies}"
                 )));
             }
             if copies % 2 == 0 {
@@ -574,10 +597,10 @@ impl ClusterState {
         }
         let changes = self.settings != settings;
         self.settings = settings;
-        Ok((NodeNumber(0), changes))
+        Ok(Applied::without_node(changes))
     }
 
-    fn describe(&mut self, description: &NodeDescription) -> Result<(NodeNumber, bool), ChangeError> {
+    fn describe(&mut self, description: &NodeDescription) -> Result<Applied, ChangeError> {
         let Some((number, node)) = self.find(description.node) else {
             return Err(ChangeError::BadDescription("the cluster has no such node".into()));
         };
@@ -588,15 +611,10 @@ impl ClusterState {
         }
         let changes = known != description;
         self.present(number)?.description = description.clone();
-        Ok((number, changes))
+        Ok(Applied { node: number, has_changed: changes })
     }
 
-    fn place(
-        &mut self,
-        shard: ShardId,
-        locations: &[StoreLocation],
-        after: Revision,
-    ) -> Result<(NodeNumber, bool), ChangeError> {
+    fn place(&mut self, shard: ShardId, locations: &[StoreLocation], after: Revision) -> Result<Applied, ChangeError> {
         let before = self.placements.get(&shard);
         if before.map_or(Revision(0), |placement| placement.revision) != after || self.splits.contains_key(&shard) {
             return Err(ChangeError::Outdated);
@@ -618,7 +636,22 @@ impl ClusterState {
             return Err(ChangeError::Outdated);
         }
         self.placements.insert(shard, Placement { revision: self.revision, locations: locations.to_vec() });
-        Ok((NodeNumber(0), true))
+        Ok(Applied::without_node(true))
+    }
+}
+
+/// The result of a command that was not refused.
+#[derive(Clone, Copy)]
+struct Applied {
+    /// The node that the command is about; 0 if it is about no node.
+    node: NodeNumber,
+    has_changed: bool,
+}
+
+impl Applied {
+    /// The result of a command that is about no single node.
+    fn without_node(has_changed: bool) -> Applied {
+        Applied { node: NodeNumber(0), has_changed }
     }
 }
 
@@ -675,11 +708,15 @@ impl Encode for ClusterState {
 
     /// The state is always the last value.
     fn take(rest: &mut Reader<'_>) -> Result<ClusterState, DecodeError> {
-        let (revision, nodes_revision) = (Encode::take(rest)?, Encode::take(rest)?);
-        let (settings, nodes) = (Encode::take(rest)?, Encode::take(rest)?);
+        let revision = Encode::take(rest)?;
+        let nodes_revision = Encode::take(rest)?;
+        let settings = Encode::take(rest)?;
+        let nodes = Encode::take(rest)?;
         let count = u64::take(rest)?;
         let placements = (0..count).map(|_| Ok((ShardId::take(rest)?, Placement::take(rest)?)));
         let placements = placements.collect::<Result<_, DecodeError>>()?;
+
+        // The format level says which of the later parts follow.
         let level = if rest.is_empty() { FormatLevel::FIRST } else { Encode::take(rest)? };
         let mut namespaces =
             if level < FormatLevel::TIMES { Namespaces::default() } else { Namespaces::take_without_calendars(rest)? };
@@ -691,6 +728,7 @@ impl Encode for ClusterState {
         let ClusterExtension { users, further_invitations, splits, min_shards, calendars, quotas } =
             extension.map_err(|_| DecodeError("its extension is invalid"))?;
         namespaces.calendars = calendars;
+
         Ok(ClusterState {
             revision,
             nodes_revision,

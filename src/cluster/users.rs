@@ -127,7 +127,8 @@ impl Users {
         if *last_drop != self.0.last_drop && !mutant!("late-creates-revive-users") {
             return Err(UsersError::Outdated);
         }
-        let (mut changed, revision) = (self.clone(), Revision(self.revision().0 + 1));
+        let mut changed = self.clone();
+        let revision = Revision(self.revision().0 + 1);
         changed.insert(user, revision)?;
         self.replace(changed)?;
         Ok(UsersChanged { revision, names, ..UsersChanged::default() })
@@ -135,7 +136,8 @@ impl Users {
 
     /// Drops a user, if it still has the revision that the call names.
     pub fn remove(&mut self, DropUser { name, revision }: &DropUser) -> UsersChanged {
-        let (position, current) = (self.position(name).ok(), self.revision_of(name));
+        let position = self.position(name).ok();
+        let current = self.revision_of(name);
         let mut names = Vec::new();
         if current.is_some_and(|current| current == *revision || mutant!("late-drops-hit-new-users")) {
             let list = Arc::make_mut(&mut self.0);
@@ -163,7 +165,8 @@ impl Users {
         if highest.0 >= NUMBER_MAX / 2 {
             return Err(UsersError::BadRevision);
         }
-        let (mut changed, revision) = (self.clone(), Revision(highest.0 + 1));
+        let mut changed = self.clone();
+        let revision = Revision(highest.0 + 1);
         let is_there = |user: &&User| self.same(user).is_some() || changed.insert(user, revision).is_ok();
         let names = users.iter().filter(is_there).map(|user| user.name.clone()).collect();
         self.replace(changed)?;

@@ -44,7 +44,8 @@ impl Namespaces {
             )));
         }
         let calendar = Calendar::new(call.unit, call.kept, &call.zone, rules(&call.zone, call.offsets.as_ref())?);
-        let (name, periods) = (call.name.clone(), Some(calendar.slots()));
+        let name = call.name.clone();
+        let periods = Some(calendar.slots());
         self.add(&Namespace { name, periods, bounds: call.bounds, ..Namespace::default() }, Some(calendar))
     }
 
@@ -76,7 +77,8 @@ impl Namespaces {
 fn rules(zone: &str, offsets: Option<&UtcOffsets>) -> Result<UtcOffsets, ChangeError> {
     offsets.cloned().or_else(|| (zone == UTC).then(UtcOffsets::default)).ok_or_else(|| {
         ChangeError::BadSetting(format!(
-            "unknown time zone {zone:?}; use a name such as Europe/Berlin, and check that the server has the package tzdata"
+            "unknown time zone {zone:?}; use a name such as Europe/Berlin, and check that the server has the package \
+             tzdata"
         ))
     })
 }

@@ -219,6 +219,7 @@ impl Layout {
         layout
     }
 
+    /// Adds the nodes that were not removed, in the order of their ids, and their stores, as yet without replicas.
     fn add_nodes(&mut self, state: &ClusterState, observed: &Observed) {
         let mut present: Vec<_> = state.nodes().filter(|(_, record)| record.state != NodeState::Removed).collect();
         present.sort_unstable_by_key(|(_, record)| record.description.node);

@@ -59,8 +59,11 @@ impl ClusterState {
             return Err(ChangeError::Outdated);
         }
         self.splits.insert(parent, entry);
-        // The children begin with the parent's configuration, which names the revision of the placement that it follows.
-        if let Some(placement) = self.placements.remove(&parent).filter(|_| !mutant!("children-lose-the-placement")) {
+        // The children begin with the parent's configuration, which names the revision of the placement that it
+        // follows.
+        if let Some(placement) = self.placements.remove(&parent)
+            && !mutant!("children-lose-the-placement")
+        {
             self.placements.extend(children.map(|child| (child, placement.clone())));
         }
         Ok(true)
