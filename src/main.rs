@@ -8,9 +8,11 @@ use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::os::journal::{self, Priority};
 use dkc::runtime::server;
 
+/// Runs the server, or the command that the arguments name.
 fn main() -> ExitCode {
     std::panic::set_hook(Box::new(server::end_after_panic));
     local::die_with_parent();
+
     let done = match Config::from_process() {
         Invocation::Serve(config) => server::run(&config),
         Invocation::Verify(config) => verify::run(&config),
@@ -34,6 +36,7 @@ fn main() -> ExitCode {
             Ok(())
         }
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -5,22 +5,22 @@
 //! ```
 //!
 //! The order of the steps and the meaning of their errors exist once, above the [`BackEnd`]. A durable append is a
-//! linked pair, *write, then sync the data*. Small appends may sync by themselves instead (`RWF_DSYNC`), while that proves
-//! faster (`sync_method`).
+//! linked pair, *write, then sync the data*. Small appends may sync by themselves instead (`RWF_DSYNC`), while that
+//! proves faster (`sync_method`).
 //!
-//! Once the disk is open, the store's thread makes no system call on a file, not even `close` (`open_file`). So a stalled
-//! disk delays writes, but no read and no heartbeat.
+//! Once the disk is open, the store's thread makes no system call on a file, not even `close` (`open_file`). So a
+//! stalled disk delays writes, but no read and no heartbeat.
 //!
 //! # How a driver uses it
 //!
-//! [`Disk::submit`] starts an operation, and [`Disk::reap`] collects what has ended. A new completion wakes the driver's
-//! epoll ([`Disk::register`]). Refusals and completions that are left over do not, so before the driver sleeps, it asks
-//! [`Disk::has_ended`].
+//! [`Disk::submit`] starts an operation, and [`Disk::reap`] collects what has ended. A new completion wakes the
+//! driver's epoll ([`Disk::register`]). Refusals and completions that are left over do not, so before the driver
+//! sleeps, it asks [`Disk::has_ended`].
 //!
 //! # Limits
 //!
-//! At most [`DISK_OPERATIONS_MAX`] operations are under way, each in a slot. One more is refused and not queued: the log
-//! has broken its promise. A further slot frees the disk space of removed files (`freeing`).
+//! At most [`DISK_OPERATIONS_MAX`] operations are under way, each in a slot. One more is refused and not queued: the
+//! log has broken its promise. A further slot frees the disk space of removed files (`freeing`).
 //!
 //! # Memory that the back end uses
 //!
@@ -31,9 +31,10 @@
 //!
 //! # Errors
 //!
-//! Errors of the disk are returned in [`DiskDone`]. A read or write that ends with `EAGAIN` or `EINTR` is submitted again
-//! first. A sync never is: after a failed one, the next may succeed although data is lost. If the back end itself fails,
-//! every operation under way is reported as failed, although its outcome is unknown, and every later one is refused.
+//! Errors of the disk are returned in [`DiskDone`]. A read or write that ends with `EAGAIN` or `EINTR` is submitted
+//! again first. A sync never is: after a failed one, the next may succeed although data is lost. If the back end itself
+//! fails, every operation under way is reported as failed, although its outcome is unknown, and every later one is
+//! refused.
 
 pub(crate) mod advice;
 pub mod back_end;
@@ -186,6 +187,13 @@ enum Operation {
     Free(FreeStep),
 }
 
+/// Why an action cannot be started.
+struct Refusal {
+    error: DiskError,
+    /// The buffer that the action brought, which goes back to the caller.
+    buffer: Option<AlignedBuffer>,
+}
+
 impl Disk {
     /// The disk of a log directory.
     ///
@@ -261,16 +269,16 @@ impl Disk {
         let DiskOp { id, action } = op;
         let free = self.slots[..FREEING_SLOT].iter().position(Option::is_none);
         let started = match (&self.closed, free) {
-            (Some(reason), _) => Err((DiskError::Failed(reason.clone()), buffer_of(action))),
+            (Some(reason), _) => Err(Refusal { error: DiskError::Failed(reason.clone()), buffer: buffer_of(action) }),
             (None, None) => {
                 let text = format!("more than {DISK_OPERATIONS_MAX} disk operations at once");
-                Err((DiskError::Failed(text), buffer_of(action)))
+                Err(Refusal { error: DiskError::Failed(text), buffer: buffer_of(action) })
             }
             (None, Some(index)) => self.plan(action).map(|work| (index, work)),
         };
         match started {
             Ok((index, work)) => self.start(index, Slot::new(Some(OperationId::Log(id)), work, None)),
-            Err((error, buffer)) => {
+            Err(Refusal { error, buffer }) => {
                 self.refused.push(DiskDone { id, result: Err(error), buffer });
             }
         }
@@ -281,14 +289,15 @@ impl Disk {
     pub fn submit_file(&mut self, op: FileOp) {
         let FileOp { id, action } = op;
         let free = self.slots[..FREEING_SLOT].iter().position(Option::is_none);
-        let refused = |text: &str| Err((DiskError::Failed(text.into()), None));
+        let refused = |text: &str| Err(Refusal { error: DiskError::Failed(text.into()), buffer: None });
         let planned = match (&self.closed, &mut self.checkpoints, free) {
             (Some(reason), ..) => refused(reason),
             (None, None, _) => refused("there is no directory for checkpoints"),
             (None, _, None) => refused("too many disk operations at once"),
             (None, Some(site), Some(index)) => site.plan(action).map(|step| match step.removed_name() {
                 Some(name) => {
-                    let (directory, then) = (site.directory(), Box::new(Operation::File(step)));
+                    let directory = site.directory();
+                    let then = Box::new(Operation::File(step));
                     (index, Operation::BeforeRemoval { directory, name, then })
                 }
                 None => (index, Operation::File(step)),
@@ -296,7 +305,7 @@ impl Disk {
         };
         match planned {
             Ok((index, work)) => self.start(index, Slot::new(Some(OperationId::File(id)), work, None)),
-            Err((error, buffer)) => {
+            Err(Refusal { error, buffer }) => {
                 self.files_ended.push(FileDone { id, result: Err(error), buffer });
             }
         }
@@ -336,8 +345,8 @@ impl Disk {
         self.back_end.register(epoll)
     }
 
-    /// The first step of an action. The error is why it cannot be done, and the buffer that it brought.
-    fn plan(&mut self, action: DiskAction) -> Result<Operation, (DiskError, Option<AlignedBuffer>)> {
+    /// The first step of an action on the log. A segment file is named by its epoch.
+    fn plan(&mut self, action: DiskAction) -> Result<Operation, Refusal> {
         let not_open = |name: String| DiskError::Failed(format!("{name} is not open"));
         Ok(Operation::Chain(match action {
             DiskAction::Write { epoch, offset, buffer } => {
@@ -345,16 +354,20 @@ impl Disk {
                 while self.files.first_key_value().is_some_and(|(&earlier, _)| earlier < epoch) {
                     self.files.pop_first();
                 }
+
                 let Some(file) = self.files.get(&epoch).cloned() else {
-                    return Err((not_open(segment_file_name(epoch)), Some(buffer)));
+                    return Err(Refusal { error: not_open(segment_file_name(epoch)), buffer: Some(buffer) });
                 };
                 if buffer.len() > WAL_WRITE_BYTES_MAX {
                     let text = format!("a write of {} bytes is too long", buffer.len());
-                    return Err((DiskError::Failed(text), Some(buffer)));
+                    return Err(Refusal { error: DiskError::Failed(text), buffer: Some(buffer) });
                 }
+
+                // Writing zeros and freeing space hold back while the log is in use, so both learn of the append.
                 let since = Instant::now();
                 self.site.pace.note_append(since, buffer.len());
                 self.freeing.note_append(since, buffer.len());
+
                 let method = if buffer.len() <= APPEND_SYNCED_BYTES_MAX {
                     self.sync_method.choose()
                 } else {
@@ -371,6 +384,8 @@ impl Disk {
                     synced: None,
                 }));
             }
+
+            // A new segment is filled with zeros and synced under a temporary name, and then gets its final name.
             DiskAction::Zero { epoch, recycle, bytes } => {
                 self.files.remove(&epoch);
                 if let Some(freed) = recycle {
@@ -380,20 +395,22 @@ impl Disk {
             }
             DiskAction::SyncFile { epoch } => match self.files.get(&epoch) {
                 Some(file) => LogStep::Sync { file: file.clone(), name: unfinished_file_name(epoch) },
-                None => return Err((not_open(unfinished_file_name(epoch)), None)),
+                None => return Err(Refusal { error: not_open(unfinished_file_name(epoch)), buffer: None }),
             },
             DiskAction::Publish { epoch } => LogStep::publish(epoch),
             DiskAction::SyncDir => {
                 LogStep::Sync { file: self.site.directory.clone(), name: "the log's directory".into() }
             }
+
+            // Removal of an unfinished segment, and of a published one.
             DiskAction::Discard { epoch } => {
                 self.files.remove(&epoch);
                 LogStep::discard(epoch)
             }
             DiskAction::Remove { epoch } => {
                 self.files.remove(&epoch);
-                let (directory, then) =
-                    (self.site.directory.clone(), Box::new(Operation::Chain(LogStep::remove(epoch))));
+                let directory = self.site.directory.clone();
+                let then = Box::new(Operation::Chain(LogStep::remove(epoch)));
                 return Ok(Operation::BeforeRemoval { directory, name: log_ops::published(epoch), then });
             }
         }))
@@ -414,9 +431,10 @@ impl Disk {
             Operation::Free(step) => Submission::Background(step.syscall()),
         };
         self.submissions += 1;
-        // SAFETY: the calls borrow descriptors, and names and buffers on the heap, which stay where they are when a slot
-        // moves. They belong to the slot that was just filled, or are the directories. Nothing touches the slot's bytes
-        // until all its completions were taken (`complete`). If they never come, slot and directories are leaked (`drop`).
+        // SAFETY: the calls borrow descriptors, and names and buffers on the heap, which stay where they are when a
+        // slot moves. They belong to the slot that was just filled, or are the directories. Nothing touches the slot's
+        // bytes until all its completions were taken (`complete`). If they never come, slot and directories are leaked
+        // (`drop`).
         if let Err(error) = unsafe { self.back_end.submit(index, submission) } {
             self.close(format!("{} failed: {error}", self.back_end.disk_io()));
         }
@@ -437,7 +455,8 @@ impl Disk {
 
         let Slot { id, work, mut removed, retries } = slot;
         let opened = |number: u32| {
-            // SAFETY: the steps call this only with the result of a successful openat: a new descriptor, which nothing else uses.
+            // SAFETY: the steps call this only with the result of a successful openat: a new descriptor, which nothing
+            // else uses.
             self.back_end.adopt(unsafe { OwnedFd::from_raw_fd(number as i32) }, status)
         };
 
@@ -511,7 +530,9 @@ impl Disk {
 
     /// Starts the next step that frees the disk space of removed files, if there is one.
     fn free(&mut self, step: Option<FreeStep>) {
-        if let Some(step) = step.filter(|_| self.closed.is_none()) {
+        if let Some(step) = step
+            && self.closed.is_none()
+        {
             self.start(FREEING_SLOT, Slot::new(None, Operation::Free(step), None));
         }
     }

@@ -268,8 +268,8 @@ impl Driver {
 
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
     ///
-    /// A connection that has sent a bulk request, or wants more than its share of a turn, is *deferred*: for a while it is
-    /// served after all others. There is no rate limit per client: a client alone may use the whole store.
+    /// A connection that has sent a bulk request, or wants more than its share of a turn, is *deferred*: for a while it
+    /// is served after all others. There is no rate limit per client: a client alone may use the whole store.
     fn visit_clients(&mut self, now: Micros, core: &mut Core) -> bool {
         // Light connections go first. The work of a bulk Get is done at once, so only this order protects them from it.
         let mut allowance = TurnBudget::of_a_turn();
@@ -412,9 +412,10 @@ impl Driver {
         }
     }
 
-    /// Handles one ready source.
+    /// Handles one ready source. `allowance` limits how much is read from it in this turn.
     fn handle_source(&mut self, now: Micros, source: Source, allowance: &mut TurnBudget, core: &mut Core) {
         match source {
+            // Clients.
             Source::ClientListener => {
                 let clients = &mut self.clients;
                 let gateway = &mut core.gateway;
@@ -423,6 +424,7 @@ impl Driver {
             }
             Source::Connection(id) => {
                 let visit = self.clients.visit(now, id, &mut core.gateway, allowance);
+                // A Redis client may be handed to another store, with the bytes that it has sent so far.
                 if visit.may_move
                     && let Some(store) = self.mesh.next_store()
                     && let Some((client, received)) = self.clients.release(id, &mut core.gateway)
@@ -431,6 +433,8 @@ impl Driver {
                 }
             }
             Source::Lingering(id) => self.clients.visit_lingering(id),
+
+            // Links to and from the stores of other nodes.
             Source::PeerListener => {
                 let links = &mut self.links;
                 self.state.peers.iter_mut().for_each(|l| l.accept(now, &self.inbox, |stream| links.admit(now, stream)));
@@ -443,6 +447,7 @@ impl Driver {
                 self.links.visit_incoming(now, id, allowance);
                 self.take_link_events(now, core);
             }
+
             // It only causes a turn.
             Source::Continue => {}
         }

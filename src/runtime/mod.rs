@@ -1,10 +1,10 @@
-//! The runtime: everything in the server that does I/O. Results are the engine's work. The runtime only schedules: which
-//! socket it reads next, and how much input a turn takes. The simulator does not run these rules.
+//! The runtime: everything in the server that does I/O. Results are the engine's work. The runtime only schedules:
+//! which socket it reads next, and how much input a turn takes. The simulator does not run these rules.
 //!
 //! There is one thread per store, with one [`driver`] on it ([`os::executors`]). If there are enough stores, each
-//! thread is pinned to a core. Stores share nothing. Each has a [mailbox](reactor::mailbox), through which the other stores of the node
-//! send it messages ([`reactor::mesh`]), the main thread tells it to serve, to drain or to stop ([`reactor::lifecycle`]), and tasks
-//! of the [background executor](os::tasks) ask it for its status ([`admin`]).
+//! thread is pinned to a core. Stores share nothing. Each has a [mailbox](reactor::mailbox), through which the other
+//! stores of the node send it messages ([`reactor::mesh`]), the main thread tells it to serve, to drain or to stop
+//! ([`reactor::lifecycle`]), and tasks of the [background executor](os::tasks) ask it for its status ([`admin`]).
 //!
 //! ```text
 //! main thread    config ─► lock, node, checks, ports ─► server (phases, signals)
@@ -15,8 +15,8 @@
 //! background     admin, scrubber ─► mailboxes
 //! ```
 //!
-//! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`reactor::inbox`]). The driver handles everything
-//! that is ready, lets the engine decide, and carries out its output.
+//! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`reactor::inbox`]). The driver handles
+//! everything that is ready, lets the engine decide, and carries out its output.
 //!
 //! A folder imports only the folders above it:
 //!
@@ -36,9 +36,9 @@
 //!
 //! Absent on purpose: a thread pool for requests, and a second source of the time that the engine sees.
 //!
-//! If a store's log fails, the whole process ends at once ([`config::logs::fatal`]); a panic aborts it, too. The next start
-//! recovers what was acknowledged. There is no other way to recover from a failure, so this one is tested by every
-//! start.
+//! If a store's log fails, the whole process ends at once ([`config::logs::fatal`]); a panic aborts it, too. The next
+//! start recovers what was acknowledged. There is no other way to recover from a failure, so this one is tested by
+//! every start.
 
 #![allow(
     clippy::disallowed_methods,

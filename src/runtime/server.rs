@@ -44,7 +44,9 @@ use crate::runtime::admin::access::Logins;
 use crate::runtime::admin::console::OwnCluster;
 use crate::runtime::config::{Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
-use crate::runtime::data_dir::node::{AdoptedLevel, Node, NodeError, check_node_file, refuse_foreign_directory};
+use crate::runtime::data_dir::node::{
+    AdoptedLevel, Node, NodeError, OpenedNode, check_node_file, refuse_foreign_directory,
+};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
@@ -113,6 +115,8 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     }
 }
 
+/// The life of the server on the main thread: opens the data directory, starts the stores, serves, and drains. A signal
+/// during the start ends it early, without an error.
 fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let (events, event_receiver) = mpsc::channel();
     let signals = events.clone();
@@ -129,7 +133,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         return Ok(());
     }
 
-    let (node, is_new) = open_node(config)?;
+    let OpenedNode { node, is_new } = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         print_to_stdout(&format!(
             "{} is formatted; start the node with this data directory\n{}\n",
@@ -320,15 +324,14 @@ fn peer_identities(
     Ok((peer_identities, file))
 }
 
-/// Opens the node's data directory. Formats it if it is new and nothing says that this is a node of a cluster; the
-/// second value tells whether it did.
-fn open_node(config: &Config) -> Result<(Node, bool), ServeError> {
+/// Opens the node's data directory. Formats it if it is new and nothing says that this is a node of a cluster.
+fn open_node(config: &Config) -> Result<OpenedNode, ServeError> {
     if let Some(join) = &config.join {
         return join::open_node(config, join);
     }
     if let Some(listen) = config.unknown_address() {
         return match Node::open(&config.data_dir, config.shape) {
-            Ok(node) if !node.nodes.is_empty() => Ok((node, false)),
+            Ok(node) if !node.nodes.is_empty() => Ok(OpenedNode { node, is_new: false }),
             Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
                 Err(ServeError::NoMember(directory))
             }
@@ -343,7 +346,7 @@ fn open_node(config: &Config) -> Result<(Node, bool), ServeError> {
     // counters.
     match Node::open(&config.data_dir, config.shape) {
         Err(NodeError::NoDataDirectory { directory }) => Err(ServeError::NoMember(directory)),
-        opened => Ok((opened?, false)),
+        opened => Ok(OpenedNode { node: opened?, is_new: false }),
     }
 }
 
@@ -435,6 +438,8 @@ impl Server {
             .map_err(|error| ServeError::Process("start the background executor", error))
     }
 
+    /// Starts a thread for each store, which opens its log and then runs it. `told` has the addresses that clients are
+    /// told.
     fn start_stores(
         &mut self,
         config: &Config,
@@ -788,7 +793,7 @@ mod tests {
             open_node(&config).map_err(|error| error.to_string())
         };
 
-        let (node, _) = open("--stores=2", "").expect("formatted");
+        let node = open("--stores=2", "").expect("formatted").node;
         for store in 0..2 {
             std::fs::create_dir_all(log_path(&folder.path().join("data"), StoreId(store))).expect("created");
         }

@@ -1,7 +1,8 @@
 //! The connections of the admin port: a task for each, and at most [`ADMIN_CONNECTIONS_MAX`] of them.
 //!
-//! A connection carries one request, in plain text or in TLS; its first bytes tell which. If all places are taken, a new connection replaces the oldest one that waits for
-//! its client. So idle connections cannot make a health check fail.
+//! A connection carries one request, in plain text or in TLS; its first bytes tell which. If all places are taken, a
+//! new connection replaces the oldest one that waits for its client. So idle connections cannot make a health check
+//! fail.
 
 use std::cell::Cell;
 use std::net::TcpListener;
@@ -45,7 +46,7 @@ enum Stage {
     Answering,
 }
 
-/// Serves connections for ever.
+/// Serves connections for ever, each in a task of its own. `answer` makes the response to a request.
 pub(super) async fn serve(
     listener: TcpListener,
     acceptor: Acceptor,
@@ -56,6 +57,7 @@ pub(super) async fn serve(
         Err(error) => return tracing::error!(%error, "cannot serve the admin port; raise fs.epoll.max_user_watches"),
     };
     let answer = Rc::new(answer);
+
     // Oldest first. Dropping a task closes its connection.
     let mut open: Vec<(Rc<Cell<Stage>>, TaskGuard)> = Vec::new();
     loop {
@@ -63,15 +65,20 @@ pub(super) async fn serve(
             sleep(ACCEPT_RETRY_MICROS).await;
             continue;
         };
+
+        // Forget closed connections. If all places are still taken, one that waits for its client makes room.
         open.retain(|(stage, _)| stage.get() != Stage::Closed);
         if open.len() == ADMIN_CONNECTIONS_MAX
             && let Some(position) = to_replace(open.iter().map(|(stage, _)| stage.get()))
         {
             drop(open.remove(position));
         }
+
+        // Without a place, the new connection is dropped, which closes it.
         if open.len() < ADMIN_CONNECTIONS_MAX {
             let stage = Rc::new(Cell::new(Stage::Idle));
-            let (shared, answer) = (Rc::clone(&stage), Rc::clone(&answer));
+            let shared = Rc::clone(&stage);
+            let answer = Rc::clone(&answer);
             let connection = Connection { stream, acceptor: acceptor.clone(), tunnel: None, received_bytes: 0 };
             let task = spawn_guarded(async move {
                 timeout(CONNECTION_MICROS_MAX, connection.serve(&shared, &*answer)).await;
@@ -123,7 +130,8 @@ impl Connection {
 
     /// Reads a request. The error is the status code to answer with.
     async fn receive_request(&mut self) -> Option<Result<HttpRequest, u16>> {
-        let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
+        let mut wire = Vec::new();
+        let mut plaintext = Vec::new();
         while is_tls(&wire).is_none() {
             self.read(&mut wire).await?;
         }
@@ -162,7 +170,8 @@ impl Connection {
         (self.received_bytes <= RECEIVED_BYTES_MAX).then_some(())
     }
 
-    /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the response.
+    /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the
+    /// response.
     async fn close(mut self) -> Option<()> {
         self.stream.shutdown().await.ok()?;
         while self.read(&mut Vec::new()).await.is_some() {}

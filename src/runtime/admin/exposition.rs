@@ -122,7 +122,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         |report| report.metrics.refused_connections as f64,
     ),
     ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| {
-        report.metrics.turns.total().0 as f64
+        report.metrics.turns.count() as f64
     }),
     ("dkc_event_loop_waits_total", "Times that the store's event loop asked the kernel for events.", |report| {
         report.metrics.waits as f64
@@ -140,7 +140,7 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
         report.metrics.submissions as f64
     }),
     ("dkc_event_loop_busy_seconds_total", "Time that the store's event loop was busy.", |report| {
-        seconds(report.metrics.turns.total().1)
+        seconds(report.metrics.turns.sum_micros())
     }),
     (
         "dkc_file_limit_errors_total",
@@ -259,8 +259,8 @@ const PEERS: &[Number<(u64, PeerStatus)>] = &[
     ),
 ];
 
-/// Names of earlier releases, each with the one that replaced it. Dashboards may use them, so by default such a metric has
-/// both.
+/// Names of earlier releases, each with the one that replaced it. Dashboards may use them, so by default such a metric
+/// has both.
 const OLD_NAMES: &[(&str, &str)] = &[
     ("dkc_busy_seconds_total", "dkc_event_loop_busy_seconds_total"),
     ("dkc_checkpoint_installs_total", "dkc_snapshot_transfers_received_total"),
@@ -427,7 +427,8 @@ impl Exposition {
         for (bound, count) in bounds.iter().zip(durations.cumulative_counts(&bounds)) {
             self.sample(format_args!("_bucket{{{labels},le=\"{}\"}} {count}", seconds(*bound)));
         }
-        let (count, sum) = durations.total();
+        let count = durations.count();
+        let sum = durations.sum_micros();
         self.sample(format_args!("_bucket{{{labels},le=\"+Inf\"}} {count}"));
         self.sample(format_args!("_sum{{{labels}}} {}", seconds(sum)));
         self.sample(format_args!("_count{{{labels}}} {count}"));

@@ -69,6 +69,7 @@ pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChec
     if wrong.is_some() {
         return findings;
     }
+
     let stores: Vec<&StoreStatus> = stores(reports, &mut findings).collect();
     for status in stores {
         let store = status.store;
@@ -78,18 +79,21 @@ pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChec
         // requests would only load the other nodes.
         let full = if status.disk_full { " (disk full)" } else { "" };
         findings.add(format!("log of store {store}{full}"), wrong);
-        // Learners count for nothing yet: a node that receives them serves through the other replicas.
+
+        // Learners are not checked: a node that receives them serves through the other replicas.
         let voters = || status.shards.iter().filter(|shard| shard.role != "learner");
-        let those = |is_wrong: fn(&ShardStatus) -> bool| {
+        let shards_where = |is_wrong: fn(&ShardStatus) -> bool| {
             let wrong = voters().filter(|shard| is_wrong(shard)).map(|shard| shard.shard.to_string());
             Some(wrong.collect::<Vec<_>>().join(", ")).filter(|shards| !shards.is_empty())
         };
+
         // An election takes a fraction of this time.
-        let wrong = those(|shard| shard.word_micros > READY_LEADER_CONTACT_MICROS_MAX)
+        let wrong = shards_where(|shard| shard.word_micros > READY_LEADER_CONTACT_MICROS_MAX)
             .map(|shards| format!("no contact with the leader of shards {shards}"));
         findings.add(format!("leaders of store {store}"), wrong);
+
         // If the next node were stopped now, a shard might be left without a quorum that has all entries.
-        let wrong = those(|shard| !shard.in_step).map(|shards| format!("still catching up: {shards}"));
+        let wrong = shards_where(|shard| !shard.in_step).map(|shards| format!("still catching up: {shards}"));
         findings.add(format!("shards of store {store}"), wrong);
     }
     findings

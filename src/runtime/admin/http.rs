@@ -96,7 +96,8 @@ impl Response {
             _ => "",
         };
         let head = format!(
-            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{required}{headers}Connection: close\r\n\r\n",
+            "HTTP/1.1 {code} {reason}\r\nDate: {}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\
+             Cache-Control: no-store\r\n{required}{headers}Connection: close\r\n\r\n",
             date(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()),
             body.len()
         );
@@ -126,8 +127,11 @@ fn date(seconds: u64) -> String {
         ("Dec", 31),
     ];
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+
+    // Take whole years, then whole months, off the days. What remains is the day of the month, from 0.
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (mut year, mut day) = (1970, days);
+    let mut year = 1970;
+    let mut day = days;
     while day >= 365 + u64::from(is_leap(year)) {
         day -= 365 + u64::from(is_leap(year));
         year += 1;
@@ -141,7 +145,10 @@ fn date(seconds: u64) -> String {
         }
         day -= length;
     }
-    let (weekday, day) = (DAYS[(days % 7) as usize], day + 1);
+
+    // 1 January 1970 was a Thursday, so `DAYS` begins there.
+    let weekday = DAYS[(days % 7) as usize];
+    let day = day + 1;
     let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
     format!("{weekday}, {day:02} {month} {year} {hour:02}:{minute:02}:{second:02} GMT")
 }
@@ -177,8 +184,13 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
     let (path, query) = request.path.map(|path| path.split_once('?').unwrap_or((path, ""))).unwrap_or_default();
     let is_verbose = query.split('&').any(|word| word == "verbose" || word.starts_with("verbose="));
     let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
-    let host = hosts.next().filter(|_| hosts.next().is_none()).map(|host| String::from_utf8_lossy(host.value).into());
-    let (path, query, bearer) = (unescaped(path), query.to_owned(), Bearer::of(request.headers));
+    let host = match hosts.next() {
+        Some(host) if hosts.next().is_none() => Some(String::from_utf8_lossy(host.value).into()),
+        _ => None,
+    };
+    let path = unescaped(path);
+    let query = query.to_owned();
+    let bearer = Bearer::of(request.headers);
     Ok(Some(HttpRequest { path, is_verbose, is_head, bearer, host, query }))
 }
 

@@ -1,8 +1,8 @@
-//! The admin port: `/metrics`, `/livez`, `/readyz`, `/status` and the [`console`], by HTTP or HTTPS. [`access`] says who
-//! may use it.
+//! The admin port: `/metrics`, `/livez`, `/readyz`, `/status` and the [`console`], by HTTP or HTTPS. [`access`] says
+//! who may use it.
 //!
-//! It runs as tasks on the [background executor](tasks). They ask the stores for reports ([`Mailbox::ask_status`]), each
-//! for a limited time. A store that does not answer is missing from the result, and makes `/livez` fail.
+//! It runs as tasks on the [background executor](tasks). They ask the stores for reports ([`Mailbox::ask_status`]),
+//! each for a limited time. A store that does not answer is missing from the result, and makes `/livez` fail.
 
 pub mod access;
 mod connections;
@@ -64,12 +64,13 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Starts its tasks on the background executor: one that serves the port, if there is one, and one that logs why the
-    /// node is not ready.
+    /// Starts its tasks on the background executor: one that serves the port, if there is one, and one that logs why
+    /// the node is not ready.
     pub fn spawn(self, listener: Option<TcpListener>, own: OwnCluster, replies: &Replies) {
         let admin = Rc::new(self);
         if let Some(listener) = listener {
-            let (admin, replies) = (Rc::clone(&admin), replies.clone());
+            let admin = Rc::clone(&admin);
+            let replies = replies.clone();
             let client_port = admin.security.client_port;
             let port = listener.local_addr().map_or(client_port, |address| port_security(client_port, address));
             let access = AccessControl::new(port, Arc::clone(&admin.logins), Arc::clone(&admin.security));
@@ -92,7 +93,8 @@ impl Admin {
     }
 
     async fn answer(&self, request: &HttpRequest, grant: Grant, replies: &Replies) -> Response {
-        let (phase, reports) = (self.lifecycle.phase(), self.reports(replies));
+        let phase = self.lifecycle.phase();
+        let reports = self.reports(replies);
         let respond = |checks: HealthChecks| match grant {
             Grant::Monitor => checks.response(request.is_verbose),
             Grant::Probe => checks.bare_response(),

@@ -92,6 +92,8 @@ fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
     Ok(nodes)
 }
 
+/// Writes what is left in all stores of `nodes` to `output`, and prints the findings of each store. Returns the
+/// replicas that were found, and the totals of the file.
 fn write(
     output: &mut OutputFile,
     nodes: &[(PathBuf, Node)],
@@ -140,6 +142,7 @@ fn say(text: &str) {
     let _ = io::stderr().lock().write_all(text.as_bytes());
 }
 
+/// The report of one store: first the damage to its files, then what was found of each replica.
 fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let log = &found.log;
     let notes = [

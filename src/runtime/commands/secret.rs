@@ -76,7 +76,7 @@ mod tests {
         let add = |data_dir: &Path| change(data_dir, |secrets| secrets.add(&NEW)).map_err(|error| error.to_string());
         let missing = folder.path().join("missing");
         assert!(add(&missing).is_err() && !missing.exists());
-        let (node, _) = Node::open_or_format(folder.path(), RequestedShape::default()).expect("formatted");
+        let node = Node::open_or_format(folder.path(), RequestedShape::default()).expect("formatted").node;
         let server = DirectoryLock::acquire(folder.path()).expect("locked");
         assert!(add(folder.path()).expect_err("it runs").contains("in use"));
         drop(server);

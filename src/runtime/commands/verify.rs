@@ -158,6 +158,7 @@ fn run_until_ready(store: &mut Store, now: Micros) -> Result<(), String> {
     Err(format!("it would not become ready within {VERIFY_TURNS_MAX} loop iterations"))
 }
 
+/// Appends the report of one store to `text`: its log, and what each shard was recovered from.
 fn describe(map: &FoundingMap, found: &RecoveryReport, status: &StoreStatus, text: &mut String) {
     let store = status.store;
     let log = &found.log;

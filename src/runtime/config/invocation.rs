@@ -71,6 +71,8 @@ impl Config {
         Config::parse_all(arguments.into_iter().map(Into::into).collect(), &environment)
     }
 
+    /// Decides what the program is to do. A setting comes from the command line, else from the environment or the
+    /// configuration file.
     fn parse_all(
         mut arguments: Vec<OsString>,
         environment: &dyn Fn(&str) -> Option<OsString>,

@@ -131,6 +131,7 @@ fn settings(command: &Command) -> Vec<String> {
     ids.filter(|id| !NOT_SETTINGS.contains(&id.as_str())).collect()
 }
 
+/// Reads and checks the configuration file. Returns the value of each setting in it, and the line that it is on.
 fn read_file(command: &Command, path: &Path) -> Result<BTreeMap<String, (OsString, Origin)>, String> {
     let text = std::fs::read_to_string(path)
         .map_err(|error| format!("cannot read the configuration file {}: {error}", path.display()))?;

@@ -20,7 +20,8 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn read(data_dir: &Path) -> Machine {
-        // The standard library knows the quota. But it misses the affinity on a machine with more than 1,024 possible CPUs.
+        // The standard library knows the quota. But it misses the affinity on a machine with more than 1,024 possible
+        // CPUs.
         let cores = Cores::allowed();
         Machine {
             cores: cores.count(),
@@ -30,14 +31,14 @@ impl Machine {
         }
     }
 
-    /// One store for each core. But two stores on two CPUs are slower than one for single increments, because the kernel
-    /// and the clients need a CPU, too, and because fewer increments share a log write.
+    /// One store for each core. But two stores on two CPUs are slower than one for single increments, because the
+    /// kernel and the clients need a CPU, too, and because fewer increments share a log write.
     pub(super) fn stores_for_cores(self) -> u16 {
         if self.cpus <= 2 { 1 } else { self.cores.min(self.cpus).clamp(1, STORES_MAX) as u16 }
     }
 
-    /// The same, as far as half of the memory and half of the free disk space suffice for stores with a log of this size.
-    /// The other halves are for counters and checkpoints.
+    /// The same, as far as half of the memory and half of the free disk space suffice for stores with a log of this
+    /// size. The other halves are for counters and checkpoints.
     pub(super) fn stores_that_fit(self, log_bytes: u64) -> u16 {
         let by_memory = self.memory_bytes / 2 / (STORE_CACHE_BYTES_MAX + STORE_REQUEST_BYTES_MAX) as u64;
         let by_disk = self.free_disk_bytes.map_or(u64::MAX, |free| free / 2 / log_bytes);

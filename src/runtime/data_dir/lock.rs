@@ -93,6 +93,8 @@ impl DirectoryLock {
     }
 }
 
+/// Locks `file`, which is at `path` and has the process id of its holder. Waits only for a holder that is exiting, for
+/// at most [`EXIT_WAIT_MAX`], and calls `on_wait` regularly meanwhile.
 fn lock(
     file: &File,
     directory: &Path,

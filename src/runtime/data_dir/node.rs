@@ -141,21 +141,30 @@ impl From<FileError> for NodeError {
     }
 }
 
+/// The node of a data directory that was opened or formatted.
+#[derive(Debug, PartialEq)]
+pub struct OpenedNode {
+    /// What the node file says.
+    pub node: Node,
+    /// Whether the directory was formatted just now.
+    pub is_new: bool,
+}
+
 impl Node {
     /// Reads the node file of a locked data directory. Formats the directory if it is new, with one store unless
-    /// more are requested; the second value tells whether it was.
+    /// more are requested.
     ///
     /// # Errors
     /// If the directory is not a data directory, is damaged, or was formatted with another shape than `requested`.
-    pub fn open_or_format(directory: &Path, requested: RequestedShape) -> Result<(Node, bool), NodeError> {
+    pub fn open_or_format(directory: &Path, requested: RequestedShape) -> Result<OpenedNode, NodeError> {
         if let Some(node) = node_file::read(directory)? {
             node.check(directory, requested)?;
-            return Ok((node, false));
+            return Ok(OpenedNode { node, is_new: false });
         }
         refuse_foreign_entries(directory)?;
         let node = Node::random(requested.or_stores(1))?;
         node.save(directory)?;
-        Ok((node, true))
+        Ok(OpenedNode { node, is_new: true })
     }
 
     /// Formats a locked directory, which must be empty.
@@ -489,7 +498,7 @@ mod tests {
 
     fn formatted() -> (TempDir, Node) {
         let directory = tempdir().expect("a temporary directory");
-        let (node, is_new) = Node::open_or_format(directory.path(), REQUESTED).expect("formats");
+        let OpenedNode { node, is_new } = Node::open_or_format(directory.path(), REQUESTED).expect("formats");
         assert!(is_new);
         (directory, node)
     }
@@ -504,7 +513,7 @@ mod tests {
         assert_eq!(node.shape, SHAPE);
         assert!(!node.opened);
         assert!(node.node.0 > 0 && node.node.0 < 1 << NODE_ID_BITS);
-        let (again, is_new) = Node::open_or_format(directory.path(), ANY).expect("opens");
+        let OpenedNode { node: again, is_new } = Node::open_or_format(directory.path(), ANY).expect("opens");
         assert_eq!(again, node);
         assert!(!is_new);
         assert_ne!(formatted().1.cluster, node.cluster, "every cluster has an id of its own");
@@ -524,14 +533,14 @@ mod tests {
         (node.level, node.founding_level) = (FormatLevel::FIRST, FormatLevel::FIRST);
         node.save(directory.path()).expect("saved");
         assert_eq!(format(&directory), "4");
-        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node);
+        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").node, node);
         let adopted = AdoptedLevel::new(node.level);
         node.adopt(directory.path(), FormatLevel(1), &adopted).expect("saved");
         let unknown = FormatLevel(newest.0 + 1);
         node.adopt(directory.path(), unknown, &adopted).expect("nothing to do: this program does not know it");
         assert_eq!(adopted.level(), FormatLevel(1));
         assert_eq!(format(&directory), "5");
-        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node);
+        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").node, node);
     }
 
     fn contents(directory: &TempDir) -> [Option<Vec<u8>>; 2] {
@@ -613,7 +622,7 @@ mod tests {
         }
         node.opened = true;
         node.save(directory.path()).expect("saved");
-        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node);
+        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").node, node);
         fs::remove_dir(log_path(directory.path(), StoreId(1))).expect("removed");
         let error = refusal(&directory, ANY);
         assert!(matches!(&error, NodeError::MissingStore { path } if path.ends_with("store-001/wal")), "{error}");
@@ -639,7 +648,7 @@ mod tests {
         let (directory, mut node) = formatted();
         let unfinished = directory.path().join(UNFINISHED_FILE);
         fs::write(&unfinished, &node.to_text()[..40]).expect("written");
-        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").0, node, "the old file counts");
+        assert_eq!(Node::open_or_format(directory.path(), ANY).expect("opens").node, node, "the old file counts");
         node.opened = true;
         node.save(directory.path()).expect("saves over the remains");
         assert!(!unfinished.exists());
@@ -647,6 +656,6 @@ mod tests {
         let fresh = tempdir().expect("a temporary directory");
         fs::write(fresh.path().join(UNFINISHED_FILE), "format = ").expect("written");
         fs::write(fresh.path().join(LOCK_FILE), "").expect("written");
-        assert!(Node::open_or_format(fresh.path(), ANY).expect("formats").1);
+        assert!(Node::open_or_format(fresh.path(), ANY).expect("formats").is_new);
     }
 }

@@ -22,7 +22,8 @@ pub(crate) fn refusal(error: &OpenError, data_dir: &Path, config: &StoreConfig) 
     }
 }
 
-/// Whether the cluster has other nodes, as far as a store knows before it opens. A single server may have got them later.
+/// Whether the cluster has other nodes, as far as a store knows before it opens. A single server may have got them
+/// later.
 pub(crate) fn has_peers(config: &StoreConfig) -> bool {
     let mut stores = config.founding_map.stores().into_iter().chain(config.cluster_state.stores());
     stores.any(|location| location.node != config.node)
@@ -35,13 +36,14 @@ pub(crate) fn remedy(data_dir: &Path, has_peers: bool) -> String {
     if has_peers {
         format!(
             "run `dkc-server rebuild --data-dir {directory}` and start the node again; it gets its data back from its \
-             peers. Do not restore the directory from a copy: the node would forget what it has acknowledged since. If a \
-             majority is lost, run {salvage} on each node that is left, and `dkc restore` the files into a new cluster"
+             peers. Do not restore the directory from a copy: the node would forget what it has acknowledged since. \
+             If a majority is lost, run {salvage} on each node that is left, and `dkc restore` the files into a new \
+             cluster"
         )
     } else {
         format!(
-            "{salvage} saves all that is left, and says what is missing. Then start a server with an empty directory, and \
-             run `dkc restore FILE`"
+            "{salvage} saves all that is left, and says what is missing. Then start a server with an empty directory, \
+             and run `dkc restore FILE`"
         )
     }
 }

@@ -37,7 +37,8 @@ impl BackEnd {
         if self.ring.is_some() { DiskIo::Uring } else { DiskIo::Threads }
     }
 
-    /// Call this on the store's thread, before the first submission: the kernel keeps the workers of a ring for each thread.
+    /// Call this on the store's thread, before the first submission: the kernel keeps the workers of a ring for each
+    /// thread.
     pub(super) fn place_workers(&mut self) {
         if let Some(ring) = &mut self.ring {
             ring.place_workers();

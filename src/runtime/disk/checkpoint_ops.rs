@@ -22,6 +22,7 @@ use std::rc::Rc;
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
+use super::Refusal;
 use super::freeing::Freeing;
 use super::log_ops::{answer, is_gone};
 use super::open_file::OpenFile;
@@ -54,7 +55,7 @@ pub(super) enum CheckpointStep {
     /// Free the blocks of a file from an offset on. The file keeps its length.
     Free { file: Rc<OpenFile>, from: u64, bytes: u64, then: Box<CheckpointStep> },
     /// Remove a file. Then create a new one, if `then` names one.
-    Clear { name: CString, then: Option<(CheckpointFile, bool)> },
+    Clear { name: CString, then: Option<NewFile> },
     /// Rename the reserve to the new file.
     Take { from: CString, to: CString, file: CheckpointFile },
     /// Open the new file, or create it.
@@ -69,6 +70,14 @@ pub(super) enum CheckpointStep {
     Sync { file: Rc<OpenFile>, name: String },
     /// Rename a file to the reserve.
     Retire { from: CString, to: CString },
+}
+
+/// A file to create.
+#[derive(Clone, Copy)]
+pub(super) struct NewFile {
+    file: CheckpointFile,
+    /// Whether the reserve is renamed to it.
+    from_reserve: bool,
 }
 
 /// State of an operation after a step.
@@ -89,8 +98,8 @@ impl CheckpointDirHandle {
         self.directory.clone()
     }
 
-    /// The first step of an action. The error is why there is none, and the buffer that the action brought.
-    pub(super) fn plan(&mut self, action: FileAction) -> Result<CheckpointStep, (DiskError, Option<AlignedBuffer>)> {
+    /// The first step of an action. The *reserve* is a file that holds disk space, which a new checkpoint can take.
+    pub(super) fn plan(&mut self, action: FileAction) -> Result<CheckpointStep, Refusal> {
         let not_open = |file: CheckpointFile| DiskError::Failed(format!("{} is not open", file.name()));
         Ok(match action {
             FileAction::Reserve { bytes } => {
@@ -99,12 +108,13 @@ impl CheckpointDirHandle {
             FileAction::ReplaceReserve { bytes } => {
                 CheckpointStep::OpenReserve { name: c_name(RESERVE_FILE_NAME.into()), bytes, replaces: true }
             }
+
             FileAction::Create { file, from_reserve } => {
-                CheckpointStep::Clear { name: c_name(file.name()), then: Some((file, from_reserve)) }
+                CheckpointStep::Clear { name: c_name(file.name()), then: Some(NewFile { file, from_reserve }) }
             }
             FileAction::Write { file, offset, buffer } => match self.open.get(&file) {
                 Some(handle) => CheckpointStep::Write { file: handle.clone(), offset, buffer, done: 0 },
-                None => return Err((not_open(file), Some(buffer))),
+                None => return Err(Refusal { error: not_open(file), buffer: Some(buffer) }),
             },
             FileAction::Read { file, offset, buffer } => {
                 CheckpointStep::OpenToRead { name: c_name(file.name()), offset, buffer }
@@ -115,11 +125,12 @@ impl CheckpointDirHandle {
                     let sync = CheckpointStep::Sync { file: handle.clone(), name: file.name() };
                     sync.after_freeing(handle, bytes)
                 }
-                None => return Err((not_open(file), None)),
+                None => return Err(Refusal { error: not_open(file), buffer: None }),
             },
             FileAction::SyncDirectory => {
                 CheckpointStep::Sync { file: self.directory.clone(), name: "the directory".into() }
             }
+
             FileAction::Retire { file } => {
                 self.open.remove(&file);
                 CheckpointStep::Retire { from: c_name(file.name()), to: c_name(RESERVE_FILE_NAME.into()) }
@@ -157,6 +168,7 @@ impl CheckpointStep {
             Syscall::Open { directory, name, flags }
         };
         let make = OFlags::WRONLY | OFlags::CREATE;
+
         match self {
             CheckpointStep::OpenReserve { name, .. } => open(name, make),
             CheckpointStep::OpenToRead { name, .. } => open(name, OFlags::RDONLY | site.direct_flag),
@@ -178,7 +190,8 @@ impl CheckpointStep {
             }
             CheckpointStep::Open { name, .. } => open(name, make | site.direct_flag),
             CheckpointStep::Write { file, offset, buffer, done } => {
-                let (offset, bytes) = (*offset + *done as u64, &buffer[*done..]);
+                let offset = *offset + *done as u64;
+                let bytes = &buffer[*done..];
                 Syscall::Write { file: OpenFile::as_fd(file), offset, bytes, flags: ReadWriteFlags::empty() }
             }
             CheckpointStep::Read { file, offset, buffer, done } => Syscall::Read {
@@ -202,6 +215,7 @@ impl CheckpointStep {
     ) -> CheckpointProgress {
         let what = self.to_string();
         match (self, answer(result)) {
+            // Giving the reserve its size.
             (CheckpointStep::OpenReserve { name, bytes, replaces }, Ok(number)) => {
                 let file = opened(number);
                 // A file may be longer than what it has on disk, see `Free`.
@@ -209,6 +223,7 @@ impl CheckpointStep {
                 if !file.status.has_room(bytes.saturating_sub(before)) {
                     return CheckpointProgress::Done(Err(DiskError::Full), None);
                 }
+
                 let frees_later = removed.is_none() && freeing.accepts(file.status);
                 if (before / 2 > bytes && frees_later) || (replaces && file.status.has_room(bytes)) {
                     if frees_later {
@@ -216,15 +231,16 @@ impl CheckpointStep {
                     }
                     return CheckpointProgress::Next(CheckpointStep::Replace { name, bytes });
                 }
+
                 let file = Rc::new(file);
                 let allocate = CheckpointStep::Allocate { file: file.clone(), before, bytes };
                 CheckpointProgress::Next(allocate.after_freeing(file, bytes))
             }
-            // If it is still there, it is made smaller instead.
+            // If the old reserve could not be removed, it is made smaller instead.
             (CheckpointStep::Replace { name, bytes }, _) => {
                 CheckpointProgress::Next(CheckpointStep::OpenReserve { name, bytes, replaces: false })
             }
-            // Some file systems cannot. Then the file keeps its space until it is removed.
+            // Some file systems cannot punch holes. Then the file keeps its space until it is removed.
             (CheckpointStep::Free { then, .. }, _) => CheckpointProgress::Next(*then),
             (CheckpointStep::Allocate { file, before, .. }, Err(e)) => {
                 // Some file systems (ext4) allocate what there is before they find that it is not enough, and
@@ -232,13 +248,16 @@ impl CheckpointStep {
                 CheckpointProgress::Next(CheckpointStep::Truncate { file, bytes: before, error: disk_error(&what, &e) })
             }
             (CheckpointStep::Truncate { error, .. }, _) => CheckpointProgress::Done(Err(error), None),
+
+            // Removing a file, and creating one. A missing file, or a missing reserve, is no error.
             (CheckpointStep::Clear { then, .. }, answer) if is_gone(&answer) => match then {
                 None => CheckpointProgress::Done(Ok(()), None),
-                Some((file, true)) => {
-                    let (from, to) = (c_name(RESERVE_FILE_NAME.into()), c_name(file.name()));
+                Some(NewFile { file, from_reserve: true }) => {
+                    let from = c_name(RESERVE_FILE_NAME.into());
+                    let to = c_name(file.name());
                     CheckpointProgress::Next(CheckpointStep::Take { from, to, file })
                 }
-                Some((file, false)) => {
+                Some(NewFile { file, from_reserve: false }) => {
                     CheckpointProgress::Next(CheckpointStep::Open { name: c_name(file.name()), file })
                 }
             },
@@ -249,6 +268,8 @@ impl CheckpointStep {
                 site.open.insert(file, Rc::new(opened(number)));
                 CheckpointProgress::Done(Ok(()), None)
             }
+
+            // Reading and writing. Each may take several calls.
             (CheckpointStep::OpenToRead { offset, buffer, .. }, Ok(number)) => {
                 CheckpointProgress::Next(CheckpointStep::Read {
                     file: Rc::new(opened(number)),
@@ -286,6 +307,8 @@ impl CheckpointStep {
             (CheckpointStep::Write { buffer, .. }, Err(e)) => {
                 CheckpointProgress::Done(Err(disk_error(&what, &e)), Some(buffer))
             }
+
+            // Any other result ends the operation.
             (_, Ok(_)) => CheckpointProgress::Done(Ok(()), None),
             (_, Err(e)) => CheckpointProgress::Done(Err(disk_error(&what, &e)), None),
         }

@@ -1,8 +1,8 @@
 //! The rate limit for filling a new log segment with zeros.
 //!
 //! The fsync of a log write flushes the disk's cache, with all zeros that are in it. At full speed these are megabytes,
-//! and increments wait for milliseconds. So while the log is in use, zeros are written in small pieces, with pauses, and
-//! at least twice as fast as the log grows. Then the next segment is ready when half of the present one is used.
+//! and increments wait for milliseconds. So while the log is in use, zeros are written in small pieces, with pauses,
+//! and at least twice as fast as the log grows. Then the next segment is ready when half of the present one is used.
 //!
 //! A saturated disk takes one piece for each log write. So after a large log write, a piece is larger than usual.
 

@@ -1,9 +1,10 @@
 //! Frees the disk space of removed files in the background, with a rate limit.
 //!
-//! A file system that is mounted with `discard` tells the disk about all blocks that are freed, and some disks hold back
-//! log writes meanwhile: for most of a second for a file of 1 GiB. So a file is opened before it is removed, and keeps
-//! its blocks. They are then freed in small pieces. While the log is in use, a pause follows each piece, in proportion to
-//! the time that it took. There are no pauses while the log grows fast, because files are then replaced fast, too.
+//! A file system that is mounted with `discard` tells the disk about all blocks that are freed, and some disks hold
+//! back log writes meanwhile: for most of a second for a file of 1 GiB. So a file is opened before it is removed, and
+//! keeps its blocks. They are then freed in small pieces. While the log is in use, a pause follows each piece, in
+//! proportion to the time that it took. There are no pauses while the log grows fast, because files are then replaced
+//! fast, too.
 //!
 //! ```text
 //! Status ──► Piece ──► Pause ──► Status … ──► closed

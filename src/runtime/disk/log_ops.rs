@@ -66,7 +66,8 @@ pub(super) struct Append {
 impl Append {
     /// Forgets earlier results. Returns the write, and the sync linked to it unless the write syncs by itself.
     pub(super) fn begin_attempt(&mut self) -> Submission<'_> {
-        (self.written, self.synced) = (None, None);
+        self.written = None;
+        self.synced = None;
         let file = self.file.as_fd();
         let (flags, sync) = match self.method {
             SyncMethod::SyncedWrite => (ReadWriteFlags::DSYNC, None),
@@ -81,7 +82,10 @@ impl Append {
         match (is_sync, self.method) {
             (true, _) => self.synced = Some(result),
             (false, SyncMethod::LinkedSync) => self.written = Some(result),
-            (false, SyncMethod::SyncedWrite) => (self.written, self.synced) = (Some(result), Some(0)),
+            (false, SyncMethod::SyncedWrite) => {
+                self.written = Some(result);
+                self.synced = Some(0);
+            }
         }
     }
 
@@ -201,6 +205,7 @@ impl LogStep {
     ) -> LogProgress {
         let what = self.to_string();
         match (self, answer(result)) {
+            // Getting a file for a new segment. A freed segment is reused, unless it is missing or has another size.
             (LogStep::Recycle { to, blank, .. }, Ok(_)) => {
                 LogProgress::Next(LogStep::Open { name: to, create: false, blank })
             }
@@ -222,7 +227,8 @@ impl LogStep {
                 site.pace.begin();
                 LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
             }
-            // io_uring reports the end of a sleep as an error.
+
+            // Filling the file with zeros. io_uring reports the end of a sleep as an error.
             (LogStep::Pause { file, offset, blank, .. }, _) => {
                 LogProgress::Next(LogStep::fill(file, offset, blank, site))
             }
@@ -236,6 +242,8 @@ impl LogStep {
                     _ => LogProgress::Done(Err(DiskError::Failed(format!("{what}: only {count} bytes were written")))),
                 }
             }
+
+            // A file system that does not know `RENAME_NOREPLACE` gets a plain rename.
             (LogStep::Publish { from, to, flags }, Err(e))
                 if e.kind() == io::ErrorKind::InvalidInput && !flags.is_empty() =>
             {

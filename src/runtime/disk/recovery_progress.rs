@@ -12,11 +12,16 @@ const PROGRESS_MICROS: u64 = 1_000_000;
 
 /// Warns if the file system makes the log less durable, or slower.
 pub(crate) fn warn_about_file_system(store: StoreId, log: &LogDirectory) {
-    let (store, path) = (store.0, log.path().display());
+    let store = store.0;
+    let path = log.path().display();
     if log.file_system() == FileSystem::Memory {
         tracing::warn!(store, %path, "the data directory is in memory (tmpfs): a reboot loses everything");
     } else if !log.direct_io() {
-        tracing::warn!(store, %path, "the log is written without O_DIRECT, which this file system refuses: as durable, but slower");
+        tracing::warn!(
+            store,
+            %path,
+            "the log is written without O_DIRECT, which this file system refuses: as durable, but slower"
+        );
     }
 }
 
@@ -49,7 +54,8 @@ impl RecoveryProgress {
         let store = self.store;
         match at {
             OpenProgress::Loading { file, done, bytes } => {
-                let (shard, percent) = (file.shard.0, done * 100 / bytes.max(1));
+                let shard = file.shard.0;
+                let percent = done * 100 / bytes.max(1);
                 tracing::info!(store, shard, done, bytes, percent, "loading a checkpoint");
             }
             OpenProgress::Replaying { records } => tracing::info!(store, records, "replaying the log"),
@@ -58,19 +64,29 @@ impl RecoveryProgress {
 
     /// Logs what recovery has found.
     pub(crate) fn log_result(&self, found: &RecoveryReport) {
-        let (store, now) = (self.store, self.clock.now());
+        let store = self.store;
+        let now = self.clock.now();
         for shard in &found.shards {
             for (_, error) in &shard.rejected {
-                tracing::warn!(store, shard = shard.shard.0, %error, "checkpoint unreadable; recovered from an older one and a longer log replay");
+                tracing::warn!(
+                    store,
+                    shard = shard.shard.0,
+                    %error,
+                    "checkpoint unreadable; recovered from an older one and a longer log replay"
+                );
             }
             if let Some(reference) = &shard.checkpoint {
-                let (from, to, bytes) = (reference.from.index.0, reference.to.index.0, reference.bytes);
+                let from = reference.from.index.0;
+                let to = reference.to.index.0;
+                let bytes = reference.bytes;
                 tracing::info!(store, shard = shard.shard.0, from, to, bytes, "recovered from a checkpoint");
             }
         }
         let log = &found.log;
         log.junk_notes().for_each(|note| tracing::warn!(store, "{note}"));
-        let (case, records, log_bytes) = (log.case, log.records, log.lsn.0);
+        let case = log.case;
+        let records = log.records;
+        let log_bytes = log.lsn.0;
         let micros = now.0 - self.started.0;
         let replay_micros = self.replaying.map_or(0, |began| now.0 - began.0);
         tracing::info!(store, ?case, records, log_bytes, micros, replay_micros, "log recovered");

@@ -1,11 +1,11 @@
 //! The disk back end with io_uring.
 //!
-//! Each store has a ring of its own beside glommio's, because glommio cannot link entries. One system call submits a log
-//! write and its sync, and completions are read from memory that is shared with the kernel.
+//! Each store has a ring of its own beside glommio's, because glommio cannot link entries. One system call submits a
+//! log write and its sync, and completions are read from memory that is shared with the kernel.
 //!
-//! By default, the kernel first tries an entry on the thread that submits it. Even a direct write can sleep there: it waits
-//! for the journal to update the file's time, and for room in the disk's queue. So all entries that touch a file go straight
-//! to the kernel's workers (`IOSQE_ASYNC`).
+//! By default, the kernel first tries an entry on the thread that submits it. Even a direct write can sleep there: it
+//! waits for the journal to update the file's time, and for room in the disk's queue. So all entries that touch a file
+//! go straight to the kernel's workers (`IOSQE_ASYNC`).
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -34,7 +34,8 @@ pub(super) struct Ring {
 impl Ring {
     /// Fails if the kernel refuses a system call of io_uring, or lacks an operation.
     pub(super) fn new() -> io::Result<Ring> {
-        let (ring, mut probe) = (IoUring::new(ENTRIES)?, Probe::new());
+        let ring = IoUring::new(ENTRIES)?;
+        let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
         // These are the newest operations that are used.
         if ![opcode::RenameAt::CODE, opcode::UnlinkAt::CODE].into_iter().all(|code| probe.is_supported(code)) {
@@ -66,15 +67,18 @@ impl Ring {
             Some(sync) => &[first, self.entry(sync).user_data(user_data | 1)],
             None => &[first],
         };
-        // SAFETY: the entries point to what the caller keeps valid, or to `self.sleep`, which lives as long as the ring.
+        // SAFETY: the entries point to what the caller keeps valid, or to `self.sleep`, which lives as long as the
+        // ring.
         unsafe { self.ring.submission().push_multiple(entries) }.map_err(io::Error::other)?;
         self.enter()
     }
 
+    /// The entry of the submission queue that makes a system call.
     fn entry(&mut self, call: Syscall<'_>) -> Entry {
         let fd = |file: BorrowedFd<'_>| types::Fd(file.as_raw_fd());
-        // A longer read or write is a short one.
+        // A length that does not fit is cut, which results in a short read or write.
         let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
+
         match call {
             Syscall::Open { .. } | Syscall::Status { .. } | Syscall::Truncate { .. } => {
                 unreachable!("the back end gives these to the file thread")
@@ -105,8 +109,8 @@ impl Ring {
         }
     }
 
-    /// Submits all queued entries in one call. If a pair were split, it would no longer be linked, and the sync could run
-    /// before the write.
+    /// Submits all queued entries in one call. If a pair were split, it would no longer be linked, and the sync could
+    /// run before the write.
     fn enter(&mut self) -> io::Result<()> {
         let queued = self.ring.submission().len();
         for _ in 0..ENTER_ATTEMPTS_MAX {
@@ -125,7 +129,8 @@ impl Ring {
 
     pub(super) fn take_completion(&mut self) -> Option<Completion> {
         let entry = self.ring.completion().next()?;
-        let (slot, is_sync) = ((entry.user_data() >> 1) as usize, entry.user_data() & 1 == 1);
+        let slot = (entry.user_data() >> 1) as usize;
+        let is_sync = entry.user_data() & 1 == 1;
         Some(Completion { slot, is_sync, result: entry.result(), status: FileStatus::default() })
     }
 

@@ -99,20 +99,30 @@ impl Scrubber {
         }
     }
 
+    /// One pass over the files of a store. The store is told of each damaged file, and of the end of the pass if all
+    /// files could be checked.
     async fn scrub_store(&self, store: StoreId, replies: &Replies) {
         let mailbox = &self.stores[usize::from(store.0)];
         let (reply_to, reply) = replies.channel();
         mailbox.request_scrub_list(reply_to);
         let Some(ScrubList { targets, direct_io }) = tasks::timeout(REPLY_MICROS_MAX, reply).await else { return };
+
+        // Only the first file that cannot be checked is logged.
         let mut is_complete = true;
         let mut report = |file: ScrubFile, failure| match failure {
             Failure::Damaged(what) => mailbox.report_scrub(ScrubReport::Damaged(file, what)),
             Failure::Unchecked(error) => {
                 if std::mem::take(&mut is_complete) {
-                    tracing::warn!(store = store.0, %file, error, "scrubbing cannot read a file; the next pass tries again");
+                    tracing::warn!(
+                        store = store.0,
+                        %file,
+                        error,
+                        "scrubbing cannot read a file; the next pass tries again"
+                    );
                 }
             }
         };
+
         for target in from_random_start(targets) {
             let directory = match target {
                 ScrubTarget::Segment { .. } => log_path(&self.data_dir, store),
@@ -122,9 +132,13 @@ impl Scrubber {
                 report(target.file(), failure);
             }
         }
-        for small in self.small_files.iter().filter(|_| store == StoreId(0)) {
-            let (file, path, must_exist) =
-                (ScrubFile::Other(small.name.clone()), self.data_dir.join(&small.name), small.must_exist);
+
+        // The small files belong to the whole node, so only the pass of the first store checks them.
+        let small_files = if store == StoreId(0) { &self.small_files[..] } else { &[] };
+        for small in small_files {
+            let file = ScrubFile::Other(small.name.clone());
+            let path = self.data_dir.join(&small.name);
+            let must_exist = small.must_exist;
             if let Err(failure) = tasks::blocking(move || check_small_file(&path, must_exist)).await {
                 let is_damaged = matches!(failure, Failure::Damaged(_));
                 report(file.clone(), failure);
@@ -134,6 +148,7 @@ impl Scrubber {
             }
             mailbox.report_scrub(ScrubReport::Intact(file));
         }
+
         if is_complete {
             mailbox.report_scrub(ScrubReport::PassEnded);
         }
@@ -180,8 +195,8 @@ async fn read_into(file: &FileReader, mut check: FileCheck) -> Result<(), Failur
     }
 }
 
-/// Opens a file so that reads come from the disk, and returns its length. Without direct I/O the kernel is asked to drop
-/// the cached pages, which works on most file systems.
+/// Opens a file so that reads come from the disk, and returns its length. Without direct I/O the kernel is asked to
+/// drop the cached pages, which works on most file systems.
 fn open_uncached(path: &Path, direct_io: bool) -> io::Result<(File, u64)> {
     let direct = if direct_io { OFlags::DIRECT } else { OFlags::empty() };
     let file = File::from(rustix::fs::open(path, OFlags::RDONLY | OFlags::CLOEXEC | direct, Mode::empty())?);

@@ -208,7 +208,8 @@ impl SegmentDir for LogDirectory {
     }
 
     fn write_segment(&mut self, epoch: SegmentEpoch, content: &AlignedBuffer, bytes: u64) -> Result<(), DiskError> {
-        let (unfinished, name) = (unfinished_file_name(epoch), segment_file_name(epoch));
+        let unfinished = unfinished_file_name(epoch);
+        let name = segment_file_name(epoch);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let write = || {
             let opened = rustix::fs::openat(

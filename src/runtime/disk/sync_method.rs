@@ -5,9 +5,9 @@
 //! kernel finishes such a write in a work queue of the core that submitted it, and if something else keeps that core
 //! busy, the write waits for a scheduler tick: 4 ms instead of 60 µs. Which one is faster depends on the machine and
 //! on its other processes, so it is measured. The other method gets a short trial now and then, less often each time it
-//! loses. Disks stall now and then with either method, so the slowest append of a series does not count, and a bad trial
-//! ends with its second slow one. `RWF_DSYNC` wins even if it is a little slower, because it saves
-//! processor time. Where it may not be durable ([`FileSystem`]), it is never tried.
+//! loses. Disks stall now and then with either method, so the slowest append of a series does not count, and a bad
+//! trial ends with its second slow one. `RWF_DSYNC` wins even if it is a little slower, because it saves processor
+//! time. Where it may not be durable ([`FileSystem`]), it is never tried.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -123,14 +123,16 @@ impl SyncMethodChooser {
             SyncMethod::LinkedSync => usual * 2 / 3,
         };
         if trial.is_full() && trial.mean() <= time_max {
-            (self.current, self.times) = (method, std::mem::take(trial));
+            self.current = method;
+            self.times = std::mem::take(trial);
             self.trial_every = APPEND_TRIAL_EVERY_MIN;
         } else if trial.is_full() || trial.has_slow_ones(usual) {
             self.trial_every = (2 * self.trial_every).min(APPEND_TRIAL_EVERY_MAX);
         } else {
             return;
         }
-        (self.trial, self.until_trial) = (None, self.trial_every);
+        self.trial = None;
+        self.until_trial = self.trial_every;
     }
 }
 

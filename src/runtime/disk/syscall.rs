@@ -61,7 +61,8 @@ pub(super) enum Submission<'a> {
 }
 
 impl Submission<'_> {
-    /// Whether the file thread runs it, with either back end. io_uring has no `fstatvfs`, and no `ftruncate` before Linux 6.9.
+    /// Whether the file thread runs it, with either back end. io_uring has no `fstatvfs`, and no `ftruncate` before
+    /// Linux 6.9.
     pub(super) fn is_for_file_thread(&self) -> bool {
         matches!(self, Submission::Background(Syscall::Open { .. } | Syscall::Status { .. } | Syscall::Truncate { .. }))
     }

@@ -6,11 +6,11 @@
 //!        └─ other calls ───────────────────► 3 threads   ─┘
 //! ```
 //!
-//! The queues are short, because a disk submits one call per slot at a time. The file thread keeps the order of its calls.
-//! So an open sees the space that earlier closes have freed, and descriptors cannot pile up in its queue.
+//! The queues are short, because a disk submits one call per slot at a time. The file thread keeps the order of its
+//! calls. So an open sees the space that earlier closes have freed, and descriptors cannot pile up in its queue.
 //!
-//! The threads end when the back end and its files are dropped. They are not joined, because a hung disk may hold one for
-//! ever.
+//! The threads end when the back end and its files are dropped. They are not joined, because a hung disk may hold one
+//! for ever.
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd, IntoRawFd, OwnedFd};
@@ -122,7 +122,7 @@ impl Worker {
                 }
             };
             let mut status = FileStatus::default();
-            let (result, synced) = perform(submission, &mut status);
+            let Performed { result, synced } = perform(submission, &mut status);
             let sync = synced.map(|result| Completion { slot, is_sync: true, result, status });
             for completion in [Completion { slot, is_sync: false, result, status }].into_iter().chain(sync) {
                 // Fails only if the disk was dropped.
@@ -138,19 +138,24 @@ impl Worker {
     }
 }
 
-/// Returns the result of the first call, and of the sync if there is one.
-fn perform(submission: Submission<'_>, status: &mut FileStatus) -> (i32, Option<i32>) {
+/// The results of a submission, encoded as io_uring does.
+struct Performed {
+    /// The result of the first call.
+    result: i32,
+    /// The result of the linked sync, if there is one.
+    synced: Option<i32>,
+}
+
+/// Makes the calls of a submission. As in io_uring, a failed or short write cancels its linked sync.
+fn perform(submission: Submission<'_>, status: &mut FileStatus) -> Performed {
     match submission {
-        Submission::Background(mut call) => (result_of(&mut call, status), None),
+        Submission::Background(mut call) => Performed { result: result_of(&mut call, status), synced: None },
         Submission::Append { mut write, sync } => {
             let written = result_of(&mut write, status);
             let is_whole = matches!(write, Syscall::Write { bytes, .. } if usize::try_from(written) == Ok(bytes.len()));
-            (
-                written,
-                sync.map(
-                    |mut sync| if is_whole { result_of(&mut sync, status) } else { -Errno::CANCELED.raw_os_error() },
-                ),
-            )
+            let canceled = -Errno::CANCELED.raw_os_error();
+            let synced = sync.map(|mut sync| if is_whole { result_of(&mut sync, status) } else { canceled });
+            Performed { result: written, synced }
         }
     }
 }

@@ -102,7 +102,8 @@ impl Host for Driver {
 impl Driver {
     /// Counts the replies of the turn that `began`, and logs a slow one.
     fn measure_replies(&mut self, began: Micros, frames: &[ReplyFrame], core: &Core) {
-        let (now, state) = (self.clock.now(), &mut self.state);
+        let now = self.clock.now();
+        let state = &mut self.state;
         let oldest = state.metrics.answered(now, frames);
         if state.slow_log.is_slow(now.0 - oldest.0)
             && let Some(slow) = state.slow_log.line(began.min(state.wake_at), now, frames)

@@ -1,4 +1,5 @@
-//! The log line for a long turn. Every request of the store has waited for that turn, so the line names its costliest job.
+//! The log line for a long turn. Every request of the store has waited for that turn, so the line names its costliest
+//! job.
 
 use crate::store::budget::Job;
 use crate::types::ids::{Micros, StoreId};

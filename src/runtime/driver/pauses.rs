@@ -26,7 +26,8 @@ impl PauseMeter {
 
         let before = std::mem::replace(&mut self.cpu_micros, cpu_micros());
         let ran_micros = self.cpu_micros.saturating_sub(before);
-        // A long turn on a shared core is interrupted many times, but never for long. Load causes that, so it does not count.
+        // A long turn on a shared core is interrupted many times, but never for long. Load causes that, so it does not
+        // count.
         since(ended, due_at).checked_sub(ran_micros).filter(|micros| *micros >= PAUSE_MICROS_MIN.max(3 * ran_micros))
     }
 }

@@ -10,7 +10,9 @@ pub(crate) fn log_checkpoint_notice(store: StoreId, notice: &CheckpointNotice) {
     let store = store.0;
     match notice {
         CheckpointNotice::Completed { shard, reference, .. } => {
-            let (from, to, bytes) = (reference.from.index.0, reference.to.index.0, reference.bytes);
+            let from = reference.from.index.0;
+            let to = reference.to.index.0;
+            let bytes = reference.bytes;
             tracing::info!(store, shard = shard.0, from, to, bytes, "checkpoint completed");
         }
         CheckpointNotice::Failed { shard, why } => {
@@ -40,6 +42,7 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
     let store = store.0;
     match *event {
         ReplicaEvent::Follows { .. } | ReplicaEvent::LeaderAnnounced { .. } => {}
+
         // A warning reports it, at a limited rate.
         ReplicaEvent::Mismatch { diverged: None, .. } => {}
         ReplicaEvent::Mismatch { shard, diverged: Some(at) } => tracing::error!(
@@ -55,6 +58,8 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
              upgrade that dkc"
         ),
         ReplicaEvent::CheckPassEnded { shard } => tracing::debug!(store, shard = shard.0, "replica check pass ended"),
+
+        // The normal life of a replica.
         ReplicaEvent::Leads { shard, term } => {
             tracing::debug!(store, shard = shard.0, term = term.0, "replica became leader");
         }
@@ -76,6 +81,8 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
             let index = entry.index.0;
             tracing::info!(store, shard = shard.0, index, lower = lower.0, upper = upper.0, "replica split");
         }
+
+        // Faults that need the operator.
         ReplicaEvent::Lost { shard, replica } => tracing::error!(
             store,
             shard = shard.0,
@@ -86,7 +93,8 @@ pub(crate) fn log_replica_event(store: StoreId, event: &ReplicaEvent) {
             store,
             shard = shard.0,
             replica = replica.0,
-            "replica cannot catch up: snapshots arrive damaged; check the memory and disk of its node, and this node's disk"
+            "replica cannot catch up: snapshots arrive damaged; check the memory and disk of its node, and this \
+             node's disk"
         ),
     }
 }

@@ -1,8 +1,8 @@
 //! The slow log: a line for a request that took long, with what it waited for. Keys are never logged.
 //!
 //! Requests carry no timeline, so a fast one costs only a comparison. The gateway notes waits for a leader and for the
-//! clock. The others are inferred: the store remembers its last slow log write and its last pause, and one of them is the
-//! cause if it covers half of the request's time.
+//! clock. The others are inferred: the store remembers its last slow log write and its last pause, and one of them is
+//! the cause if it covers half of the request's time.
 
 use crate::gateway::{ConnectionId, ReplyFrame, RequestInfo, Wait};
 use crate::types::error::ErrorCode;
@@ -128,7 +128,8 @@ impl SlowLog {
             Wait::Clock => "clock",
             Wait::Shard | Wait::Timeout => "shard",
         };
-        let (result, suppressed) = (slowest.refused.unwrap_or(ErrorCode::Ok), std::mem::take(&mut self.suppressed) - 1);
+        let result = slowest.refused.unwrap_or(ErrorCode::Ok);
+        let suppressed = std::mem::take(&mut self.suppressed) - 1;
         Some(SlowRequest { request, result, micros: micros(slowest), waited_for, suppressed })
     }
 }

@@ -447,7 +447,8 @@ impl Links {
     fn outgoing_failed(&mut self, now: Micros, route: Route, error: LinkError) {
         let Some(link) = self.outgoing.get_mut(&route) else { return };
 
-        let (node, store) = (route.to.node.0, route.to.store.0);
+        let node = route.to.node.0;
+        let store = route.to.store.0;
         let (kind, why) = match error {
             LinkError::Refused(kind, why) => (kind, why),
             LinkError::Broken(why) => {

@@ -223,6 +223,8 @@ impl Clients {
         }
     }
 
+    /// Makes a connection of a socket, which is new or comes from another store. Returns `None` if it was closed
+    /// instead.
     fn add(&mut self, now: Micros, mut socket: MovedSocket, gateway: &mut Gateway) -> Option<ConnectionId> {
         // It fails if the client has reset the connection already.
         let address = socket.stream.peer_addr().unwrap_or(([0; 4], 0).into());

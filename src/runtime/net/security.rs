@@ -186,8 +186,10 @@ impl CertificateFiles {
     /// A renewal replaces two files, one after the other. In between they do not fit, and nothing changes.
     fn reload(&mut self, now: UnixSeconds) -> Result<(), String> {
         let read = |path: &Path| read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
-        let (chain, key) = (read(&self.certificate)?, read(&self.key)?);
-        let (path, key_path) = (self.certificate.display(), self.key.display());
+        let chain = read(&self.certificate)?;
+        let key = read(&self.key)?;
+        let path = self.certificate.display();
+        let key_path = self.key.display();
         let certificate = PublicCertificate::parse(&chain, &key)
             .map_err(|error| format!("cannot use the certificate {path} with the key {key_path}: {error}"))?;
         if self.tls.public_certificate().is_some_and(|served| certificate.is_worse_than(&served, now)) {

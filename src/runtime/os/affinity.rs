@@ -1,6 +1,7 @@
 //! CPU affinity: the CPUs that a thread may run on.
 //!
-//! The usual mask has 1,024 bits. The kernel refuses it on a machine with more *possible* CPUs, however few are present.
+//! The usual mask has 1,024 bits. The kernel refuses it on a machine with more *possible* CPUs, however few are
+//! present.
 
 use std::ffi::c_ulong;
 use std::io;
@@ -39,7 +40,8 @@ pub(crate) fn process_cpus() -> Vec<usize> {
 
 fn cpus_of_thread(id: libc::pid_t) -> Vec<usize> {
     let mut mask = mask_of(&[]);
-    // SAFETY: the call writes at most the given number of bytes, which is the size of the mask. After a failure it is empty.
+    // SAFETY: the call writes at most the given number of bytes, which is the size of the mask. After a failure it is
+    // empty.
     unsafe { libc::sched_getaffinity(id, size_of::<Mask>(), mask.as_mut_ptr().cast()) };
     cpus_in(&mask)
 }
@@ -57,11 +59,12 @@ pub(crate) fn pin(cpus: &[usize]) -> io::Result<()> {
     }
 }
 
-/// Sets the CPUs of the io_uring workers that the kernel starts for this thread from now on, for any ring. Older kernels let
-/// them run on all CPUs of the machine otherwise. A refusal is only logged.
+/// Sets the CPUs of the io_uring workers that the kernel starts for this thread from now on, for any ring. Older
+/// kernels let them run on all CPUs of the machine otherwise. A refusal is only logged.
 ///
-/// Linux intersects these CPUs with those of this thread, unless none would remain (`__set_cpus_allowed_ptr`). So the workers of
-/// a pinned store stay on its core if that is among `cpus`. Then every core has a store, and there is no better place.
+/// Linux intersects these CPUs with those of this thread, unless none would remain (`__set_cpus_allowed_ptr`). So the
+/// workers of a pinned store stay on its core if that is among `cpus`. Then every core has a store, and there is no
+/// better place.
 pub(crate) fn pin_uring_workers(ring: &mut IoUring, cpus: &[usize]) {
     // A thread gets its pool of workers when it makes a ring, or first offers entries to one.
     if ring.submission().is_empty() {
@@ -69,7 +72,8 @@ pub(crate) fn pin_uring_workers(ring: &mut IoUring, cpus: &[usize]) {
         let _ = unsafe { ring.submitter().enter::<libc::sigset_t>(1, 0, 0, None) };
     }
 
-    let (descriptor, mask) = (ring.as_raw_fd() as c_ulong, mask_of(cpus));
+    let descriptor = ring.as_raw_fd() as c_ulong;
+    let mask = mask_of(cpus);
     // SAFETY: the call reads at most the given number of bytes, which is the size of the mask.
     let result = unsafe {
         libc::syscall(

@@ -2,8 +2,9 @@
 //!
 //! A *CPU* is a hardware thread, as the kernel numbers them. A *core* is a physical core, with one CPU or several.
 //!
-//! Two rules of Linux shape the placement. It takes a page from the NUMA node of the thread that first touches it, and helpers
-//! touch memory for their store. And it never moves a thread to or from an *isolated* CPU (`isolcpus=`) to balance the load.
+//! Two rules of Linux shape the placement. It takes a page from the NUMA node of the thread that first touches it, and
+//! helpers touch memory for their store. And it never moves a thread to or from an *isolated* CPU (`isolcpus=`) to
+//! balance the load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,7 +20,8 @@ const ISOLATED_FILES: [&str; 2] = ["devices/system/cpu/isolated", "fs/cgroup/cpu
 pub struct Placement {
     /// The CPUs of the store's thread.
     pub cpus: Vec<usize>,
-    /// The CPUs of the threads that work for it. The workers of io_uring get only those that are in `cpus` too, if any is.
+    /// The CPUs of the threads that work for it. The workers of io_uring get only those that are in `cpus` too, if any
+    /// is.
     pub helper_cpus: Vec<usize>,
 }
 
@@ -74,16 +76,16 @@ impl Cores {
     /// Where each store runs.
     #[must_use]
     pub fn of_stores(&self, stores: usize) -> Vec<Placement> {
-        // A container may run on all CPUs, also on those that were isolated for another program. So stores take isolated CPUs
-        // only if the other cores are too few.
+        // A container may run on all CPUs, also on those that were isolated for another program. So stores take
+        // isolated CPUs only if the other cores are too few.
         let ordinary = self.ordinary_cores();
         let allows_isolated = self.cores.iter().flatten().any(|cpu| self.isolated.contains(cpu));
         if allows_isolated && ordinary.len() < stores {
             return self.spread(stores);
         }
 
-        // With fewer stores than cores, other nodes on this machine would choose the same cores. With more stores than CPUs,
-        // stores share CPUs anyway, and should follow a cpuset that grows.
+        // With fewer stores than cores, other nodes on this machine would choose the same cores. With more stores than
+        // CPUs, stores share CPUs anyway, and should follow a cpuset that grows.
         let cpus: Vec<usize> = ordinary.concat();
         if stores < self.count() || stores > cpus.len() {
             return vec![Placement::default(); stores];
@@ -105,8 +107,8 @@ impl Cores {
             return None;
         }
         Some(format!(
-            "isolated CPUs that no store uses: {}; to use them, set CPUAffinity= or taskset to them and to fewer ordinary \
-             cores than stores",
+            "isolated CPUs that no store uses: {}; to use them, set CPUAffinity= or taskset to them and to fewer \
+             ordinary cores than stores",
             show_list(&unused)
         ))
     }

@@ -22,7 +22,8 @@ pub struct DiskSpace {
 }
 
 /// What to say if a file system [lacks inodes](DiskSpace::lacks_inodes).
-pub(crate) const NO_INODES: &str = "no inodes are left, so no file can be created (`df -i`); delete files of other programs, or enlarge the file system";
+pub(crate) const NO_INODES: &str = "no inodes are left, so no file can be created (`df -i`); delete files of \
+                                    other programs, or enlarge the file system";
 
 impl DiskSpace {
     /// Measures the file system of a path. A network file system may block for a long time.

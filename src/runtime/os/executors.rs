@@ -19,8 +19,8 @@ use crate::types::limits::{DISK_OPERATIONS_MAX, EXECUTOR_IO_BYTES};
 
 /// When the preemption timer of an executor fires: practically never. It is the main cause of late wake-ups.
 pub(super) const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// The first ring that a thread uses limits its workers for all rings: it gets at most one for each entry. A log write must not
-/// wait for a worker while all other operations of the disk have one.
+/// The first ring that a thread uses limits its workers for all rings: it gets at most one for each entry. A log write
+/// must not wait for a worker while all other operations of the disk have one.
 const FIRST_RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX + 1).next_power_of_two() as u32;
 
 /// Whether a server uses io_uring, for its disks and for glommio.

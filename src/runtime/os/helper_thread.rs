@@ -1,7 +1,7 @@
 //! Threads that take work off a store.
 //!
-//! An ordinary thread would inherit the core of a pinned store, and take its time from that store. A helper runs on the CPUs
-//! that `cores.rs` has chosen for the helpers of its store.
+//! An ordinary thread would inherit the core of a pinned store, and take its time from that store. A helper runs on the
+//! CPUs that `cores.rs` has chosen for the helpers of its store.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,6 +1,7 @@
 //! Warnings and errors on standard error, with their priority if systemd's journal reads it.
 //!
-//! journald files a line as `info` unless it begins with a priority such as `<3>`, and removes that prefix (`sd-daemon(3)`).
+//! journald files a line as `info` unless it begins with a priority such as `<3>`, and removes that prefix
+//! (`sd-daemon(3)`).
 
 use std::io::{self, Write};
 
@@ -30,7 +31,8 @@ pub(crate) fn reads_stderr() -> bool {
     rustix::fs::fstat(io::stderr()).is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
 }
 
-/// Prints a message that is not a part of the log, and ends its line. An error is ignored, because it cannot be reported.
+/// Prints a message that is not a part of the log, and ends its line. An error is ignored, because it cannot be
+/// reported.
 pub fn print(priority: Priority, message: &str) {
     let line = format!("{message}\n").into_bytes();
     let _ = io::stderr().write_all(&if reads_stderr() { priority.mark(&line) } else { line });

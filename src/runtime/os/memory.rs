@@ -9,7 +9,8 @@
 //! those (`MADV_HUGEPAGE`). That works where the kernel's setting is "madvise", which is the usual default. If the
 //! kernel has no huge page left, it gives small ones. To make one it may have to move other pages, on the thread that
 //! first touches it, unless `defrag` is set to `defer`. That is rarely a store's thread (`prefault.rs`).
-//! The first 2 MiB are on small pages. Otherwise the first key of each store would wait until a whole huge page is zeroed.
+//! The first 2 MiB are on small pages. Otherwise the first key of each store would wait until a whole huge page is
+//! zeroed.
 //!
 //! Addresses are mapped `RESERVE_BYTES` at a time, which costs nothing until they are touched. They are never unmapped.
 //! When the pool shrinks, the kernel gets the memory behind them back (`MADV_DONTNEED`).
@@ -80,8 +81,9 @@ impl FrameSource for MappedFrames {
 
     fn give_back(&mut self, frame: Frame) {
         if FRAME_BYTES.is_multiple_of(super::c_library::page_bytes()) {
-            // SAFETY: the frame is private, anonymous memory, and this is the only reference to it. The call fails unless the
-            // frame begins with a page. Then it consists of whole pages, and the call acts like filling it with zeros.
+            // SAFETY: the frame is private, anonymous memory, and this is the only reference to it. The call fails
+            // unless the frame begins with a page. Then it consists of whole pages, and the call acts like filling it
+            // with zeros.
             let result = unsafe { mm::madvise(frame.as_mut_ptr().cast(), FRAME_BYTES, mm::Advice::LinuxDontNeed) };
             result.unwrap_or_else(|error| tracing::debug!(%error, "cannot return free memory to the kernel"));
         }

@@ -33,8 +33,8 @@ impl ReadAhead {
         };
         let next = offset + into.len() as u64;
         if next + into.len() as u64 <= self.bytes {
-            let (file, mut piece) =
-                (Arc::clone(&self.file), spare.unwrap_or_else(|| AlignedBuffer::zeroed(into.len())));
+            let file = Arc::clone(&self.file);
+            let mut piece = spare.unwrap_or_else(|| AlignedBuffer::zeroed(into.len()));
             let read = move || file.read_exact_at(&mut piece, next).map(|()| piece);
             self.next = helper_thread::spawn("read-ahead", read).ok().map(|thread| (next, thread));
         }

@@ -115,7 +115,8 @@ impl FileReader {
         match self {
             FileReader::Glommio(file) => Ok(consume(&file.read_at(offset, bytes).await.map_err(os_error)?)),
             FileReader::Tokio(file) => {
-                let (file, mut buffer) = (Arc::clone(file), AlignedBuffer::zeroed(bytes));
+                let file = Arc::clone(file);
+                let mut buffer = AlignedBuffer::zeroed(bytes);
                 let (count, buffer) = blocking(move || (file.read_at(&mut buffer, offset), buffer)).await;
                 Ok(consume(&buffer[..count?]))
             }

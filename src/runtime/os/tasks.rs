@@ -7,11 +7,11 @@
 //! - **Late wake-ups.** Its loop can go to sleep although a task is ready: when a completion that no task waits for
 //!   arrives just before the tasks are run. The task then waits for the next event, which may never come. A timer is no
 //!   cure, because the task that sets it again can be the one that waits. So a heartbeat thread wakes the executor.
-//! - **Wakers on other threads.** Dropping one races with the end of its task. So other threads get only the waker of the
-//!   root task, which never ends, and which passes the wake-up on ([`Replies`]).
+//! - **Wakers on other threads.** Dropping one races with the end of its task. So other threads get only the waker of
+//!   the root task, which never ends, and which passes the wake-up on ([`Replies`]).
 //! - **`DmaFile::open` panics** if the file is removed meanwhile, or if /sys is incomplete. So it gets open files.
-//! - **Each poll of a timer adds another timer** in glommio-ng. At 257 timers the executor changes to a timing wheel, and
-//!   steps through every millisecond since its start. So a timer is polled only to set it, and when it is due.
+//! - **Each poll of a timer adds another timer** in glommio-ng. At 257 timers the executor changes to a timing wheel,
+//!   and steps through every millisecond since its start. So a timer is polled only to set it, and when it is due.
 //!
 //! The executor looks for I/O only when no task is ready. So a task with much to do must [`sleep`], not just yield.
 
@@ -43,6 +43,8 @@ pub fn start_executor(mode: IoMode, start: impl FnOnce(Replies) + Send + 'static
     start_with_preemption(mode, executors::PREEMPT_AFTER, start)
 }
 
+/// Starts the thread of the executor, waits until it runs, and then starts the heartbeat. See the module for the root
+/// task and the heartbeat.
 fn start_with_preemption(
     mode: IoMode,
     preempt_after: Duration,
@@ -57,16 +59,20 @@ fn start_with_preemption(
             let _ = started.send(Ok(Arc::clone(&root)));
             let replies = Replies { root, waiting: Rc::default() };
             start(replies.clone());
+
+            // The root task never ends. Whenever it is woken, it wakes the tasks that wait for a reply.
             poll_fn(|_| {
                 replies.waiting.take().into_iter().for_each(Waker::wake);
                 Poll::<()>::Pending
             })
             .await;
         };
+
         if let Err(error) = run_executor(mode, preempt_after, root_task) {
             let _ = failed.send(Err(error));
         }
     })?;
+
     let root = result.recv().map_err(io::Error::other)??;
     Builder::new().name("heartbeat".into()).spawn(move || {
         loop {

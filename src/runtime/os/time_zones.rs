@@ -68,10 +68,12 @@ fn read_file(path: &Path) -> io::Result<UtcOffsets> {
 
 fn offsets_of(zone: &TimeZone) -> Option<UtcOffsets> {
     let slots = |offset: Offset| {
-        let (seconds, slot) = (offset.seconds(), SLOT_SECONDS as i32);
-        i8::try_from(seconds / slot).ok().filter(|_| seconds % slot == 0)
+        let seconds = offset.seconds();
+        let slot = SLOT_SECONDS as i32;
+        if seconds % slot == 0 { i8::try_from(seconds / slot).ok() } else { None }
     };
-    let (mut changes, mut time) = (vec![(0, slots(zone.to_offset(FIRST))?)], FIRST);
+    let mut changes = vec![(0, slots(zone.to_offset(FIRST))?)];
+    let mut time = FIRST;
     while let Some(next) = zone.following(time).next().filter(|next| next.timestamp() > time && next.timestamp() < LAST)
     {
         time = next.timestamp();

@@ -68,7 +68,8 @@ impl Epoll {
         let mut events = Vec::with_capacity(EPOLL_EVENTS_MAX);
         // Tried here, because errors are ignored later.
         epoll_wait(&epoll, &mut events, Some(&Timespec::default()))?;
-        let (sockets, events) = (RefCell::default(), RefCell::new(events));
+        let sockets = RefCell::default();
+        let events = RefCell::new(events);
         Ok(Epoll { epoll, sockets, last_id: Cell::new(NO_SOURCE), events, calls: SocketCalls::default() })
     }
 
@@ -116,7 +117,8 @@ impl Epoll {
         let _ = epoll_wait(&self.epoll, &mut events, Some(&timespec));
         let sockets = self.sockets.borrow();
         for event in events.iter() {
-            let (id, flags) = (event.data.u64(), event.flags);
+            let id = event.data.u64();
+            let flags = event.flags;
             let Some(socket) = sockets.find(mix(id), |socket| socket.id == id) else { continue };
             let Readable { has_bytes, has_ended } = socket.readable.get();
             socket.readable.set(Readable {
@@ -140,8 +142,8 @@ impl fmt::Debug for Epoll {
     }
 }
 
-/// A socket in the epoll instance, until this is dropped. Drop it together with the socket: closing that removes it from
-/// the kernel's list.
+/// A socket in the epoll instance, until this is dropped. Drop it together with the socket: closing that removes it
+/// from the kernel's list.
 pub struct EpollRegistration {
     epoll: Rc<Epoll>,
     id: u64,

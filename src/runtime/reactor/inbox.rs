@@ -1,8 +1,8 @@
 //! The queue of sources that are ready for a store's driver.
 //!
-//! Whatever can become ready (a connection, a listener, the disk, a message from another thread) ends the driver's sleep
-//! in `epoll.rs`. Only the driver reads from the sources, and it reads everything that is ready before the engine decides
-//! anything. So there is one place that waits, one that reads, and one that writes.
+//! Whatever can become ready (a connection, a listener, the disk, a message from another thread) ends the driver's
+//! sleep in `epoll.rs`. Only the driver reads from the sources, and it reads everything that is ready before the engine
+//! decides anything. So there is one place that waits, one that reads, and one that writes.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

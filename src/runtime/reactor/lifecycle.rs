@@ -36,7 +36,8 @@ pub enum ServerEvent {
     NodeRemoved(String),
     /// The node file must keep programs from starting that do not know this format level.
     RaiseLevel(FormatLevel),
-    /// The scrubber found a small file damaged, which has this path in the data directory. It waits until that is written.
+    /// The scrubber found a small file damaged, which has this path in the data directory. It waits until that is
+    /// written.
     RewriteFile(String, ReplyTo<()>),
     /// The process received a signal that asks it to end.
     Signal(i32),

@@ -6,8 +6,8 @@
 //! - *Requests* are refused once `REQUESTS_MAX` of the same store wait (backpressure); the gateway then answers
 //!   `Overloaded`. Parts to forward and TopK rounds have a limit of their own. A batch is judged as a whole.
 //! - *Everything else* is always accepted. Each answer ends a part that another store's gateway waits for, so there are
-//!   never more than those gateways admit ([`STORE_REQUESTS_MAX`](crate::types::limits::STORE_REQUESTS_MAX) requests and
-//!   [`STORE_REQUEST_BYTES_MAX`](crate::types::limits::STORE_REQUEST_BYTES_MAX) bytes each).
+//!   never more than those gateways admit ([`STORE_REQUESTS_MAX`](crate::types::limits::STORE_REQUESTS_MAX) requests
+//!   and [`STORE_REQUEST_BYTES_MAX`](crate::types::limits::STORE_REQUEST_BYTES_MAX) bytes each).
 
 use std::collections::VecDeque;
 use std::io;

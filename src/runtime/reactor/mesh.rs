@@ -1,9 +1,9 @@
 //! The mesh: messages between the stores of one node, for parts of requests and their answers. They go through the
 //! [`mailbox`](super::mailbox) of the receiving store.
 //!
-//! A store gathers the messages of a turn, and sends one batch to each receiver. So it takes each lock once, and wakes each
-//! receiver once. The receiver finds all parts together, and puts them into one log write. Only the few messages of
-//! background jobs follow in a second batch, because requests must not wait for those jobs.
+//! A store gathers the messages of a turn, and sends one batch to each receiver. So it takes each lock once, and wakes
+//! each receiver once. The receiver finds all parts together, and puts them into one log write. Only the few messages
+//! of background jobs follow in a second batch, because requests must not wait for those jobs.
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ impl Mesh {
         }
     }
 
-    /// Answers a request with `Overloaded`. The answer goes through this store's own mailbox, so it holds up no other mail.
+    /// Answers a request with `Overloaded`. The answer goes through this store's own mailbox, so it holds up no other
+    /// mail.
     fn refuse(&mut self, request: &MeshMessage) {
         if let Some(refusal) = request.overloaded() {
             self.push(self.here, refusal);

@@ -59,10 +59,16 @@ impl DurationHistogram {
         self.sum_micros += micros;
     }
 
-    /// How many were recorded, and their sum in microseconds.
+    /// How many durations were recorded.
     #[must_use]
-    pub fn total(&self) -> (u64, u64) {
-        (self.histogram.len(), self.sum_micros)
+    pub fn count(&self) -> u64 {
+        self.histogram.len()
+    }
+
+    /// The sum of the recorded durations.
+    #[must_use]
+    pub fn sum_micros(&self) -> u64 {
+        self.sum_micros
     }
 
     /// The same durations in the coarser buckets of a status.
@@ -326,8 +332,11 @@ mod tests {
         assert_eq!(answers, expected);
         assert_eq!(metrics.keys()[0], ("increment", 14));
         let (_, durations) = metrics.requests().next().expect("increments come first");
-        assert_eq!(durations.total(), (3, 6_000));
+        assert_eq!((durations.count(), durations.sum_micros()), (3, 6_000));
         assert_eq!(durations.cumulative_counts(&[1_000, 2_048, 4_096]), [0, 3, 3]);
-        assert_eq!(metrics.requests().last().map(|(kind, times)| (kind, times.total())), Some(("top", (1, 2_000))));
+        assert_eq!(
+            metrics.requests().last().map(|(kind, times)| (kind, (times.count(), times.sum_micros()))),
+            Some(("top", (1, 2_000)))
+        );
     }
 }

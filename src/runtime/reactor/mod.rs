@@ -1,4 +1,5 @@
-//! What wakes a store, and in which order it is served: sockets, messages of other threads, and the phase of the server.
+//! What wakes a store, and in which order it is served: sockets, messages of other threads, and the phase of the
+//! server.
 
 pub(crate) mod epoll;
 pub mod inbox;

@@ -1,7 +1,7 @@
 //! The places for client connections, which all stores of a node share.
 //!
-//! Each socket of a client holds a [`Place`] until it is closed: also while it lingers, and while it moves to another store.
-//! So clients never use more file descriptors than they were given.
+//! Each socket of a client holds a [`Place`] until it is closed: also while it lingers, and while it moves to another
+//! store. So clients never use more file descriptors than they were given.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -79,15 +79,20 @@ impl ClientPlaces {
         self.served.taken() >= self.served.max()
     }
 
-    /// How many connections are served, and how many may be.
-    pub(in crate::runtime) fn served(&self) -> (usize, usize) {
-        (self.served.taken(), self.served.max())
+    /// How many connections are served.
+    pub(in crate::runtime) fn served(&self) -> usize {
+        self.served.taken()
+    }
+
+    /// How many connections may be served.
+    pub(in crate::runtime) fn served_max(&self) -> usize {
+        self.served.max()
     }
 
     /// Whether a store with this many silent connections should close old ones before it accepts another.
     ///
-    /// A store can close only its own connections. So it begins before the node is full: otherwise silent connections at one
-    /// port would lock clients out of all others.
+    /// A store can close only its own connections. So it begins before the node is full: otherwise silent connections
+    /// at one port would lock clients out of all others.
     pub(in crate::runtime) fn should_evict(&self, silent: usize) -> bool {
         let max = self.served.max();
         let reserve = max / NEARLY_FULL_DIVISOR;

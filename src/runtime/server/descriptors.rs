@@ -45,6 +45,13 @@ pub(crate) struct ClusterShape {
     links: u64,
 }
 
+/// What the number of links depends on, of one node.
+struct NodeShape<'a> {
+    id: NodeId,
+    stores: u16,
+    zone: &'a str,
+}
+
 impl ClusterShape {
     /// A single server.
     pub(crate) fn single(stores: u16) -> ClusterShape {
@@ -59,20 +66,21 @@ impl ClusterShape {
     /// The present cluster of a node. While the state lists no nodes, that is the founding nodes.
     pub(crate) fn of(node: &Node, state: &ClusterState) -> ClusterShape {
         let present = state.nodes().filter(|(_, record)| record.state != NodeState::Removed);
-        let listed = present.map(|(_, record)| &record.description).map(|one| (one.node, one.stores, &one.zone[..]));
+        let described = present.map(|(_, record)| &record.description);
+        let listed = described.map(|one| NodeShape { id: one.node, stores: one.stores, zone: &one.zone });
         let founders = if state.is_empty() { node.nodes.as_slice() } else { &[] };
-        let founders = founders.iter().map(|member| (member.node, member.stores, ""));
-        let nodes: Vec<(NodeId, u16, &str)> = listed.chain(founders).collect();
+        let founders = founders.iter().map(|member| NodeShape { id: member.node, stores: member.stores, zone: "" });
+        let nodes: Vec<NodeShape<'_>> = listed.chain(founders).collect();
 
-        let own_zone = nodes.iter().find(|(id, ..)| *id == node.node).map_or("", |(.., zone)| zone);
-        let in_own_zone = nodes.iter().filter(|(.., zone)| *zone == own_zone);
+        let own_zone = nodes.iter().find(|one| one.id == node.node).map_or("", |one| one.zone);
+        let in_own_zone = nodes.iter().filter(|one| one.zone == own_zone);
         let links = LinkShape {
             stores: node.shape.stores,
-            others: nodes.iter().filter(|(id, ..)| *id != node.node).map(|(_, stores, _)| *stores).collect(),
+            others: nodes.iter().filter(|one| one.id != node.node).map(|one| one.stores).collect(),
             shards: node.shape.shards + state.splits().len() as u32,
             copies: if state.is_empty() { node.copies } else { state.settings().copies },
-            zones: nodes.iter().map(|(.., zone)| zone).collect::<BTreeSet<_>>().len(),
-            zone_stores: in_own_zone.map(|(_, stores, _)| u64::from(*stores)).sum(),
+            zones: nodes.iter().map(|one| one.zone).collect::<BTreeSet<_>>().len(),
+            zone_stores: in_own_zone.map(|one| u64::from(one.stores)).sum(),
             all_nodes_forward: node.founding_level.max(state.level()) >= FormatLevel::FORWARDERS,
         };
         ClusterShape { stores: links.stores, links: links.descriptors() }

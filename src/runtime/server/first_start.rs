@@ -14,7 +14,7 @@ use crate::cluster::state::ClusterCommand;
 use crate::node_file::Shape;
 use crate::runtime::config::{Config, RequestedShape};
 use crate::runtime::data_dir::checksummed_file::{FileError, failed, sync};
-use crate::runtime::data_dir::node::{Node, NodeError, log_path};
+use crate::runtime::data_dir::node::{Node, NodeError, OpenedNode, log_path};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::disk::read_only::ReadOnlyStore;
 use crate::runtime::os::disk_space::free_bytes_for;
@@ -27,8 +27,8 @@ use crate::wal::{LogSummary, Record, WalConfig, WalIdentity};
 /// The name of a store's directory while it is being deleted. A log that is deleted in part would look damaged.
 const ABANDONED_DIRECTORY: &str = "abandoned-store";
 
-/// Opens a locked data directory, or formats it. The second value tells whether the node is new.
-pub(super) fn open_or_format(config: &Config) -> Result<(Node, bool), ServeError> {
+/// Opens a locked data directory, or formats it.
+pub(super) fn open_or_format(config: &Config) -> Result<OpenedNode, ServeError> {
     let directory = &config.data_dir;
     match Node::read_identity(directory) {
         Err(NodeError::NoDataDirectory { .. }) => {
@@ -41,9 +41,9 @@ pub(super) fn open_or_format(config: &Config) -> Result<(Node, bool), ServeError
             // The identity stays, because credentials may have been printed already.
             let node = Node { shape: checked_shape(config)?, ..node };
             node.save(directory)?;
-            Ok((node, true))
+            Ok(OpenedNode { node, is_new: true })
         }
-        _ => Ok((Node::open(directory, config.shape)?, false)),
+        _ => Ok(OpenedNode { node: Node::open(directory, config.shape)?, is_new: false }),
     }
 }
 

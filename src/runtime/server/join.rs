@@ -17,7 +17,7 @@ use crate::cluster::state::ClusterState;
 use crate::node_file::members::{ClusterMember, JoinRecord, is_loopback, peers_above};
 use crate::runtime::config::{Config, JoinSettings, Listen, resolve};
 use crate::runtime::data_dir::invitation_file::InvitationFile;
-use crate::runtime::data_dir::node::{Node, NodeError, random_proof};
+use crate::runtime::data_dir::node::{Node, NodeError, OpenedNode, random_proof};
 use crate::runtime::data_dir::{nodes_file, secret_file};
 use crate::runtime::server::serve_error::ServeError;
 use crate::types::cluster::NodeDescription;
@@ -25,9 +25,8 @@ use crate::types::ids::{NodeId, UnixSeconds};
 use crate::types::limits::PEER_PORTS_ABOVE;
 use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
 
-/// Opens the data directory of a node that joins, or has joined. Formats it if it is new; the second value tells
-/// whether it was.
-pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node, bool), ServeError> {
+/// Opens the data directory of a node that joins, or has joined. Formats it if it is new.
+pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<OpenedNode, ServeError> {
     let peers = peer_address(wanted, config.peer_listen.as_ref());
     let peers = peers.ok_or_else(|| {
         let at = &wanted.at;
@@ -42,9 +41,10 @@ pub(crate) fn open_node(config: &Config, wanted: &JoinSettings) -> Result<(Node,
             let is_named = wanted.peers.is_none() && matches!(config.peer_listen, Some(Listen::Name(_)));
             let is_same = |saved: &String| is_named && resolve(&peers).is_ok_and(|new| saved.parse() == Ok(new));
             let kept = node.member().map(|own| own.peers.clone()).filter(is_same);
-            Ok((update(&node, &config.data_dir, wanted, kept.unwrap_or(peers))?, false))
+            let node = update(&node, &config.data_dir, wanted, kept.unwrap_or(peers))?;
+            Ok(OpenedNode { node, is_new: false })
         }
-        Err(NodeError::NoDataDirectory { .. }) => Ok((format(config, wanted, peers)?, true)),
+        Err(NodeError::NoDataDirectory { .. }) => Ok(OpenedNode { node: format(config, wanted, peers)?, is_new: true }),
         Err(error) => Err(error.into()),
     }
 }
@@ -279,7 +279,7 @@ mod tests {
         std::fs::write(path, file.to_text()).expect("written");
     }
 
-    fn open(folder: &Path, at: &str) -> Result<(Node, bool), ServeError> {
+    fn open(folder: &Path, at: &str) -> Result<OpenedNode, ServeError> {
         let (file, data_dir) = (folder.join("db4.toml"), folder.join("data"));
         let flags = ["dkc-server", "join", &file.display().to_string(), "--at", at, "--stores=2", "--data-dir"];
         let arguments = flags.into_iter().map(str::to_owned).chain([data_dir.display().to_string()]);
@@ -306,10 +306,10 @@ mod tests {
         let error = open(folder, "db4:7400").expect_err("no invitation").to_string();
         assert!(error.contains("an invitation is needed") && error.contains("dkc-server invite"), "{error}");
         invite(&file, vec![serve(Err((ErrorCode::Unavailable, "no leader"))), serve(Ok(()))]);
-        let (formatted, is_new) = open(folder, "db4:7400").expect("formatted");
+        let OpenedNode { node: formatted, is_new } = open(folder, "db4:7400").expect("formatted");
         assert!(is_new && formatted.awaits_admission());
         // It was interrupted, and goes on with the same identity, at another address.
-        let (mut node, is_new) = open(folder, "db5:7400").expect("opened");
+        let OpenedNode { mut node, is_new } = open(folder, "db5:7400").expect("opened");
         assert!(!is_new && node.node == formatted.node && node.incarnation == formatted.incarnation);
         assert_eq!(node.member().map(|own| &own.peers[..]), Some("db5:8400"));
         let state = admit(&mut node, folder).expect("admitted").expect("no signal");
@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(nodes_file::read(&folder.join("data")), Ok(state));
         // From now on it needs no invitation.
         std::fs::remove_file(file).expect("removed");
-        assert_eq!(open(folder, "db5:7400").expect("opened"), (node.clone(), false));
+        assert_eq!(open(folder, "db5:7400").expect("opened"), OpenedNode { node: node.clone(), is_new: false });
         assert!(!node.awaits_admission());
     }
 
@@ -328,7 +328,7 @@ mod tests {
         let own = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
         let address = own.local_addr().expect("bound");
         invite(&file, vec![address.to_string(), format!("localhost:{}", address.port()), serve(Ok(()))]);
-        let (mut node, _) = open(folder, "db4:7400").expect("formatted");
+        let mut node = open(folder, "db4:7400").expect("formatted").node;
         let description = NodeDescription {
             node: node.node,
             incarnation: node.incarnation,
@@ -351,7 +351,7 @@ mod tests {
                 let file = InvitationFile::new(&cluster.node(1, 64 << 20).expect("there"), Vec::new(), None, None);
                 std::fs::write(folder.path().join("db4.toml"), file.expect("random numbers").to_text())
                     .expect("written");
-                open(folder.path(), "db4:7400").expect("opened").0
+                open(folder.path(), "db4:7400").expect("opened").node
             });
             assert_ne!(first.join, second.join);
             assert_eq!(Node { join: first.join.clone(), ..second }, first);
@@ -413,7 +413,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let answers = [(ErrorCode::Unavailable, "no leader"), (ErrorCode::Refused, "the secret is being rotated")];
         invite(&folder.path().join("db4.toml"), answers.map(|answer| serve(Err(answer))).into());
-        let (mut node, _) = open(folder.path(), "db4:7400").expect("formatted");
+        let mut node = open(folder.path(), "db4:7400").expect("formatted").node;
         assert_eq!(admit(&mut node, folder.path()).expect("it would try again"), None);
     }
 
@@ -422,7 +422,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let (folder, file) = (folder.path(), folder.path().join("db4.toml"));
         invite(&file, vec![serve(Err((ErrorCode::Refused, "the invitation was used already, by node 3")))]);
-        let (mut node, _) = open(folder, "db4:7400").expect("formatted");
+        let mut node = open(folder, "db4:7400").expect("formatted").node;
         let error = admit(&mut node, folder).expect_err("refused").to_string();
         assert!(error.contains("does not admit this node: the invitation was used already"), "{error}");
         invite(&file, Vec::new());

@@ -162,6 +162,7 @@ impl Applicant<'_> {
         Err(if is_refused && !is_undecided { Failure::Refused(problems) } else { Failure::NoReply(problems) })
     }
 
+    /// Sends the request to the member at `contact`, once. The failure tells a final refusal from one that may pass.
     fn send(&self, contact: &str, request: Request, timeout_micros: u64) -> Result<JoinReply, Failure> {
         let no_reply = |why: &dyn std::fmt::Display| Failure::NoReply(format!("{contact}: {why}"));
         let mut options = Options::new(&[contact.to_owned()])

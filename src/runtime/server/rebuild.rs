@@ -177,6 +177,7 @@ fn run_steps(
             Step::RequestAdmission => match request_admission(data_dir, &node, file, timeout_micros, pause) {
                 Ok(Some(number)) => file.number = number,
                 Ok(None) => return Ok(false),
+                // This error ends the rebuild, and that is saved. Any other one leaves the step to be repeated.
                 Err(error @ ServeError::NotRebuilt(_)) => {
                     file.rebuild.is_given_up = true;
                     file.changed = unix_seconds();
@@ -191,6 +192,7 @@ fn run_steps(
             Step::TakeIdentity => successor(&node, file).save(data_dir)?,
             Step::Finished => return Ok(true),
         }
+
         file.rebuild.advance();
         file.changed = unix_seconds();
         file.save(data_dir)?;

@@ -79,7 +79,7 @@ mod tests {
     fn every_listed_file_is_written_again_as_it_was() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let shape = RequestedShape { stores: Some(1), ..RequestedShape::default() };
-        let (node, _) = Node::open_or_format(folder.path(), shape).expect("it is empty");
+        let node = Node::open_or_format(folder.path(), shape).expect("it is empty").node;
         let cluster = ClusterState::default();
         nodes_file::write(folder.path(), &cluster).expect("written");
         fs::create_dir_all(folder.path().join("store-000")).expect("created");

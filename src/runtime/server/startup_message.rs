@@ -28,7 +28,7 @@ pub(crate) struct ListenAddresses<'a> {
     pub(crate) admin: Option<SocketAddr>,
 }
 
-/// Prints that the server serves.
+/// Prints that the server serves: its addresses, its data directory, its shape, and commands to try.
 pub(crate) fn print_startup_message(
     config: &Config,
     node: &Node,
@@ -42,12 +42,13 @@ pub(crate) fn print_startup_message(
         [] => String::new(),
         others => format!(" (and {})", others.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ")),
     };
-    let member = match number_of(node, nodes) {
-        Some((number, count)) if count > 1 => {
+    let member = match membership(node, nodes) {
+        Some(Membership { number, count }) if count > 1 => {
             format!("  node     {number} in a cluster of {count}, which serves once a majority of them runs\n")
         }
         _ => String::new(),
     };
+
     let admin = listening.admin.map_or_else(
         || "none".into(),
         |admin| {
@@ -57,11 +58,13 @@ pub(crate) fn print_startup_message(
         },
     );
     let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
+
     // A member of a cluster must not be formatted again.
     let is_new_single_server = is_new && config.join.is_none() && node.nodes.is_empty();
     let advice = is_new_single_server.then(|| config.advice_on_stores(node.shape.stores)).flatten();
     let advice = advice.into_iter().chain(Cores::allowed().advice_on_isolated(node.shape.stores.into()));
     let advice = advice.map(|advice| format!("           {advice}\n")).collect::<Vec<_>>().concat();
+
     let shards = node.shape.shards as usize + nodes.splits().len();
     print_in_background(format!(
         "dkc-server {version}\n  address  {first}{others}\n  data     {data} ({state})\n  disk I/O {disk_io}\n  \
@@ -81,13 +84,21 @@ pub(crate) fn stores_line(subject: &str, stores: u16) -> String {
     format!("{subject} has {stores} {}, which cannot be changed later", if stores == 1 { "store" } else { "stores" })
 }
 
-/// The number of this node, and how many nodes the cluster has, as far as this one knows.
-fn number_of(node: &Node, nodes: &ClusterState) -> Option<(usize, usize)> {
+/// The place of a node in its cluster.
+struct Membership {
+    /// The number of the node, from 1.
+    number: usize,
+    /// How many nodes the cluster has.
+    count: usize,
+}
+
+/// The place of this node, as far as it knows. If the cluster state does not list it, the founding nodes count.
+fn membership(node: &Node, nodes: &ClusterState) -> Option<Membership> {
     let present = nodes.nodes().filter(|(_, record)| record.state != NodeState::Removed).count();
     let founder = || node.nodes.iter().position(|member| member.node == node.node);
     match nodes.find(node.node) {
-        Some((number, _)) => Some((number.0 as usize, present)),
-        None => founder().map(|index| (index + 1, node.nodes.len())),
+        Some((number, _)) => Some(Membership { number: number.0 as usize, count: present }),
+        None => founder().map(|index| Membership { number: index + 1, count: node.nodes.len() }),
     }
 }
 
@@ -113,7 +124,8 @@ pub(crate) fn first_commands(addresses: &[SocketAddr], port: PortSecurity, data_
     match port {
         PortSecurity::Open => format!("  try      {tool}{} incr hello\n", endpoints(addresses)),
         PortSecurity::Secure => format!(
-            "  login    {} credentials --data-dir {} > admin.pem\n  try      {tool}{} --credentials admin.pem incr hello\n",
+            "  login    {} credentials --data-dir {} > admin.pem\n  \
+             try      {tool}{} --credentials admin.pem incr hello\n",
             quoted(&server),
             quoted(data_dir),
             endpoints(addresses)

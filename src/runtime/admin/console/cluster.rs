@@ -131,8 +131,12 @@ struct Load {
 impl Load {
     /// Adds a node. Returns `None` if it has restarted, or its version does not report its load.
     fn add(&mut self, earlier: &Status, later: &Status) -> Option<()> {
-        let micros = later.uptime_micros.checked_sub(earlier.uptime_micros).filter(|micros| *micros > 0);
-        let seconds = micros.filter(|_| later.level_newest >= FormatLevel::CALLS)? as f64 / 1e6;
+        let micros = later.uptime_micros.checked_sub(earlier.uptime_micros).filter(|micros| *micros > 0)?;
+        if later.level_newest < FormatLevel::CALLS {
+            return None;
+        }
+
+        let seconds = micros as f64 / 1e6;
         for store in &later.stores {
             let Some(before) = earlier.stores.iter().find(|before| before.store == store.store) else { continue };
             self.increments_per_second +=
@@ -224,7 +228,7 @@ impl Viewer {
         }
     }
 
-    /// `reported` is what the controller knows of the node.
+    /// The view of one node. `node` has the node's own reply, and `reported` is what the controller knows of it.
     fn node(&self, node: &NodeReport, reported: Option<&NodeStatus>, state: &ClusterState) -> NodeView {
         let record = state.find(node.node).map(|(_, record)| record);
         let advertised = record.map(|record| &record.description.clients).filter(|address| !address.is_empty());
@@ -234,6 +238,7 @@ impl Viewer {
             _ if reported.is_some_and(|reported| reported.drained_micros > 0) => "drained",
             _ => "active",
         };
+
         let reply = match &node.status {
             Ok(status) => {
                 let sum = |of: fn(&StoreStatus) -> u64| status.stores.iter().map(of).fold(0, u64::saturating_add);
@@ -250,6 +255,7 @@ impl Viewer {
                 last_seen_seconds: reported.map(|reported| reported.silent_micros / 1_000_000),
             },
         };
+
         let moving = reported.filter(|reported| reported.pending_replicas > 0);
         NodeView {
             number: node.number,

@@ -1,7 +1,7 @@
 //! Keeps data up to date while a browser wants it.
 //!
-//! Each feed has a thread that reads its source, pauses for a second, and reads again. Requests do not change that pace,
-//! so ten browsers cost the cluster as much as one. Without requests the thread ends, and closes its connections.
+//! Each feed has a thread that reads its source, pauses for a second, and reads again. Requests do not change that
+//! pace, so ten browsers cost the cluster as much as one. Without requests the thread ends, and closes its connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,26 +48,34 @@ impl<K: Copy + Ord + Send + 'static> Feeds<K> {
     where
         S: FnMut() -> Update + Send + 'static,
     {
-        let (now, mut running) = (self.clock.now(), lock(&self.running));
+        let now = self.clock.now();
+        let mut running = lock(&self.running);
         if let Some(feed) = running.get_mut(&key) {
             return feed.respond(now);
         }
         if running.len() >= self.count_max {
             return unavailable(&format!("this node shows {} other views already; use another node", self.count_max));
         }
-        let (clock, shared, mut source) = (self.clock, Arc::clone(&self.running), open());
+
+        // The thread reads the source until nobody requests the feed any more.
+        let clock = self.clock;
+        let shared = Arc::clone(&self.running);
+        let mut source = open();
         let run = move || {
             loop {
                 let update = source();
-                lock(&shared)
-                    .entry(key)
-                    .and_modify(|feed| (feed.updated_at, feed.latest) = (clock.now(), Some(update)));
+                lock(&shared).entry(key).and_modify(|feed| {
+                    feed.updated_at = clock.now();
+                    feed.latest = Some(update);
+                });
                 sleep(PAUSE);
                 if end_if_idle(&mut lock(&shared), &key, clock.now()) {
                     return;
                 }
             }
         };
+
+        // The lock is still held, so the feed is entered before the thread can store its first update.
         match Builder::new().name("console".into()).spawn(run) {
             Ok(_) => {
                 running.entry(key).or_insert(Feed { requested_at: now, updated_at: now, latest: None }).respond(now)

@@ -1,8 +1,8 @@
 //! Checks the header `Host`, against DNS rebinding.
 //!
 //! A foreign site can point its own name at 127.0.0.1. A browser then lets that site's scripts read the replies of the
-//! admin port. Such a request has the foreign name as its host. An IP address cannot be rebound, so every one is accepted:
-//! behind NAT or a tunnel, a node does not know all its addresses.
+//! admin port. Such a request has the foreign name as its host. An IP address cannot be rebound, so every one is
+//! accepted: behind NAT or a tunnel, a node does not know all its addresses.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

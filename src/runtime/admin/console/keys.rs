@@ -20,7 +20,8 @@ const KEYS_SHOWN: u32 = 10;
 /// Reads the highest keys, and with a time window also the trending ones.
 pub(super) fn read(client: &mut Client, namespace: NamespaceId, window_seconds: Option<u32>) -> Update {
     client.select(Scope { namespace, at: None });
-    let (k, reading) = (KEYS_SHOWN, ReadConsistency::Local);
+    let k = KEYS_SHOWN;
+    let reading = ReadConsistency::Local;
     let mut top = |op| client.call(op).and_then(Answer::into_top).map_err(|error| error.to_string());
     let highest = list(&top(Op::TopK { k, reading })?);
     // An older format level has no time windows, but the highest keys can still be shown.

@@ -69,7 +69,8 @@ impl OwnCluster {
     /// The login of the built-in user. `None` on an open port while the cluster may have nodes that know no TLS.
     fn token(&self) -> Option<Token> {
         let has_tls = self.security.client_port == PortSecurity::Secure || self.logins.level() >= FormatLevel::CALLS;
-        self.logins.operator_token().filter(|_| has_tls)
+        let token = self.logins.operator_token()?;
+        has_tls.then_some(token)
     }
 
     fn options(&self, token: Option<Token>) -> Options {
@@ -82,13 +83,15 @@ impl OwnCluster {
         options.credentials(&credentials).expect("this node has made the certificates")
     }
 
-    /// A source for a feed. It calls `read` with the same client each time, and replaces that only if the token changes.
+    /// A source for a feed. It calls `read` with the same client each time, and replaces that only if the token
+    /// changes.
     fn source<C, R>(&self, connect: fn(Options) -> C, mut read: R) -> impl FnMut() -> Update + Send + use<C, R>
     where
         C: Send,
         R: FnMut(&mut C) -> Update + Send,
     {
-        let (own, mut kept) = (self.clone(), None);
+        let own = self.clone();
+        let mut kept = None;
         move || {
             let token = own.token();
             kept.take_if(|(known, _)| *known != token);
@@ -120,7 +123,8 @@ pub(super) struct Console {
 impl Console {
     pub(super) fn new(own: OwnCluster, lifecycle: Arc<Lifecycle>, clock: Clock, is_on_loopback: bool) -> Console {
         let keys_need_token = !is_on_loopback || own.security.client_port == PortSecurity::Secure;
-        let (cluster, keys) = (Feeds::new(clock, 1), Feeds::new(clock, KEY_FEEDS_MAX));
+        let cluster = Feeds::new(clock, 1);
+        let keys = Feeds::new(clock, KEY_FEEDS_MAX);
         Console { own, lifecycle, clock, keys_need_token, cluster, keys }
     }
 
@@ -132,6 +136,7 @@ impl Console {
         Some(response)
     }
 
+    /// Answers a request for `route`, the path below the console's. The error is the response that refuses it.
     fn route(
         &self,
         route: &str,
@@ -139,10 +144,13 @@ impl Console {
         request: &HttpRequest,
         client: &Client,
     ) -> Result<Response, Response> {
+        // This protects against DNS rebinding; see `host.rs`.
         if !request.host.as_ref().is_some_and(|host| host::is_own(host, &self.own.security.names)) {
             let text = "the console does not know this host name; use an IP address, or add the name with --tls-name\n";
             return Err(Response::text(403, text.into()));
         }
+
+        // The page itself is public. Its data needs authorization, and a node that serves.
         let authorize = |policy| {
             let user = access.authorize(self.clock.now(), request, client, policy)?;
             match self.lifecycle.phase() {
@@ -152,6 +160,7 @@ impl Console {
             }
         };
         let reader = Policy { needs_token: self.keys_need_token, right: Some(Right::Read) };
+
         match route {
             // The page asks for a token, which must not travel in plain text.
             "" | "/" if access.is_secure() && !client.is_encrypted => {
@@ -171,7 +180,8 @@ impl Console {
 
     fn cluster(&self) -> Response {
         self.cluster.latest((), || {
-            let (logins, mut viewer) = (Arc::clone(&self.own.logins), cluster::Viewer::new(self.own.node));
+            let logins = Arc::clone(&self.own.logins);
+            let mut viewer = cluster::Viewer::new(self.own.node);
             self.own.source(Surveyor::new, move |surveyor| {
                 let survey = surveyor.survey().map_err(|error| format!("the node does not reply: {error}"))?;
                 Ok(viewer.render(survey, surveyor.quotas(), &logins.cluster()))
@@ -186,7 +196,8 @@ impl Console {
         let named = named.map(|namespace| {
             let mut object = json!({ "id": namespace.id, "name": escape(namespace.name.as_bytes()) });
             if let Some(calendar) = state.namespaces().calendars().get(&namespace.id) {
-                (object["every"], object["zone"]) = (json!(calendar.unit.name()), json!(calendar.zone));
+                object["every"] = json!(calendar.unit.name());
+                object["zone"] = json!(calendar.zone);
             }
             object
         });

@@ -114,8 +114,8 @@ fn is_clock_synchronized() -> io::Result<bool> {
         fn adjtimex(timex: *mut u64) -> c_int;
     }
     let mut timex = [0_u64; 64];
-    // SAFETY: the buffer is aligned, and larger than `struct timex`, which has at most 208 bytes. Its field `modes` is 0,
-    // so the call only reads the state of the clock into the buffer.
+    // SAFETY: the buffer is aligned, and larger than `struct timex`, which has at most 208 bytes. Its field `modes` is
+    // 0, so the call only reads the state of the clock into the buffer.
     match unsafe { adjtimex(timex.as_mut_ptr()) } {
         -1 => Err(io::Error::last_os_error()),
         state => Ok(state != TIME_ERROR),
@@ -125,7 +125,8 @@ fn is_clock_synchronized() -> io::Result<bool> {
 pub(super) fn clock_source() -> Finding {
     match fs::read_to_string(CLOCK_SOURCE_FILE).as_deref().map_or("unknown", str::trim) {
         source if SLOW_CLOCK_SOURCES.contains(&source) => Finding::Warning(format!(
-            "{source} is slow, and stores read the clock often; write `tsc` to {CLOCK_SOURCE_FILE} if the kernel offers it"
+            "{source} is slow, and stores read the clock often; write `tsc` to {CLOCK_SOURCE_FILE} if the kernel \
+             offers it"
         )),
         source => Finding::Passed(source.into()),
     }

@@ -115,7 +115,8 @@ pub(super) fn durable_writes(directory: &Path) -> Finding {
 
 /// A file that the kernel deletes when it is closed, however the process ends.
 fn unnamed_file(directory: &Path) -> io::Result<File> {
-    let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+    let mode = Mode::RUSR | Mode::WUSR;
     match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
         Err(Errno::OPNOTSUPP) => {
             let path = directory.join(format!(".dkc-doctor-{}", std::process::id()));
@@ -140,7 +141,8 @@ fn time_writes(file: &File) -> io::Result<Vec<Duration>> {
     let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
     // Some disks skip blocks of zeros.
     block.fill(0xa5);
-    let (mut times, began) = (Vec::new(), Instant::now());
+    let mut times = Vec::new();
+    let began = Instant::now();
     while times.is_empty() || (times.len() < WRITES_MAX && began.elapsed() < MEASURE_TIME_MAX) {
         let since = Instant::now();
         file.write_all_at(&block, (times.len() * WAL_BLOCK_BYTES) as u64)?;

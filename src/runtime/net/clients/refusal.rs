@@ -69,7 +69,8 @@ impl Clients {
     #[must_use]
     pub fn warning(&self, now: Micros) -> Option<Warning> {
         // All stores share the open files, so only the first one warns before a refusal.
-        let (served, served_max) = self.places.served();
+        let served = self.places.served();
+        let served_max = self.places.served_max();
         let is_almost_full = |count: usize, count_max: usize| count >= count_max - count_max / 8;
         let (state, limit) = match self.refusals.last {
             Some((at, limit)) if now < at.plus(WARNING_MICROS) => ("new clients are refused", limit),
