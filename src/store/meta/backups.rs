@@ -23,7 +23,7 @@ pub(crate) fn read_catalog(store: &mut Store, position: usize, call: &ReadCatalo
         time: store.clock.at(store.now, &store.cluster).entry_time(),
         settings: *cluster.settings(),
         last_namespace: cluster.namespaces().last(),
-        namespaces: cluster.namespaces().staying().filter(|_| is_last).cloned().collect(),
+        namespaces: if is_last { cluster.namespaces().staying().cloned().collect() } else { Vec::new() },
         last_session: registry.last_session(),
         names,
         is_last,
@@ -67,8 +67,8 @@ impl MetaShard {
         self.registry.has_unfinished_restore().then(|| Warning {
             kind: WarningKind::RestoreUnfinished,
             text: format!(
-                "a restore is unfinished, so counts may be missing: if it has stopped, run the same `dkc restore` again; to \
-                 give it up, forget its session, {RESTORE_NAME_PREFIX}... in `dkc session list`"
+                "a restore is unfinished, so counts may be missing: if it has stopped, run the same `dkc restore` \
+                 again; to give it up, forget its session, {RESTORE_NAME_PREFIX}... in `dkc session list`"
             ),
         })
     }

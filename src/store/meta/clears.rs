@@ -5,7 +5,8 @@
 //!                                  └──── no name of the namespace is opened ───┘
 //! ```
 //!
-//! A job that began in between could count in a shard that has yet to delete. It would keep its name, and lose its counts.
+//! A job that began in between could count in a shard that has yet to delete. It would keep its name, and lose its
+//! counts.
 //!
 //! From [`FormatLevel::DROP_ENDS_NAMES`] on, a settled drop forgets the names of all dropped namespaces.
 

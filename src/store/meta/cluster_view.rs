@@ -34,8 +34,10 @@ impl MetaLeader<'_> {
     #[inline]
     pub(in crate::store) fn find(replicas: &[Replica]) -> Option<MetaLeader<'_>> {
         let Replica { group, machine, .. } = replicas.first().filter(|replica| replica.shard == ShardId::META)?;
-        let state =
-            machine.cluster().filter(|_| group.has_applied_own_term() && machine.level() > FormatLevel::FIRST)?;
+        let state = machine.cluster()?;
+        if !group.has_applied_own_term() || machine.level() <= FormatLevel::FIRST {
+            return None;
+        }
         Some(MetaLeader { term: group.term(), state })
     }
 }
@@ -70,7 +72,8 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     pub(crate) fn new(now: Micros, config: &StoreConfig) -> ClusterView {
-        let (state, map) = (Arc::clone(&config.cluster_state), Arc::clone(&config.founding_map));
+        let state = Arc::clone(&config.cluster_state);
+        let map = Arc::clone(&config.founding_map);
         let stores = if state.is_empty() { Arc::clone(&config.stores) } else { state.stores().into() };
         let saved_users = state.users().revision();
         ClusterView {
@@ -144,13 +147,14 @@ impl ClusterView {
     pub(crate) fn learn(&mut self, state: &Arc<ClusterState>) -> bool {
         let is_newer = state.nodes_revision() > self.state.nodes_revision();
         if is_newer {
-            (self.stores, self.state) = (state.stores().into(), Arc::clone(state));
+            self.stores = state.stores().into();
+            self.state = Arc::clone(state);
         }
         is_newer
     }
 
-    /// Whether some nodes learn of new leaders only through the controller. Then the meta shard is never idle. Otherwise
-    /// a node that hangs with the controller would delay the announcements of active shards, too.
+    /// Whether some nodes learn of new leaders only through the controller. Then the meta shard is never idle.
+    /// Otherwise a node that hangs with the controller would delay the announcements of active shards, too.
     pub(crate) fn must_replace_controller_fast(&self) -> bool {
         let state = &self.state;
         let replication_factor =
@@ -159,8 +163,8 @@ impl ClusterView {
     }
 
     /// The controller does not poll this store. Perhaps the node was removed, and the message about it was lost. Every
-    /// other node refuses its connections then, and says why. Or the node has a new address: the controller learns it from
-    /// the report. Which node that is may not be known here, so all are asked in turn.
+    /// other node refuses its connections then, and says why. Or the node has a new address: the controller learns it
+    /// from the report. Which node that is may not be known here, so all are asked in turn.
     pub(super) fn nodes_to_ask(&mut self, now: Micros) -> Vec<StoreLocation> {
         self.asked_at = now;
         let (before, after): (Vec<_>, Vec<_>) = self.other_nodes().partition(|at| at.node <= self.asked);

@@ -1,5 +1,5 @@
-//! Runs the [`Controller`](super::controller::Controller) in the store that leads the meta shard: gives it the state and the
-//! reports, and sends and proposes what it decides.
+//! Runs the [`Controller`](super::controller::Controller) in the store that leads the meta shard: gives it the state
+//! and the reports, and sends and proposes what it decides.
 
 use std::sync::Arc;
 
@@ -47,25 +47,35 @@ impl Store {
         if self.controller_deadline().is_none_or(|at| self.now < at) || self.wal.poisoned().is_some() {
             return;
         }
+
+        // For any other store, the deadline means that the controller has not polled it for too long.
         if MetaLeader::find(&self.replicas).is_none() {
-            let (nodes, report) = (self.cluster.nodes_to_ask(self.now), Arc::new(self.load_report()));
+            let nodes = self.cluster.nodes_to_ask(self.now);
+            let report = Arc::new(self.load_report());
             return self.send_all(nodes.into_iter().map(|to| (to, ControlMessage::Report(Arc::clone(&report)))));
         }
-        let (now, term) = (self.now, self.replicas[META].group.term());
+
+        // A new cluster has no state yet. Its first change lists the founders.
+        let now = self.now;
+        let term = self.replicas[META].group.term();
         self.controller.begin_run(now, term, self.config.controller_poll_micros);
         if state_of(&self.replicas).is_empty() {
-            let (founders, factor) = (&self.config.founders, self.config.founding_map.replication_factor() as u8);
+            let founders = &self.config.founders;
+            let factor = self.config.founding_map.replication_factor() as u8;
             let found = (!founders.is_empty()).then(|| ClusterCommand::Found(founders.to_vec(), factor));
             return self.propose_cluster(found.into_iter().collect());
         }
+
         let mut changes = self.controller.node_changes(now, state_of(&self.replicas));
         changes.extend(self.controller.splits_to_log(state_of(&self.replicas), self.cluster.map()));
         self.propose_cluster(changes);
+
         let (stores, is_due) = self.controller.stores_to_poll(now, state_of(&self.replicas));
         stores.into_iter().for_each(|store| self.send_control(store, ControlMessage::Poll(term)));
         let meta = MetaLeader { term, state: state_of(&self.replicas) };
         let requests = self.clock.sample(now, &self.cluster, meta, is_due);
         self.send_all(requests);
+
         self.mark_sick_nodes(is_due);
         self.run_planner();
         for (leader, message) in self.controller.placements_to_send(now, state_of(&self.replicas), self.cluster.map()) {
@@ -144,16 +154,19 @@ impl Store {
     /// The handler of [`PlanCluster`].
     pub(crate) fn plan_cluster(&mut self, position: usize, call: &PlanCluster) -> Handled<PlanCluster> {
         let state = self.replicas[position].machine.cluster().filter(|state| self.is_controller() && !state.is_empty());
-        let (state, joining) = (state.ok_or(CallError::Postponed)?, PlannedNode::describe_all(&call.joining));
+        let state = state.ok_or(CallError::Postponed)?;
+        let joining = PlannedNode::describe_all(&call.joining);
         Ok(self.controller.plan_cluster(self.now, state, self.cluster.map(), &call.leaving, &joining))
     }
 
     /// The controller's reply to a request of an operator. `None`: it has to be proposed.
     pub(crate) fn ask_controller(&mut self, position: usize, body: &PartBody) -> Option<PartResult> {
-        let is_for_controller =
-            matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. } | PartBody::ChangeCluster(_));
+        if !matches!(body, PartBody::DescribeCluster | PartBody::PlanCluster { .. } | PartBody::ChangeCluster(_)) {
+            return None;
+        }
+
         let machine = &self.replicas[position].machine;
-        let state = machine.cluster().filter(|_| is_for_controller)?;
+        let state = machine.cluster()?;
         if machine.level() == FormatLevel::FIRST {
             // A new cluster writes its level into the log together with its map.
             let code = if machine.lacks_map() { ErrorCode::Unavailable } else { ErrorCode::Unsupported };
@@ -162,7 +175,10 @@ impl Store {
         if !self.is_controller() || state.is_empty() {
             return Some(PartResult::Refused { code: ErrorCode::Unavailable });
         }
-        let (now, map, is_changing) = (self.now, self.cluster.map(), self.is_cluster_changing());
+
+        let now = self.now;
+        let map = self.cluster.map();
+        let is_changing = self.is_cluster_changing();
         match body {
             PartBody::DescribeCluster => Some(PartResult::Cluster(Box::new(self.controller.status(now, state, map)))),
             PartBody::PlanCluster { without, with } => {
@@ -170,7 +186,7 @@ impl Store {
                     self.controller.plan_cluster(now, state, map, without, with);
                 Some(PartResult::ClusterPlan { replicas, bytes, busiest_bytes, problems })
             }
-            PartBody::ChangeCluster(change) => self.controller.refusal(now, (state, map), change, is_changing),
+            PartBody::ChangeCluster(change) => self.controller.refusal(now, state, map, change, is_changing),
             _ => None,
         }
     }

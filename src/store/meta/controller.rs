@@ -14,9 +14,9 @@
 //! ```
 //!
 //! What has to survive is in the [`ClusterState`]. Everything else comes from reports, so a new controller knows it a
-//! few seconds after it has begun to lead. It does not use what it knew as an earlier controller: otherwise a controller
-//! that was paused for minutes would declare all other nodes dead. For a node that has not reported to it yet, the shard
-//! leaders say how long the node has been unreachable.
+//! few seconds after it has begun to lead. It does not use what it knew as an earlier controller: otherwise a
+//! controller that was paused for minutes would declare all other nodes dead. For a node that has not reported to it
+//! yet, the shard leaders say how long the node has been unreachable.
 //!
 //! [`Controller`] only decides. `control` feeds it, and sends and proposes what it returns.
 
@@ -51,8 +51,8 @@ pub const CONTROLLER_POLL_MICROS: u64 = 2_000_000;
 const RUNS_PER_POLL: u64 = 4;
 /// A report counts for this many intervals. A shard of which there is no younger one has no leader.
 const REPORT_POLLS_MAX: u64 = 5;
-/// A new controller waits for reports of all stores before it plans, for this many intervals at most. Nodes that it has not
-/// heard by then get no replicas and no leaders.
+/// A new controller waits for reports of all stores before it plans, for this many intervals at most. Nodes that it has
+/// not heard by then get no replicas and no leaders.
 const FIRST_PLAN_POLLS_MAX: u64 = 1;
 /// After a process pause of this number of intervals, the controller restarts its failure timers.
 const STOOD_STILL_POLLS: u64 = 2;
@@ -100,7 +100,8 @@ pub(crate) struct Controller {
     reported_splits: BTreeMap<ShardId, EntryId>,
     /// Whether one was added since the last run.
     has_new_splits: bool,
-    /// When to make up for a plan that came too early. Only while shards split, because each store splits one at a time.
+    /// When to make up for a plan that came too early. Only while shards split, because each store splits one at a
+    /// time.
     replan_at: Option<Micros>,
     /// When the checks of requests to drain nodes began.
     drain_checks: BTreeMap<NodeNumber, Micros>,
@@ -124,7 +125,9 @@ impl Controller {
         if self.term != term || (stood_still && !mutant!("own-pause-taken-for-silence")) {
             *self = Controller { poll_micros, term, since: now, ..Controller::default() };
         }
-        (self.ran_at, self.replan_at, self.has_new_splits) = (now, None, false);
+        self.ran_at = now;
+        self.replan_at = None;
+        self.has_new_splits = false;
     }
 
     /// When a node has reported last.
@@ -146,7 +149,7 @@ impl Controller {
     /// Notes what a store reports of the shards that it leads.
     fn note_shards(&mut self, now: Micros, from: StoreLocation, report: &LoadReport) {
         for load in &report.shards {
-            // That of a lost replica says nothing about the node.
+            // The silence of a lost replica says nothing about the node.
             for member in load.members.iter().filter(|member| member.silent_micros != u64::MAX) {
                 let known = self.unanswered.entry(member.location.node).or_insert((now, 0));
                 if member.silent_micros > known.1.saturating_add(since(now, known.0)) {
@@ -167,10 +170,12 @@ impl Controller {
             observed.silent_micros.insert(node, self.silent_micros(now, node));
             observed.unseen.extend(self.heard(node).is_none().then_some(node));
         }
+
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));
         observed.moving_micros.extend(self.moves.iter().map(|(shard, (_, began))| (*shard, since(now, *began))));
         observed.splitting_micros.extend(self.ordered_splits.iter().map(|(shard, at)| (*shard, since(now, *at))));
+
         for (&shard, (heard, leader, load)) in &self.shards {
             if since(now, *heard) > REPORT_POLLS_MAX * self.poll_micros || !state.has_shard(map, shard) {
                 continue;
@@ -190,8 +195,8 @@ impl Controller {
         self.silent_micros(now, node) <= NODE_UNREACHABLE_MICROS_MAX
     }
 
-    /// The nodes with the voters of a shard, as they were reported last. If that leader is unreachable, the shard may have
-    /// reached its placement since, which is then a second possibility.
+    /// The nodes with the voters of a shard, as they were reported last. If that leader is unreachable, the shard may
+    /// have reached its placement since, which is then a second possibility.
     fn possible_voters(
         &self,
         now: Micros,
@@ -210,7 +215,8 @@ impl Controller {
         possible
     }
 
-    /// Whether it knows enough to plan: all stores have reported or are known to be unreachable, or it has waited long enough.
+    /// Whether it knows enough to plan: all stores have reported or are known to be unreachable, or it has waited long
+    /// enough.
     fn may_plan(&self, now: Micros, state: &ClusterState) -> bool {
         let is_known = |store: &StoreLocation| {
             self.reports.contains_key(store) || self.silent_micros(now, store.node) > ANSWER_MICROS_MAX
@@ -226,7 +232,8 @@ impl Controller {
         self.replan_at.map_or(next_run, |at| at.min(next_run))
     }
 
-    /// Notes the report of a store. Returns whether its replicas have changed: a finished move makes room for the next one.
+    /// Notes the report of a store. Returns whether its replicas have changed: a finished move makes room for the next
+    /// one.
     pub(super) fn note_report(&mut self, now: Micros, from: StoreLocation, report: &Arc<LoadReport>) -> bool {
         self.note_shards(now, from, report);
         let before = self.reports.insert(from, (now, Arc::clone(report)));
@@ -281,25 +288,29 @@ impl Controller {
         }
     }
 
-    /// Decides where replicas should be, which shards split, and which node can be removed. Returns nothing if it is too
-    /// early for a plan.
+    /// Decides where replicas should be, which shards split, and which node can be removed. Returns nothing if it is
+    /// too early for a plan.
     pub(super) fn plan(&mut self, now: Micros, state: &ClusterState, map: &FoundingMap) -> Decisions {
         let due_at = self.planned_at.plus(PLAN_MICROS_PER_SHARD * (map.shards.len() + state.splits().len()) as u64);
         self.replan_at = (now < due_at && !self.ordered_splits.is_empty()).then_some(due_at);
         if now < due_at || !self.may_plan(now, state) || state.is_empty() {
             return Decisions::default();
         }
+
         self.planned_at = now;
         let observed = self.observed(now, state, map);
         let planned = plan(state, map, &observed);
         self.problems.note(now, planned.problems, state, &observed);
+
         let revision = |shard| state.placement(shard).map_or(Revision(0), |placement| placement.revision);
         let placements = planned.placements.into_iter().take(PLACEMENTS_AT_ONCE);
         let mut commands: Vec<ClusterCommand> = placements
             .map(|(shard, locations)| ClusterCommand::Place { shard, locations, after: revision(shard) })
             .collect();
-        // It was found to be empty in this state, so nothing else may change in the same entry.
-        if let Some(node) = planned.removable.first().filter(|_| commands.is_empty()) {
+        // The node was found to be empty in this state, so nothing else may change in the same entry.
+        if commands.is_empty()
+            && let Some(node) = planned.removable.first()
+        {
             commands.push(ClusterCommand::Remove(*node, state.revision()));
         }
         Decisions { commands, orders: self.order_splits(now, &planned.splits) }
@@ -314,7 +325,9 @@ impl Controller {
     ) -> Vec<(StoreLocation, ControlMessage)> {
         let observed = self.observed(now, state, map);
         self.sent = state.revision();
-        let (mut open, moves) = (Vec::new(), std::mem::take(&mut self.moves));
+
+        let mut open = Vec::new();
+        let moves = std::mem::take(&mut self.moves);
         for (shard, placement) in state.placements() {
             let Some((leader, load)) = observed.shards.get(&shard) else { continue };
             let is_there = load.revision == placement.revision
@@ -322,6 +335,7 @@ impl Controller {
                 && load.members.len() == placement.locations.len()
                 && load.members.iter().all(|member| placement.locations.contains(&member.location))
                 && load.members.iter().all(|member| progress::has_arrived(state, shard, member));
+
             if !is_there {
                 let known = moves.get(&shard).filter(|(revision, _)| *revision == placement.revision);
                 self.moves.insert(shard, known.copied().unwrap_or((placement.revision, now)));

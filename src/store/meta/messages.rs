@@ -1,4 +1,5 @@
-//! Every store's side of the exchange with the controller: it routes control messages, learns the cluster state, and reports.
+//! Every store's side of the exchange with the controller: it routes control messages, learns the cluster state, and
+//! reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,25 +20,32 @@ impl Store {
     /// Handles a message from or to the controller.
     pub(crate) fn control(&mut self, from: StoreLocation, message: ControlMessage) {
         match message {
+            // Polls, the reports that answer them, and the cluster state.
             ControlMessage::Poll(term) => self.take_poll(from, term),
             ControlMessage::Cluster(state) => self.learn_cluster(state),
             ControlMessage::Report(report) => self.take_report(from, &report),
             ControlMessage::NamespacesKnown(known) => self.settle_namespaces(&known),
-            ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
-            ControlMessage::Split(shard) => self.begin_split(shard),
-            ControlMessage::Splits(splits) => self.take_splits(from, &splits),
-            ControlMessage::Announce(announcement) => self.announcements.queue(&self.cluster, announcement),
-            ControlMessage::Leaders(leaders) => {
-                for (shard, (leader, term)) in leaders {
-                    self.output.events.extend(self.announcements.receive(&self.cluster, leader, shard, term));
-                }
-            }
             ControlMessage::DiskFull => self.controller.note_disk_full(self.now, from.node),
             ControlMessage::IdleSessions(sessions) => {
                 if self.is_controller() {
                     self.replicas[0].note_idle_sessions(self.now, sessions);
                 }
             }
+
+            // Moves and splits of shards.
+            ControlMessage::Place(shard, placement) => self.relocate(shard, placement),
+            ControlMessage::Split(shard) => self.begin_split(shard),
+            ControlMessage::Splits(splits) => self.take_splits(from, &splits),
+
+            // New leaders, for the nodes without a replica of their shard.
+            ControlMessage::Announce(announcement) => self.announcements.queue(&self.cluster, announcement),
+            ControlMessage::Leaders(leaders) => {
+                for (shard, (leader, term)) in leaders {
+                    self.output.events.extend(self.announcements.receive(&self.cluster, leader, shard, term));
+                }
+            }
+
+            // Sick nodes. A large probe only tests the link that carries it.
             ControlMessage::Health(report) => self.controller.diagnosis.note_report(self.now, from, *report),
             ControlMessage::Marks(marks) => {
                 if self.cluster.controller.is_some_and(|(_, controller)| controller == from) {
@@ -45,8 +53,11 @@ impl Store {
                 }
             }
             ControlMessage::LargeProbe => {}
+
             // It is for the connections, which need the address.
             ControlMessage::Describe(_) => {}
+
+            // The cluster's clock.
             ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
             ControlMessage::Time(unix_micros) => self.clock.set_time(self.now, &self.cluster, from, unix_micros),
             ControlMessage::ClockRequest(probe) => self.send_all(self.clock.reply(self.now, from, probe)),
@@ -63,6 +74,7 @@ impl Store {
         if self.cluster.controller.is_some_and(|(known, _)| term < known) {
             return;
         }
+
         let is_new = self.cluster.controller.replace((term, from)) != Some((term, from));
         if is_new && self.cluster.level() >= FormatLevel::SPLITS {
             // After a restart, the gateways know only where the meta shard was created.
@@ -76,17 +88,22 @@ impl Store {
                 }
             }
         }
+
         self.cluster.polled_at = self.now;
         // The small report comes first, because a large one may block the connection.
         self.report_health();
         self.report_load();
         self.report_idle_sessions(from);
+
         if self.cluster.state.namespaces().unsettled().is_some() && !mutant!("only-gateways-settle") {
             // A clear or a drop is settled once all shards have reported a list that has it.
             let mut known = Vec::new();
             for position in 0..self.replicas.len() {
                 let replica = &mut self.replicas[position];
-                let Some(shard) = replica.machine.counting().filter(|_| replica.group.is_leader()) else { continue };
+                if !replica.group.is_leader() {
+                    continue;
+                }
+                let Some(shard) = replica.machine.counting() else { continue };
                 known.push((replica.shard, shard.tables.list.revision));
                 // A shard with one replica and no tables has no maintenance that would do it.
                 replica.propose_namespaces(self.clock.at(self.now, &self.cluster), &mut self.effects);
@@ -94,6 +111,7 @@ impl Store {
             }
             self.send_control(from, ControlMessage::NamespacesKnown(known));
         }
+
         self.send_all(self.clock.reply_to_poll(self.now, &self.cluster, from));
     }
 
@@ -119,8 +137,8 @@ impl Store {
         }
     }
 
-    /// Sends a control message. A message to this store waits for [`Store::handle_own_messages`]: its handler may remove
-    /// a replica, and the caller may hold a position in `replicas`.
+    /// Sends a control message. A message to this store waits for [`Store::handle_own_messages`]: its handler may
+    /// remove a replica, and the caller may hold a position in `replicas`.
     pub(super) fn send_control(&mut self, to: StoreLocation, message: ControlMessage) {
         if to == self.cluster.here {
             self.own_messages.push_back(message);
@@ -164,6 +182,7 @@ impl Store {
         if state.nodes_revision() <= self.cluster.state.nodes_revision() {
             return;
         }
+
         // The node has lost its copy of the state. Old entries would bring dropped users back, so it waits for another
         // node's copy, unless it leads.
         let may_have_lost_users = self.cluster.state.is_empty() && self.config.adopted_level >= FormatLevel::CALLS;
@@ -173,6 +192,7 @@ impl Store {
         {
             return;
         }
+
         let shared = Arc::new(state.without_placements());
         // A node that was removed is told so, too.
         let stores: BTreeSet<StoreLocation> = self.cluster.stores().iter().copied().chain(state.stores()).collect();

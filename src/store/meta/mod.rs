@@ -1,5 +1,5 @@
-//! The state machine of the meta shard: the founding map, the cluster state and the session registry. Also what its leader
-//! does for the whole cluster.
+//! The state machine of the meta shard: the founding map, the cluster state and the session registry. Also what its
+//! leader does for the whole cluster.
 //!
 //! | file | what it decides |
 //! |---|---|
@@ -75,10 +75,14 @@ impl MetaShard {
         Ok(())
     }
 
+    /// Applies the parts of an entry in order. Each part that a client waits for adds its outcome to `results`.
     fn apply_batch(&mut self, mut batch: MetaBatch<'_>, results: &mut EntryResults) -> Result<(), ApplyError> {
+        // Sessions age by the time that leaders have measured and logged, so all replicas agree on their age.
         self.registry.advance(batch.elapsed_micros);
+
         while let Some(part) = batch.next_part()? {
             let registered = match part {
+                // Requests about sessions. The registry answers them.
                 MetaPart::Open { name: &[], .. } => self.registry.open(),
                 MetaPart::Open { name, .. } if clears::delays_opening(self, name) => {
                     results.part_outcomes.push(PartOutcome::Refused(ErrorCode::Unavailable));
@@ -92,6 +96,8 @@ impl MetaShard {
                     self.registry.close_and_free_slot(session, epoch, progress, input)
                 }
                 MetaPart::Forget { name, version } => self.registry.forget(name, version),
+
+                // The leader proposes these by itself, so they have no outcome.
                 MetaPart::Expire(expired_up_to) => {
                     self.registry.expire(expired_up_to);
                     continue;
@@ -100,6 +106,8 @@ impl MetaShard {
                     self.registry.evict(session);
                     continue;
                 }
+
+                // The format level, calls and the cluster state. Each has its own kind of outcome.
                 MetaPart::Level(level) if level > FormatLevel::NEWEST => return Err(ApplyError::Level(level)),
                 MetaPart::Level(level) => {
                     self.registry.raise_level(level);

@@ -61,6 +61,7 @@ impl SessionExpiry {
             return;
         }
         self.announced_at = now;
+
         let expired_up_to = meta.expired_up_to();
         let ended: Arc<[SessionRange]> = meta.next_ended().into();
         let nodes = cluster.stores().chunk_by(|a, b| a.node == b.node).map(|stores| stores[0]);
@@ -72,6 +73,7 @@ impl SessionExpiry {
                 output.peers.push((to, PeerMessage::SessionsEnded(Arc::clone(&ended))));
             }
         }
+
         if expired_up_to > SessionId::NONE {
             output.broadcast(Broadcast::SessionsExpired(expired_up_to));
         }

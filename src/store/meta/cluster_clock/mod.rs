@@ -7,18 +7,20 @@
 //!            ◄── ClockReply ───                   the cluster's time
 //! ```
 //!
-//! Gateways choose periods by this clock, and leaders write it into their log entries. Each store runs it on the monotonic
-//! clock of its process, and corrects it by these rules:
+//! Gateways choose periods by this clock, and leaders write it into their log entries. Each store runs it on the
+//! monotonic clock of its process, and corrects it by these rules:
 //!
-//! - **A message gives bounds, not a time.** The other clock was read between request and reply. A clock moves only as far as
-//!   it must to be within the bounds. So a late or repeated message never moves it.
-//! - **The controller takes bounds of the median.** If a node is down and the others disagree, the bounds are wide, and the clock
-//!   runs on unchanged (holdover).
-//! - **A store starts without a time.** It takes its first time from any store that has one, or from narrow bounds of the
-//!   median. Until then, requests that need the time wait (`gateway/in_flight/parked.rs`). Only a single server trusts its own clock.
-//! - **A step of the node's own clock is like a start.** The machine may have been suspended, and the monotonic clock with it.
-//! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single server cannot tell
-//!   a wrong clock from a long stop, and neither can a cluster whose clocks are all wrong.
+//! - **A message gives bounds, not a time.** The other clock was read between request and reply. A clock moves only as
+//!   far as it must to be within the bounds. So a late or repeated message never moves it.
+//! - **The controller takes bounds of the median.** If a node is down and the others disagree, the bounds are wide, and
+//!   the clock runs on unchanged (holdover).
+//! - **A store starts without a time.** It takes its first time from any store that has one, or from narrow bounds of
+//!   the median. Until then, requests that need the time wait (`gateway/in_flight/parked.rs`). Only a single server
+//!   trusts its own clock.
+//! - **A step of the node's own clock is like a start.** The machine may have been suspended, and the monotonic clock
+//!   with it.
+//! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single
+//!   server cannot tell a wrong clock from a long stop, and neither can a cluster whose clocks are all wrong.
 //!
 //! Below [`FormatLevel::CLOCK_REQUESTS`] other nodes may know only one-way messages, `Clock` and `Time`. Then the
 //! controller announces the median of the reported clocks, and a store uses its own clock until it is told.
@@ -43,12 +45,15 @@ use crate::types::limits::{CLOCK_HOLD_MICROS, CLOCK_SKEW_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
 
-/// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both alike.
+/// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both
+/// alike.
 const OWN_STEP_MICROS_MIN: u64 = 100_000;
 /// A sample of a node's clock counts for this number of poll intervals.
 const SAMPLE_POLLS_MAX: u64 = 5;
-/// The first and the longest backoff of a store without a time, as divisors of the poll interval.
-const RETRY_DIVISORS: (u64, u64) = (64, 2);
+/// The first backoff of a store without a time is the poll interval divided by this.
+const FIRST_BACKOFF_DIVISOR: u64 = 64;
+/// The same for its longest backoff.
+const LONGEST_BACKOFF_DIVISOR: u64 = 2;
 /// How many other nodes a store without a time asks at once, beside the controller.
 const NODES_ASKED_AT_ONCE: usize = 2;
 /// A leader without a time holds increments back for a poll interval divided by this. Then it logs them without a time.
@@ -162,13 +167,14 @@ impl ClusterClock {
         if cluster.is_single_server() {
             self.correct(ClockBounds::exactly(own), 0);
         } else if cluster.level() < FormatLevel::CLOCK_REQUESTS && self.synchronized().is_some() {
-            // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed on.
+            // Nodes have joined. Nothing would correct this clock until the level rises, and then it would be passed
+            // on.
             self.state = Synchronization::Searching(Search::default());
         }
     }
 
-    /// Whether a shard's next entry should wait for the time. An entry without one would count in the window of the entry before
-    /// it. The wait is short, because counting must go on without any clock.
+    /// Whether a shard's next entry should wait for the time. An entry without one would count in the window of the
+    /// entry before it. The wait is short, because counting must go on without any clock.
     pub(crate) fn delays_entry(&mut self, now: Micros, cluster: &ClusterView) -> bool {
         let wait_micros = cluster.poll_micros / ENTRY_WAIT_DIVISOR;
         let may_wait = self.probes_clocks(cluster);
@@ -197,7 +203,8 @@ impl ClusterClock {
 
     /// Asks for the time while this store has none.
     pub(crate) fn tick(&mut self, now: Micros, cluster: &ClusterView, is_controller: bool) -> Vec<Outgoing> {
-        let (poll_micros, probes) = (cluster.poll_micros, self.probes_clocks(cluster));
+        let poll_micros = cluster.poll_micros;
+        let probes = self.probes_clocks(cluster);
         let search = match &mut self.state {
             Synchronization::Synchronized { at, .. } => {
                 at.get_or_insert(now);
@@ -206,10 +213,15 @@ impl ClusterClock {
             Synchronization::Searching(search) if probes && search.retry_at <= now => search,
             Synchronization::Searching(_) => return Vec::new(),
         };
-        let pause = ((poll_micros / RETRY_DIVISORS.0) << search.attempts.min(8)).min(poll_micros / RETRY_DIVISORS.1);
+
+        let backoff = (poll_micros / FIRST_BACKOFF_DIVISOR) << search.attempts.min(8);
+        let pause = backoff.min(poll_micros / LONGEST_BACKOFF_DIVISOR);
         let turn = search.attempts as usize * NODES_ASKED_AT_ONCE;
         search.began.get_or_insert(now);
-        (search.retry_at, search.attempts) = (now.plus(pause), search.attempts.wrapping_add(1));
+        search.retry_at = now.plus(pause);
+        search.attempts = search.attempts.wrapping_add(1);
+
+        // The controller needs the median, so it asks all nodes. Any other store needs only one that has the time.
         let mut targets: Vec<_> = cluster.other_nodes().collect();
         if !is_controller {
             // Each node begins with its successors, so that no node is asked by all.
@@ -236,7 +248,10 @@ impl ClusterClock {
         if self.probes_clocks(cluster) {
             return (controller != cluster.here).then(|| self.request(now, controller));
         }
-        let own = self.own.filter(|_| cluster.level() == FormatLevel::TIMES)?;
+        let own = self.own?;
+        if cluster.level() != FormatLevel::TIMES {
+            return None;
+        }
         Some((controller, ControlMessage::Clock(own.unix_micros(now))))
     }
 
@@ -262,7 +277,8 @@ impl ClusterClock {
 
     /// Another store asks what the clocks here show.
     pub(crate) fn reply(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<Outgoing> {
-        let (own, cluster) = (self.own?, self.synchronized());
+        let own = self.own?;
+        let cluster = self.synchronized();
         let reading = ClockReading {
             probe,
             own: own.unix_micros(now),
@@ -287,13 +303,19 @@ impl ClusterClock {
             return Vec::new();
         }
         let sent = if mutant!("delay-of-the-time-ignored") { now } else { sent };
+
+        // A store without a time takes it from any store. Afterwards it follows only the controller.
         let was_searching = self.synchronized().is_none();
         let is_from_controller = meta.is_none() && cluster.controller.is_some_and(|(_, at)| at == from);
         if reading.is_synchronized && (was_searching || is_from_controller) {
             self.correct(ClockBounds::of_round_trip(sent, now, reading.cluster), reading.held_micros);
         }
+
+        // The controller keeps the newest sample of each node's own clock.
         let is_newest = self.samples.get(&from.node).is_none_or(|(known, _)| *known < sent);
-        if let Some(meta) = meta.filter(|_| is_newest) {
+        if let Some(meta) = meta
+            && is_newest
+        {
             self.samples.insert(from.node, (sent, ClockBounds::of_round_trip(sent, now, reading.own)));
             if was_searching {
                 return self.follow_median(now, cluster, meta);
@@ -304,10 +326,12 @@ impl ClusterClock {
 
     /// As the controller: corrects the cluster's clock by the clocks of the nodes.
     fn follow_median(&mut self, now: Micros, cluster: &ClusterView, meta: MetaLeader<'_>) -> Vec<Outgoing> {
-        let (state, poll_micros) = (meta.state, cluster.poll_micros);
+        let state = meta.state;
+        let poll_micros = cluster.poll_micros;
         let Some(own) = self.own else { return Vec::new() };
         self.samples.retain(|_, (at, _)| since(now, *at) <= SAMPLE_POLLS_MAX * poll_micros);
         self.samples.insert(cluster.here.node, (now, ClockBounds::exactly(own)));
+
         // The failure of a node without replicas must stop nothing. So it has no vote once it has had time to reply.
         let has_waited = match &self.state {
             Synchronization::Searching(search) => search.began.is_some_and(|began| since(now, began) > poll_micros),
@@ -321,9 +345,11 @@ impl ClusterClock {
         });
         let votes = |node: &NodeId| !has_waited || self.samples.contains_key(node) || with_replicas.contains(node);
         let voters: Vec<NodeId> = cluster.first_stores().map(|at| at.node).filter(votes).collect();
+
         let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).map(|(_, at)| *at).collect();
         let voters = if mutant!("median-of-those-that-answer") { samples.len() } else { voters.len() };
         let Some(bounds) = ClockBounds::of_median(&samples, voters) else { return Vec::new() };
+
         let was_searching = self.synchronized().is_none();
         self.correct(bounds, 0);
         if was_searching && self.synchronized().is_some() {
@@ -338,7 +364,8 @@ impl ClusterClock {
         self.reported.insert(node, WallClock::showing(now, unix_micros));
     }
 
-    /// As the controller at [`FormatLevel::TIMES`]: tells all stores the median, once most nodes have reported their clocks.
+    /// As the controller at [`FormatLevel::TIMES`]: tells all stores the median, once most nodes have reported their
+    /// clocks.
     fn announce_time(&mut self, now: Micros, state: &ClusterState) -> Vec<Outgoing> {
         let reported = std::mem::take(&mut self.reported);
         let nodes = state.nodes().filter(|(_, node)| node.state != NodeState::Removed);
@@ -346,7 +373,11 @@ impl ClusterClock {
             nodes.map(|(_, node)| reported.get(&node.description.node).copied()).collect();
         let known: Vec<WallClock> = clocks.iter().flatten().copied().collect();
         let is_majority = 2 * known.len() > clocks.len();
-        let Some(median) = WallClock::median(known).filter(|_| is_majority) else { return Vec::new() };
+        if !is_majority {
+            return Vec::new();
+        }
+
+        let Some(median) = WallClock::median(known) else { return Vec::new() };
         state.stores().into_iter().map(|to| (to, ControlMessage::Time(median.unix_micros(now)))).collect()
     }
 

@@ -137,7 +137,7 @@ fn a_single_server_deletes_nothing_until_a_new_time_has_held() {
 fn a_clock_without_a_time_asks_the_other_nodes_in_turn_with_backoff() {
     let cluster = view_of(5);
     let mut clock = clock_of(&cluster, 100);
-    let pause = cluster.poll_micros / RETRY_DIVISORS.0;
+    let pause = cluster.poll_micros / FIRST_BACKOFF_DIVISOR;
     let receivers = [0, pause - 1, pause, 3 * pause - 1, 3 * pause].map(|micros| {
         clock.tick(NOW.plus(micros), &cluster, false).iter().map(|(to, _)| to.node.0).collect::<Vec<_>>()
     });

@@ -28,10 +28,12 @@ impl ClusterTime<'_> {
             return self.clock.own;
         }
         if self.cluster.level() >= FormatLevel::CLOCK_REQUESTS || self.cluster.is_single_server() {
-            return self.clock.synchronized().or(self.clock.own.filter(|_| mutant!("own-clock-used-after-a-start")));
+            let fallback = if mutant!("own-clock-used-after-a-start") { self.clock.own } else { None };
+            return self.clock.synchronized().or(fallback);
         }
         // A node that has adopted the level may not have saved yet that the cluster has reached it.
-        self.clock.announced.or(self.clock.own.filter(|_| self.cluster.adopted_level < FormatLevel::CLOCK_REQUESTS))
+        let fallback = if self.cluster.adopted_level < FormatLevel::CLOCK_REQUESTS { self.clock.own } else { None };
+        self.clock.announced.or(fallback)
     }
 
     /// The clock of this node, which may be wrong.
@@ -41,17 +43,20 @@ impl ClusterTime<'_> {
 
     /// The time for new log entries, if it is known and the cluster's format level allows for one.
     pub(crate) fn entry_time(self) -> Option<UnixSeconds> {
-        self.clock().filter(|_| self.cluster.level() >= FormatLevel::TIMES).map(|clock| clock.seconds(self.now))
+        let clock = self.clock()?;
+        (self.cluster.level() >= FormatLevel::TIMES).then(|| clock.seconds(self.now))
     }
 
     /// The time by which keys expire, if it is known and the cluster's format level allows for deadlines.
     pub(crate) fn entry_millis(self) -> Option<UnixMillis> {
-        let clock = self.clock().or_else(|| self.own_clock().filter(|_| mutant!("keys-expire-by-the-own-clock")));
-        clock.filter(|_| self.cluster.level() >= FormatLevel::DEADLINES).map(|clock| clock.millis(self.now))
+        let fallback = || if mutant!("keys-expire-by-the-own-clock") { self.own_clock() } else { None };
+        let clock = self.clock().or_else(fallback)?;
+        (self.cluster.level() >= FormatLevel::DEADLINES).then(|| clock.millis(self.now))
     }
 
     /// The time by which periods of this kind may be deleted. `None` until the clock has run without a step for
-    /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any clock.
+    /// `CLOCK_HOLD_MICROS`, or for as long as such periods are kept: then all from before the step have expired by any
+    /// clock.
     pub(crate) fn retention_time(self, periods: Periods) -> Option<UnixSeconds> {
         if self.cluster.level() < FormatLevel::CLOCK_REQUESTS && !self.cluster.is_single_server() {
             // Any entry deletes periods at this level, so nothing is gained by waiting.
@@ -68,11 +73,12 @@ impl ClusterTime<'_> {
 
     fn trusted_time(self, kept_micros: u64) -> Option<UnixSeconds> {
         let has_held = self.clock.held_micros(self.now) >= kept_micros.min(self.clock.hold_micros);
-        self.clock.synchronized().filter(|_| has_held).map(|clock| clock.seconds(self.now))
+        let clock = self.clock.synchronized()?;
+        has_held.then(|| clock.seconds(self.now))
     }
 
-    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. It cannot see a
-    /// jump before its start. It assumes one if a key is overdue by more than `CLOCK_HOLD_MICROS`.
+    /// Whether a single server must pause background expiry, because its clock has jumped and not held since. It cannot
+    /// see a jump before its start. It assumes one if a key is overdue by more than `CLOCK_HOLD_MICROS`.
     pub(crate) fn pauses_expiry(self, overdue_millis: impl FnOnce() -> u64) -> bool {
         let hold_micros = self.clock.hold_micros;
         self.cluster.is_single_server()
@@ -81,7 +87,8 @@ impl ClusterTime<'_> {
             && !mutant!("sweeps-right-after-a-jump")
     }
 
-    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not known.
+    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not
+    /// known.
     pub(crate) fn offset_micros(self) -> Option<i64> {
         Some(self.clock.own?.micros_ahead_of(self.clock()?))
     }
@@ -92,12 +99,15 @@ impl ClusterTime<'_> {
             return None;
         }
         if let Synchronization::Searching(Search { began: Some(began), .. }) = self.clock.state {
-            let text = "the cluster's time is not known here, so requests about periods, windows and keys with a TTL are refused; \
-                        most nodes must be reachable, and their clocks must agree: start the missing nodes, and check NTP";
+            let text = "the cluster's time is not known here, so requests about periods, windows and keys with a TTL \
+                        are refused; most nodes must be reachable, and their clocks must agree: start the missing \
+                        nodes, and check NTP";
             return (since(self.now, began) > SEARCH_POLLS_MAX * self.cluster.poll_micros).then(|| text.into());
         }
+
         let offset = self.offset_micros().filter(|micros| micros.unsigned_abs() > CLOCK_SKEW_MICROS_MAX)?;
-        let (seconds, side) = (offset.unsigned_abs() / 1_000_000, if offset > 0 { "ahead of" } else { "behind" });
+        let seconds = offset.unsigned_abs() / 1_000_000;
+        let side = if offset > 0 { "ahead of" } else { "behind" };
         Some(format!(
             "clock skew: this node's clock is {seconds} s {side} the cluster's, which is used instead; check NTP"
         ))

@@ -1,7 +1,7 @@
 //! Decides from the health reports of all stores which nodes are sick.
 //!
-//! A node is sick only in comparison with its peers: a fault that most nodes have marks none. At most a minority is marked.
-//! The warnings also name sick nodes without a mark, and say which marked nodes have recovered.
+//! A node is sick only in comparison with its peers: a fault that most nodes have marks none. At most a minority is
+//! marked. The warnings also name sick nodes without a mark, and say which marked nodes have recovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,8 +83,8 @@ impl Diagnosis {
         for sickness in [Sickness::StalledLinks, Sickness::Flapping, Sickness::Starved, Sickness::SlowDisk] {
             let suspects = self.suspects(sickness, nodes, &|node| is_marked(node, sickness));
 
-            // A marked node that is fast without its shards may have been slow from their load, as under a CPU quota. Their
-            // new leader is slow then, and the mark must not follow them.
+            // A marked node that is fast without its shards may have been slow from their load, as under a CPU quota.
+            // Their new leader is slow then, and the mark must not follow them.
             let may_follow_load = matches!(sickness, Sickness::Starved | Sickness::SlowDisk)
                 && nodes.iter().any(|node| is_marked(*node, sickness) && !suspects.contains_key(node));
             if suspects.len() > marks_max || mutant!("sick-nodes-lead") {
@@ -176,8 +176,8 @@ impl Diagnosis {
     }
 }
 
-/// Few nodes of which each link has one at an end (a greedy vertex cover). Of a single link it is the receiver, because the
-/// sender's probes reach other nodes.
+/// Few nodes of which each link has one at an end (a greedy vertex cover). Of a single link it is the receiver, because
+/// the sender's probes reach other nodes.
 fn common_ends(links: BTreeSet<(NodeId, NodeId)>, is_marked: &dyn Fn(NodeId) -> bool) -> Suspects {
     let mut peers = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
     for &(from, to) in &links {

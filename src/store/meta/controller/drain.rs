@@ -48,9 +48,13 @@ impl Controller {
         number: NodeNumber,
     ) -> DrainCheck {
         let Some(node) = state.node(number).map(|node| node.description.node) else { return DrainCheck::Safe };
+
+        // A repeated request continues the check that its first attempt has begun.
         let began =
             self.drain_checks.remove(&number).filter(|began| since(now, *began) <= CHECK_MICROS_MAX).unwrap_or(now);
         let has_waited = since(now, began) >= CHECK_POLLS_MAX * self.poll_micros;
+
+        // Each set of voters that includes the node needs a majority without it.
         let mut is_pending = false;
         for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
             for voters in self.present_and_next_voters(now, state, map, shard).iter().filter(|one| one.contains(&node))
@@ -63,6 +67,8 @@ impl Controller {
                 if has_majority_without(absent.len()) {
                     continue;
                 }
+
+                // Drained and unreachable nodes are absent for sure. Other absences may end while the check waits.
                 let certain = absent.iter().filter(|(why, _)| *why <= Absence::Unreachable).count();
                 if has_waited || !has_majority_without(certain) {
                     let why = explain(state, shard, voters.len(), absent.first());
@@ -73,6 +79,7 @@ impl Controller {
                 is_pending = true;
             }
         }
+
         if !is_pending {
             return DrainCheck::Safe;
         }
@@ -127,10 +134,11 @@ impl Controller {
 
 /// Why a shard with this number of voters needs the node, and what to do.
 fn explain(state: &ClusterState, shard: ShardId, voters: usize, absent: Option<&(Absence, NodeId)>) -> String {
-    let Some((why, other)) = absent.filter(|_| voters > 2) else {
+    let absent = if voters > 2 { absent } else { None };
+    let Some((why, other)) = absent else {
         return format!(
-            "shard {shard} has fewer than 3 replicas, and stops without it; first reach a replication factor of 3, or stop the \
-             node without a drain and accept the outage"
+            "shard {shard} has fewer than 3 replicas, and stops without it; first reach a replication factor of 3, or \
+             stop the node without a drain and accept the outage"
         );
     };
     let other = state.find(*other).map_or(NodeNumber(0), |(number, _)| number);

@@ -26,7 +26,10 @@ pub(super) fn has_arrived(state: &ClusterState, shard: ShardId, member: &MemberL
 /// Adds the replicas to statuses that have each node's description, state and silence.
 pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, nodes: &mut [NodeStatus]) {
     let positions: BTreeMap<NodeId, usize> = nodes.iter().map(|status| status.description.node).zip(0..).collect();
-    let (mut tallies, mut bytes) = (vec![Tally::default(); nodes.len()], 0u64);
+    let mut tallies = vec![Tally::default(); nodes.len()];
+    let mut bytes = 0u64;
+
+    // Count what the leaders report. A replica is pending if it has yet to arrive at a node, or to leave it.
     for (shard, (leader, load)) in &observed.shards {
         bytes = bytes.saturating_add(load.bytes);
         let holders =
@@ -34,12 +37,15 @@ pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, nodes: &
         let placed = state.placement(*shard).map(|placement| placement.locations.iter().map(|at| at.node));
         let concerned: BTreeSet<NodeId> =
             holders.clone().chain(placed.clone().into_iter().flatten()).chain([leader.node]).collect();
+
         for (node, at) in concerned.into_iter().filter_map(|node| Some((node, *positions.get(&node)?))) {
-            let (status, tally) = (&mut nodes[at], &mut tallies[at]);
+            let status = &mut nodes[at];
+            let tally = &mut tallies[at];
             let is_here = holders.clone().any(|holder| holder == node);
             status.replicas += u32::from(is_here);
             status.leaders += u32::from(leader.node == node);
             tally.held_bytes = load.bytes.saturating_mul(is_here.into()).saturating_add(tally.held_bytes);
+
             let moves = placed.clone().is_some_and(|mut placed| placed.any(|other| other == node) != is_here);
             if moves || (is_here && status.state != NodeState::Active) {
                 status.pending_replicas += 1;
@@ -48,6 +54,8 @@ pub(super) fn count_replicas(state: &ClusterState, observed: &Observed, nodes: &
             }
         }
     }
+
+    // Estimate what is not placed yet: a dead node loses all that it holds, and a receiving node gets its share.
     for (status, Tally { held_bytes, receives }) in nodes.iter_mut().zip(tallies) {
         let estimate = if status.pending_replicas > 0 && status.silent_micros >= state.settings().dead_after_micros {
             held_bytes

@@ -20,39 +20,49 @@ const LAST_SEEN_POLLS: u64 = 5;
 const NOT_YET: PartResult = PartResult::Refused { code: ErrorCode::Unavailable };
 
 impl Controller {
-    /// Why a change must not be proposed, by what only the controller knows. `is_changing` says whether another change is
-    /// on its way into the state.
+    /// Why a change must not be proposed, by what only the controller knows. `is_changing` says whether another change
+    /// is on its way into the state.
     pub(crate) fn refusal(
         &mut self,
         now: Micros,
-        (state, map): (&ClusterState, &FoundingMap),
+        state: &ClusterState,
+        map: &FoundingMap,
         change: &ClusterChange,
         is_changing: bool,
     ) -> Option<PartResult> {
+        // The request counts as contact with the new node, until that reports.
         if let ClusterChange::Join { description, .. } = change {
             self.admitted.insert(description.node, now);
         }
+
         match change {
             // It was admitted, and the reply was lost.
             ClusterChange::Join { description, .. } if state.find(description.node).is_some() => None,
             ClusterChange::Join { replaces: Some(replaced), .. } => {
                 self.replacement_refusal(now, state, map, *replaced)
             }
+
+            // The check counts the drained nodes, so it waits for a change that may drain another one.
             ClusterChange::Drain { micros: 1.., .. } if is_changing => Some(NOT_YET),
             ClusterChange::Drain { node, micros: 1.. } => match self.check_drain(now, state, map, *node) {
                 DrainCheck::Safe => None,
                 DrainCheck::Pending => Some(NOT_YET),
                 DrainCheck::Unsafe(why) => Some(PartResult::ChangeRefused(why)),
             },
+
             ClusterChange::Decommission(number) => {
                 self.removal_blocker(now, state, *number).map(PartResult::ChangeRefused)
             }
+
             ClusterChange::SetMinShards(shards) if *shards as usize > shards_max(map) => {
-                let (founding, max) = (map.shards.len(), shards_max(map));
+                let founding = map.shards.len();
+                let max = shards_max(map);
                 Some(PartResult::ChangeRefused(format!(
-                    "splits double the {founding} shards that this cluster was created with, so it can have at most {max}"
+                    "splits double the {founding} shards that this cluster was created with, so it can have at most \
+                     {max}"
                 )))
             }
+
             _ => None,
         }
     }
@@ -77,12 +87,13 @@ impl Controller {
         }
         let seconds = last_seen_max.div_ceil(1_000_000);
         Some(PartResult::ChangeRefused(format!(
-            "node {replaced} was seen in the last {seconds} seconds; if it still runs, stop it. Then wait for {seconds} \
-             seconds, and run this command again"
+            "node {replaced} was seen in the last {seconds} seconds; if it still runs, stop it. Then wait for \
+             {seconds} seconds, and run this command again"
         )))
     }
 
-    /// Why an unreachable node cannot be replaced: a shard has no majority without it, so a successor would get no replica.
+    /// Why an unreachable node cannot be replaced: a shard has no majority without it, so a successor would get no
+    /// replica.
     pub(super) fn why_irreplaceable(
         &self,
         now: Micros,
@@ -137,8 +148,8 @@ impl Controller {
         let copies = state.settings().copies;
         (left < usize::from(copies)).then(|| {
             format!(
-                "each shard has {copies} replicas on nodes of their own, and only {left} reachable nodes would be left; start \
-                 the unreachable ones, or add a node first"
+                "each shard has {copies} replicas on nodes of their own, and only {left} reachable nodes would be \
+                 left; start the unreachable ones, or add a node first"
             )
         })
     }

@@ -1,7 +1,7 @@
 //! The controller's part in splits: it orders them, and logs the ones that stores report.
 //!
-//! An order is not logged, and proves nothing: the leader may refuse it or give up. Stores repeat their reports until the
-//! cluster state has the split, so a new controller needs nothing from the one before it.
+//! An order is not logged, and proves nothing: the leader may refuse it or give up. Stores repeat their reports until
+//! the cluster state has the split, so a new controller needs nothing from the one before it.
 
 use super::Controller;
 use crate::cluster::FoundingMap;
@@ -21,8 +21,8 @@ impl Controller {
         for &(parent, entry) in splits.iter().filter(|(parent, _)| !state.splits().contains_key(parent)) {
             let Some(children) = map.children_of(parent) else { continue };
             self.has_new_splits |= self.reported_splits.insert(parent, entry).is_none();
-            // Until a child reports, it has the leader and the members of its parent. So nobody is warned of a shard without
-            // a leader. It does not count as stable, so nothing is planned for it.
+            // Until a child reports, it has the leader and the members of its parent. So nobody is warned of a shard
+            // without a leader. It does not count as stable, so nothing is planned for it.
             let Some((at, leader, load)) = self.shards.get(&parent).cloned() else { continue };
             for shard in children {
                 let half = ShardLoad { shard, bytes: load.bytes / 2, is_stable: false, ..load.clone() };
@@ -35,8 +35,8 @@ impl Controller {
     pub(crate) fn splits_to_log(&mut self, state: &ClusterState, map: &FoundingMap) -> Vec<ClusterCommand> {
         self.reported_splits.retain(|parent, _| !state.splits().contains_key(parent));
         let command = |(&parent, &entry): (&ShardId, &EntryId)| {
-            let children = map.children_of(parent).filter(|_| state.has_shard(map, parent))?;
-            Some(ClusterCommand::Split { parent, entry, children })
+            let children = map.children_of(parent)?;
+            state.has_shard(map, parent).then_some(ClusterCommand::Split { parent, entry, children })
         };
         self.reported_splits.iter().filter_map(command).take(SPLITS_AT_ONCE).collect()
     }

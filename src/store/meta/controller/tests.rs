@@ -109,7 +109,7 @@ fn a_new_node_is_reachable_from_its_admission_on_until_it_has_been_silent() {
     let description = NodeDescription { node: NodeId(5), stores: 1, clients, peers, ..NodeDescription::default() };
     let join = ClusterChange::Join { invitation: 1, replaces: None, description };
     state.raise_level(FormatLevel::NEWEST);
-    assert!(controller.refusal(admitted_at, (&state, &many_shards()), &join, false).is_none());
+    assert!(controller.refusal(admitted_at, &state, &many_shards(), &join, false).is_none());
     state.apply(&ClusterCommand::Change(join)).expect("a fifth node");
 
     // Node 4 is lost, so node 1 can leave only because of the new node.

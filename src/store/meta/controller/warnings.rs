@@ -8,8 +8,8 @@ use crate::types::cluster::{MemberLoad, ShardLoad, since};
 use crate::types::ids::Micros;
 use crate::types::warning::{Warning, WarningKind};
 
-/// A problem becomes a warning once its kind has lasted for this number of poll intervals. Elections and late reports cause
-/// shorter ones.
+/// A problem becomes a warning once its kind has lasted for this number of poll intervals. Elections and late reports
+/// cause shorter ones.
 const WARNING_POLLS_MIN: u64 = 2;
 
 /// What the last plan found.
@@ -49,7 +49,8 @@ impl Problems {
 
 /// The number of shards with a leader that have fewer live replicas than the replication factor.
 pub(super) fn count_under_replicated(state: &ClusterState, observed: &Observed) -> usize {
-    let (factor, dead_after_micros) = (usize::from(state.settings().copies), state.settings().dead_after_micros);
+    let factor = usize::from(state.settings().copies);
+    let dead_after_micros = state.settings().dead_after_micros;
     // Of two replicas only the first one votes.
     let is_live = |member: &&MemberLoad| (member.is_voter || factor == 2) && member.silent_micros < dead_after_micros;
     let lacks_one = |load: &ShardLoad| load.members.iter().filter(is_live).count() < factor;
