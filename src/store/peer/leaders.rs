@@ -1,15 +1,15 @@
 //! A new leader is announced to the nodes that have no replica of its shard.
 //!
 //! A node with a replica learns of a new leader from Raft. Any other node would go on sending parts to the former
-//! leader. If that one hangs, its connections stay open, and each of these parts is lost. An announcement is only a hint
-//! for gateways: a wrong or missing one costs a retry, never a wrong result.
+//! leader. If that one hangs, its connections stay open, and each of these parts is lost. An announcement is only a
+//! hint for gateways: a wrong or missing one costs a retry, never a wrong result.
 //!
 //! ```text
 //! new leader ── Announce ──► controller ── Leaders ──► store 0 of each node without a replica ──► its node's gateways
 //! ```
 //!
-//! The controller has links to all stores anyway. If each leader told all nodes itself, no link would ever be idle. Only
-//! the leader of the meta shard does that, and all leaders below format level 6.
+//! The controller has links to all stores anyway. If each leader told all nodes itself, no link would ever be idle.
+//! Only the leader of the meta shard does that, and all leaders below format level 6.
 
 use std::collections::BTreeMap;
 
@@ -55,11 +55,13 @@ impl Announcements {
         replica: &Replica,
         peers: &mut Vec<(StoreLocation, PeerMessage)>,
     ) -> Option<Outgoing> {
-        let (shard, term) = (replica.shard, replica.group.term());
+        let shard = replica.shard;
+        let term = replica.group.term();
         let is_new = self.until.get(&shard).is_some_and(|until| now < *until);
         if !is_new || cluster.level() < FormatLevel::LEADER_ANNOUNCEMENTS || mutant!("leaders-not-announced") {
             return None;
         }
+
         let nodes: Vec<NodeId> =
             replica.members().iter().map(|member| member.node).chain([cluster.here.node]).collect();
         let uninformed: Vec<_> = cluster.first_stores().filter(|store| !nodes.contains(&store.node)).collect();
@@ -67,7 +69,11 @@ impl Announcements {
             peers.extend(uninformed.into_iter().map(|to| (to, PeerMessage::Leads { shard, term })));
             return None;
         }
-        let (_, controller) = cluster.controller.filter(|_| !uninformed.is_empty())?;
+
+        if uninformed.is_empty() {
+            return None;
+        }
+        let (_, controller) = cluster.controller?;
         Some((controller, ControlMessage::Announce(Announcement { shard, term, leader: cluster.here, nodes })))
     }
 

@@ -78,8 +78,8 @@ pub enum PeerMessage {
     Control(ControlMessage),
 }
 
-/// What a store has committed and not applied yet. It paces the bulk writes of its leaders (`store/flow`). An older version
-/// reports zeros.
+/// What a store has committed and not applied yet. It paces the bulk writes of its leaders (`store/flow`). An older
+/// version reports zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BacklogReport {
     /// The size of the entries.
@@ -99,7 +99,8 @@ impl BacklogReport {
 pub enum Lane {
     /// Heartbeats, votes and other small messages, which must not wait behind data.
     Control,
-    /// Appends and their replies, and parts of requests. An empty append must not overtake entries: they would seem lost.
+    /// Appends and their replies, and parts of requests. An empty append must not overtake entries: they would seem
+    /// lost.
     Data,
     /// Chunks of checkpoints.
     Snapshots,

@@ -5,9 +5,10 @@
 //! | secure | always with TLS |
 //! | open | in plain text, because older versions hang up on TLS. If that is refused: with TLS, until an attempt gets no reply |
 //!
-//! Without the second rule, a rolling restart would cut off the first secure node. A relayed connection has two hops, each
-//! with its own TLS. The relay keeps no state about destinations: it encrypts the second hop if the first one is encrypted.
-//! So the origin reacts to a refusal in the same way, whether it comes from the relay or from the destination.
+//! Without the second rule, a rolling restart would cut off the first secure node. A relayed connection has two hops,
+//! each with its own TLS. The relay keeps no state about destinations: it encrypts the second hop if the first one is
+//! encrypted. So the origin reacts to a refusal in the same way, whether it comes from the relay or from the
+//! destination.
 
 use crate::mutant::mutant;
 

@@ -1,11 +1,11 @@
 //! What a node knows of the identities of other nodes. All of its stores share it.
 //!
-//! A node that has joined the cluster is recognized by the incarnation in the cluster state. A node that the cluster state
-//! does not have *yet* is refused only for the moment. A node that was removed is refused for ever.
+//! A node that has joined the cluster is recognized by the incarnation in the cluster state. A node that the cluster
+//! state does not have *yet* is refused only for the moment. A node that was removed is refused for ever.
 //!
 //! The founders have no incarnation there at first. For each of them, a node saves the first incarnation that it meets,
-//! durably, before it exchanges anything else. A second incarnation with the same id has lost the disk with its votes and
-//! acknowledgements, and could contradict them. So a founder is refused at the first contact, and connects again.
+//! durably, before it exchanges anything else. A second incarnation with the same id has lost the disk with its votes
+//! and acknowledgements, and could contradict them. So a founder is refused at the first contact, and connects again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,8 +91,8 @@ impl KnownPeers {
         self.starts.note_durable(from, start.id, durable);
     }
 
-    /// Whether an open link may stay open, with a node whose program knows this format level. If not, its next handshake
-    /// fails.
+    /// Whether an open link may stay open, with a node whose program knows this format level. If not, its next
+    /// handshake fails.
     #[must_use]
     pub fn keeps_link(&self, node: NodeId, level: FormatLevel) -> bool {
         !self.is_removed(node) && level >= self.cluster.level()
@@ -109,7 +109,8 @@ impl KnownPeers {
         if self.is_removed(node) {
             return Err(Refusal::Removed(node));
         }
-        let (listed, saved) = (self.listed_incarnation(node), self.founders.get(&node).copied());
+        let listed = self.listed_incarnation(node);
+        let saved = self.founders.get(&node).copied();
         if [listed, saved.flatten()].into_iter().flatten().any(|known| known != incarnation) {
             return Err(Refusal::Reformatted(node));
         }

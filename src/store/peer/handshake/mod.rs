@@ -14,8 +14,8 @@
 //!
 //! A restarted store and a copy that runs beside the original both connect with a start that is not remembered yet. If
 //! the copy's start were remembered, the original would be refused as an old copy from then on. Silence does not show
-//! that the original has ended: two stores may have nothing to say to each other. So such a connection is *held* until a
-//! *probe*, a new connection to the store's known address, has shown who runs there.
+//! that the original has ended: two stores may have nothing to say to each other. So such a connection is *held* until
+//! a *probe*, a new connection to the store's known address, has shown who runs there.
 //!
 //! | at that address | the held connection |
 //! |---|---|
@@ -224,10 +224,11 @@ impl Handshake {
         }
     }
 
-    /// Compares this store's list of starts with the start that another store remembers. A node that was formatted again
-    /// does not have that start either; the remembered incarnation tells the two cases apart, unless it is 0.
+    /// Compares this store's list of starts with the start that another store remembers. A node that was formatted
+    /// again does not have that start either; the remembered incarnation tells the two cases apart, unless it is 0.
     fn check_own(&self, by: StoreLocation, remembered: Start, incarnation: u64) -> Result<(), Refusal> {
-        let (node, by) = (self.here.from.node, by.node);
+        let node = self.here.from.node;
+        let by = by.node;
         self.starts.check(remembered).map_err(|why| match [0, self.here.incarnation].contains(&incarnation) {
             true => Refusal::SelfIsOldCopy { node, by, why },
             false => Refusal::SelfIsReformatted { node, by },

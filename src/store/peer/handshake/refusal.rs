@@ -7,15 +7,16 @@ use crate::types::location::StoreLocation;
 
 const REFORMATTED: &str =
     "was formatted again since it joined the cluster, and has lost its votes and acknowledged entries";
-const USE_LAST_DIRECTORY: &str = "Start the node from the directory that was used last; if that is lost, keep this node \
-                                  stopped and replace it (dkc-server invite --replaces)";
+const USE_LAST_DIRECTORY: &str = "Start the node from the directory that was used last; if that is lost, keep this \
+                                  node stopped and replace it (dkc-server invite --replaces)";
 
 /// Why this store does not talk to another store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)] // The messages say it.
 pub enum Refusal {
     #[error(
-        "store {} of node {}: it supports versions {min} to {max} of the peer protocol, and this store version {PEER_VERSION}",
+        "store {} of node {}: it supports versions {min} to {max} of the peer protocol, and this store version \
+         {PEER_VERSION}",
         from.store, from.node
     )]
     Version { from: StoreLocation, min: u16, max: u16 },
@@ -48,8 +49,8 @@ pub enum Refusal {
     #[error("another process is running with the identity of store {} of node {}; stop the copy", .0.store, .0.node)]
     Duplicate(StoreLocation),
     #[error(
-        "this data directory is an old copy of node {node}: {why}, as node {by} remembers. {USE_LAST_DIRECTORY}. Only if all \
-         nodes were restored from the same backup: remove peers.toml from each data directory first"
+        "this data directory is an old copy of node {node}: {why}, as node {by} remembers. {USE_LAST_DIRECTORY}. Only \
+         if all nodes were restored from the same backup: remove peers.toml from each data directory first"
     )]
     SelfIsOldCopy { node: NodeId, by: NodeId, why: OldCopy },
     #[error("node {node} {REFORMATTED}, as node {by} remembers. {USE_LAST_DIRECTORY}")]
