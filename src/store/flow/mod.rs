@@ -1,8 +1,8 @@
 //! Flow control: bulk writes queue before the log, not in it.
 //!
-//! A log is applied in order, and a linearizable read waits for all that is committed. So whatever a bulk load puts into the
-//! log delays light clients, on every replica. A leader therefore *holds* the parts of bulk writes. Light parts pass them. To
-//! everything else, a held part is a message that arrives late.
+//! A log is applied in order, and a linearizable read waits for all that is committed. So whatever a bulk load puts
+//! into the log delays light clients, on every replica. A leader therefore *holds* the parts of bulk writes. Light
+//! parts pass them. To everything else, a held part is a message that arrives late.
 //!
 //! ```text
 //! bulk part ─► held, by shard ─► no voter is congested? ─► room in the window? ─► log ─► committed ─► backlog of a voter
@@ -21,8 +21,8 @@
 //! | the minimum share | bulk gets a byte for each byte of light writes, and a trickle, whatever the backlog |
 //! | a part that waits too long | it is refused. It was never proposed, so that is definite |
 //!
-//! The model is the replication admission control of CockroachDB: two classes of work, and flow control for each store that
-//! receives entries.
+//! The model is the replication admission control of CockroachDB: two classes of work, and flow control for each store
+//! that receives entries.
 
 mod reporter;
 mod window;
@@ -84,8 +84,8 @@ pub(super) struct FlowConditions<'a> {
 pub(super) struct FlowControl {
     /// The shards with bulk parts that are held or not applied yet.
     shards: BTreeMap<ShardId, ShardFlow>,
-    /// Two round-robin cursors: for admissions into the window, and for the minimum share. With a shared cursor, a paced
-    /// shard could starve.
+    /// Two round-robin cursors: for admissions into the window, and for the minimum share. With a shared cursor, a
+    /// paced shard could starve.
     last_served: [ShardId; 2],
     held_bytes: usize,
     window: BulkWindow,
@@ -105,8 +105,10 @@ struct ShardFlow {
     /// Whether a voter is congested.
     is_paced: bool,
     is_stalled: bool,
-    /// The commit index, and since when bulk parts have waited for it to rise.
-    progress: (Index, Micros),
+    /// The commit index that was last seen.
+    commit: Index,
+    /// Since when bulk parts have waited for it to rise.
+    waits_since: Micros,
 }
 
 /// The size of a part in the log.
@@ -219,12 +221,13 @@ impl FlowControl {
             // A shard is stalled if its next commit is overdue.
             let bulk_bytes = leader.accepted_bytes().bulk;
             let commit = leader.group.commit();
-            if bulk_bytes == 0 || commit != flow.progress.0 || leader.group.unapplied_bytes() > 0 {
-                flow.progress = (commit, store.now);
+            if bulk_bytes == 0 || commit != flow.commit || leader.group.unapplied_bytes() > 0 {
+                flow.commit = commit;
+                flow.waits_since = store.now;
                 flow.is_stalled = false;
             } else if is_check_due {
                 let commit_micros_max = 2 * (store.timing.round_trip_micros + store.timing.sync_micros);
-                flow.is_stalled = flow.progress.1.plus(commit_micros_max + STALL_MICROS) <= store.now;
+                flow.is_stalled = flow.waits_since.plus(commit_micros_max + STALL_MICROS) <= store.now;
             }
             used_bytes += if flow.is_stalled { 0 } else { bulk_bytes };
 

@@ -1,15 +1,16 @@
-//! Tells leaders the backlog of this store. Every frame of heartbeats has it, and waits for no fsync. A leader also gets a
-//! frame at once if it sends entries to a congested store, and when that congestion ends.
+//! Tells leaders the backlog of this store. Every frame of heartbeats has it, and waits for no fsync. A leader also
+//! gets a frame at once if it sends entries to a congested store, and when that congestion ends.
 
 use super::APPLIED_BYTES_PER_MICRO;
 use crate::store::budget::WorkBudget;
 use crate::store::peer::BacklogReport;
 use crate::types::location::StoreLocation;
 
-/// The limit of the backlog is this fraction of the bytes of the present turn. That is 128 KiB, or one and a half turns of
-/// short keys. With light clients it is 32 KiB.
+/// The limit of the backlog is this fraction of the bytes of the present turn. That is 128 KiB, or one and a half turns
+/// of short keys. With light clients it is 32 KiB.
 const BACKLOG_LIMIT_DIVISOR: usize = 4;
-/// That backlog keeps a core busy during a commit of this time. With slower commits the limit is higher, or the core would idle.
+/// That backlog keeps a core busy during a commit of this time. With slower commits the limit is higher, or the core
+/// would idle.
 const FAST_COMMIT_MICROS: u64 = 2_000;
 
 #[derive(Default)]

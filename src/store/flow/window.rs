@@ -1,8 +1,9 @@
 //! The window of a store: how many bytes of bulk writes it may have accepted and not applied.
 //!
-//! The window is as small as keeps the slowest voter busy. It changes once in a *round*, in which it admits its own size. It
-//! grows if held parts have waited longer for commits than for backlogs: then a disk or a link is the limit, and needs more
-//! in flight. If they have waited otherwise, it shrinks. So a burst takes about as long to apply as to commit.
+//! The window is as small as keeps the slowest voter busy. It changes once in a *round*, in which it admits its own
+//! size. It grows if held parts have waited longer for commits than for backlogs: then a disk or a link is the limit,
+//! and needs more in flight. If they have waited otherwise, it shrinks. So a burst takes about as long to apply as to
+//! commit.
 
 use crate::types::ids::Micros;
 use crate::types::limits::SHARD_UNCOMMITTED_BYTES_MAX;

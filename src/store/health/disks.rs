@@ -51,7 +51,8 @@ impl DiskHealth {
     /// More of the log has become durable.
     pub(crate) fn log_progressed(&mut self, now: Micros) {
         if self.log_waits_micros(now) >= self.recent_wait_micros(now) {
-            (self.longest_wait_micros, self.longest_wait_at) = (self.log_waits_micros(now), now);
+            self.longest_wait_micros = self.log_waits_micros(now);
+            self.longest_wait_at = now;
         }
         self.log_progress_at = now;
     }
@@ -76,7 +77,8 @@ impl DiskHealth {
         self.log_stalls(now) || self.recent_wait_micros(now) > LOG_STALL_MICROS_MAX
     }
 
-    /// Whether an append is dropped because the log is stalled. Entries are accepted for longer: they would be sent again.
+    /// Whether an append is dropped because the log is stalled. Entries are accepted for longer: they would be sent
+    /// again.
     pub(crate) fn drops_append(&self, now: Micros, has_entries: bool) -> bool {
         self.log_stalls(now) && (!has_entries || self.log_waits_micros(now) > STALLED_ENTRIES_MICROS_MAX)
     }

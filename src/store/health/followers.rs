@@ -44,7 +44,8 @@ impl Followers<'_> {
         is_reachable && !peer.is_lost && peer.keeps_up
     }
 
-    /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to lead.
+    /// The best successor of a leader here: a voter that has caught up and not diverged, if possible one that is fit to
+    /// lead.
     pub(crate) fn successor(&self) -> Option<ReplicaId> {
         let configuration = self.leader.group.current_configuration();
         let votes = |peer: &PeerView| configuration.member(peer.replica).is_some_and(|member| member.incoming);
@@ -90,13 +91,15 @@ impl Followers<'_> {
         (is_marked || !is_quorum(&gets_data)) && is_quorum(&replies)
     }
 
-    /// The follower in the preferred leader's store, if it should take over now. This spreads the leaders again after a restart.
+    /// The follower in the preferred leader's store, if it should take over now. This spreads the leaders again after a
+    /// restart.
     pub(crate) fn preferred_successor(&self, preferred: StoreLocation) -> Option<ReplicaId> {
         let Followers { now, leader, .. } = *self;
         if preferred == self.cluster.here || !self.is_fit(preferred) {
             return None;
         }
-        // Stalls come in bursts. A leader serves reads during a stall, but a transfer serves nothing until the disks go on.
+        // Stalls come in bursts. A leader serves reads during a stall, but a transfer serves nothing until the disks go
+        // on.
         if self.disks.has_stalled_lately(now) {
             return None;
         }

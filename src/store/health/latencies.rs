@@ -103,7 +103,9 @@ impl Latencies {
         self.nodes.retain(|_, samples| now < samples.measured_at.plus(SAMPLE_AGE_MICROS_MAX));
         let samples = self.nodes.entry(node).or_insert(Samples { micros: [micros; SAMPLES_MAX], measured_at: now });
         samples.micros.rotate_right(1);
-        (samples.micros[0], samples.measured_at) = (micros, now);
+        samples.micros[0] = micros;
+        samples.measured_at = now;
+
         let mut sorted: Vec<u64> = self.round_trips().map(|(_, micros)| micros.min(ROUND_TRIP_MICROS_MAX)).collect();
         sorted.sort_unstable();
         self.median_round_trip_micros = sorted[(sorted.len() - 1) / 2];

@@ -1,8 +1,9 @@
 //! Links that stall, and peers that flap.
 //!
-//! **Stalls.** A heartbeat is no progress: with a wrong MTU, small packets arrive and large ones do not. The kernel ends a
-//! connection on which no byte is acknowledged for seconds, so a link that is only slow never times out. One timeout may
-//! mean a dead node. The link is *stalled* if a new connection opens, and soon times out too. Large probes keep testing it.
+//! **Stalls.** A heartbeat is no progress: with a wrong MTU, small packets arrive and large ones do not. The kernel
+//! ends a connection on which no byte is acknowledged for seconds, so a link that is only slow never times out. One
+//! timeout may mean a dead node. The link is *stalled* if a new connection opens, and soon times out too. Large probes
+//! keep testing it.
 //!
 //! **Flapping.** A peer flaps if leaders here have missed it several times, although its process did not end.
 

@@ -1,7 +1,7 @@
 //! How slow a store's machine is, measured so that neither load nor distance counts.
 //!
-//! A busy store has long turns and large log writes. So only the time counts in which it did not run at all, and only the
-//! fastest write of each interval.
+//! A busy store has long turns and large log writes. So only the time counts in which it did not run at all, and only
+//! the fastest write of each interval.
 
 use std::collections::VecDeque;
 

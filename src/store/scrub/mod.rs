@@ -15,7 +15,8 @@
 //! | a log segment | two checkpoints of every shard with entries in it or before it (`wal/writer/abandon.rs`) | it has left the log |
 //! | another file | the runtime writes it again | the runtime says so |
 //!
-//! If a repair cannot write its files, the store becomes read-only, and still serves reads and backups (`wal/writer.rs`).
+//! If a repair cannot write its files, the store becomes read-only, and still serves reads and backups
+//! (`wal/writer.rs`).
 //!
 //! Nothing about a repair is durable. A store that stops before it is complete finds the damage at its next start.
 
@@ -199,7 +200,8 @@ impl Store {
     /// The files that a start would read: the log up to its durable end, and all valid checkpoints.
     #[must_use]
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
-        let (store, bytes) = (self.config.store, self.wal.segment_bytes());
+        let store = self.config.store;
+        let bytes = self.wal.segment_bytes();
         let segments =
             self.wal.durable_segments().map(|(epoch, end)| ScrubTarget::Segment { store, epoch, end, bytes });
         let shards = self.replicas.iter().map(|replica| replica.shard).chain(self.splits.retained_parents());
@@ -220,6 +222,7 @@ impl Store {
             }
             ScrubReport::PassEnded => return self.findings.end_pass(),
         };
+
         let is_needed =
             matches!(file, ScrubFile::Other(_)) || self.scrub_targets().iter().any(|target| target.file() == file);
         if (is_needed || mutant!("stale-findings-believed"))
@@ -239,9 +242,11 @@ impl Store {
         if self.findings.unrepaired().is_empty() {
             return;
         }
+
         let is_repaired = |file: &&ScrubFile| file.is_repaired(&self.wal, &self.checkpoints.scheduler, &self.replicas);
         let repaired: Vec<_> = self.findings.unrepaired().iter().filter(is_repaired).cloned().collect();
         self.output.scrub.extend(repaired.iter().filter_map(|file| self.findings.end_repair(&self.cluster, file)));
+
         let mut to_release = BTreeMap::new();
         for file in self.findings.unrepaired() {
             if let ScrubFile::Checkpoint(file) = file {
