@@ -62,7 +62,7 @@ impl Backlog {
 
     /// Whether the next step is a large step of upkeep.
     fn begins_with_large_step(&self, replicas: &[Replica]) -> bool {
-        let awaited = self.awaited.front().filter(|_| self.awaited_steps < AWAITED_STEPS_MAX);
+        let awaited = if self.awaited_steps < AWAITED_STEPS_MAX { self.awaited.front() } else { None };
         let position = awaited.or(self.queue.front()).and_then(|&shard| position_of(replicas, shard));
         let replica = position.map(|position| &replicas[position]).filter(|replica| replica.backlog.bytes > 0);
         replica.and_then(|replica| replica.machine.counting()).is_some_and(|shard| shard.tables.has_large_step())
@@ -138,6 +138,7 @@ impl Store {
         }
     }
 
+    /// Applies committed entries of a replica in up to this many steps, and updates what depends on its state.
     fn apply_entries(&mut self, position: usize, steps_max: usize) {
         // A change of the role takes effect before the entries that came with it.
         let notices = std::mem::take(&mut self.effects.notices);

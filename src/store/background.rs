@@ -1,5 +1,5 @@
-//! Background jobs: snapshots, checkpoints, the maintenance of tables, and freeing memory. They take turns within one share
-//! of the budget.
+//! Background jobs: snapshots, checkpoints, the maintenance of tables, and freeing memory. They take turns within one
+//! share of the budget.
 
 use crate::store::Store;
 use crate::store::budget::{Job, work_of_bytes};

@@ -1,12 +1,13 @@
-//! The work budget of a turn. It bounds how long a request waits behind other work, whatever the number of keys, shards and
-//! namespaces, and however large the backlog.
+//! The work budget of a turn. It bounds how long a request waits behind other work, whatever the number of keys, shards
+//! and namespaces, and however large the backlog.
 //!
-//! Work is counted in one unit, a key touched. That is about 0.2 µs. No clock is read, so the simulator sees the same turns
-//! as a server. Each job runs in *steps*: an entry, a page, one read. A step begins only while the budget is not spent, so a
-//! turn exceeds its budget by one step at most. The budget decides when work is done, never its result.
+//! Work is counted in one unit, a key touched. That is about 0.2 µs. No clock is read, so the simulator sees the same
+//! turns as a server. Each job runs in *steps*: an entry, a page, one read. A step begins only while the budget is not
+//! spent, so a turn exceeds its budget by one step at most. The budget decides when work is done, never its result.
 //!
-//! Jobs share the budget by deficit round robin (Shreedhar and Varghese, 1995). Each `Class` of jobs gets credit for each
-//! turn, and pays for an overdraft in later turns. So bulk loads cannot starve checkpoints or sweeps, nor the other way round.
+//! Jobs share the budget by deficit round robin (Shreedhar and Varghese, 1995). Each `Class` of jobs gets credit for
+//! each turn, and pays for an overdraft in later turns. So bulk loads cannot starve checkpoints or sweeps, nor the
+//! other way round.
 
 use crate::mutant::mutant;
 use crate::types::limits::SHORT_TURN_WORK_MAX;
@@ -167,7 +168,8 @@ impl WorkBudget {
     }
 
     /// Whether a large step of upkeep may begin. Rewriting a page can take a whole budget, so it does not follow much
-    /// applying or other work on tables. Other jobs do not count, or they could starve the entries that wait for the step.
+    /// applying or other work on tables. Other jobs do not count, or they could starve the entries that wait for the
+    /// step.
     #[inline]
     pub(super) fn allows_large_step(&self) -> bool {
         let spent = self.spent_by_job[Job::Applying as usize] + self.spent_by_job[Job::Tables as usize];

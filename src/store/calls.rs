@@ -5,8 +5,8 @@
 //! | read | after ReadIndex, as a long read; for the controller at once | on one replica |
 //! | write | when the entry is applied | on every replica |
 //!
-//! A write is logged as the client has sent it. Like everything that is applied, its handler may depend only on the call
-//! and the state.
+//! A write is logged as the client has sent it. Like everything that is applied, its handler may depend only on the
+//! call and the state.
 
 use std::sync::Arc;
 
@@ -27,18 +27,26 @@ use crate::wire::calls::{AnyControl, Control, Payload};
 /// The handler of each call.
 fn handler(call: &AnyControl) -> Handler<'_> {
     match call {
+        // The controller.
         AnyControl::PlanCluster(call) => store_read(call, Store::plan_cluster),
         AnyControl::LocateShards(call) => store_read(call, |store, _, _| match store.is_controller() {
             true => store.controller.locate_shards(&store.cluster.state),
             false => Err(CallError::Postponed),
         }),
+
+        // Calendar namespaces.
         AnyControl::CreateCalendar(call) => meta_write(call, calendars::create),
         AnyControl::SetZone(call) => meta_write(call, calendars::set_zone),
         AnyControl::DescribeNamespace(call) => meta_read(call, calendars::describe),
+
+        // Users.
         AnyControl::ListUsers(call) => meta_read(call, users::list),
         AnyControl::CreateUser(call) => meta_write(call, users::create),
         AnyControl::DropUser(call) => meta_write(call, users::remove),
         AnyControl::RestoreUsers(call) => meta_write(call, users::restore),
+        AnyControl::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
+
+        // Backup and restore.
         AnyControl::ReadCatalog(call) => store_read(call, read_catalog_without_calendars),
         AnyControl::ReadFullCatalog(call) => store_read(&call.0, read_catalog),
         AnyControl::ReadRange(call) => Handler::Read(Box::new(|store, at| {
@@ -50,13 +58,16 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         AnyControl::RestoreEventIds(call) => shard_write(call, restore_ids),
         AnyControl::RestoreNames(call) => meta_write(call, restore_names),
         AnyControl::ResetWindows(call) => shard_write(call, reset_windows),
+
+        // Memory quotas.
         AnyControl::ListQuotas(call) => meta_read(call, quotas::list),
         AnyControl::SetQuotas(call) => meta_write(call, quotas::set),
         AnyControl::ReadQuotaUse(_) => {
             Handler::Local(Box::new(|store| Ok(QuotaUseList { quotas: store.quota_uses() }.encode())))
         }
+
+        // A new node.
         AnyControl::Admit(_) => Handler::Gateway,
-        AnyControl::ConfirmUsers(call) => Handler::Local(Box::new(|store| encoded(users::confirm(store, call)))),
     }
 }
 
@@ -114,7 +125,8 @@ fn meta_write<C: Control>(call: &C, write: fn(&mut MetaShard, &C) -> Handled<C>)
     Handler::MetaWrite(Box::new(move |meta| encoded(write(meta, call))))
 }
 
-/// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect already.
+/// A write to a counting shard. It also runs in the replay over a fuzzy checkpoint, whose pages may have its effect
+/// already.
 fn shard_write<C: Control>(
     call: &C,
     write: fn(&mut CountingShard, Index, Option<UnixSeconds>, &C) -> Handled<C>,

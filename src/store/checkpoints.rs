@@ -81,8 +81,11 @@ impl Checkpoints {
 
     /// When there is work again. A store that drains makes no checkpoints of its own.
     pub(super) fn deadline(&self, now: Micros, draining: bool) -> Option<Micros> {
+        if draining {
+            return self.transfers.deadline();
+        }
         let own = self.scheduler.deadline(now).into_iter().chain(self.purge.deadline().filter(|at| now < *at));
-        own.filter(|_| !draining).chain(self.transfers.deadline()).min()
+        own.chain(self.transfers.deadline()).min()
     }
 
     /// Begins a purge of deleted keys, if one is due. `plain_bytes` is the size of all states.
@@ -124,8 +127,8 @@ impl Checkpoints {
         }
     }
 
-    /// The checkpoint to send to a follower whose log may continue at `from` or later. `None` if a new one is needed, or
-    /// would be much smaller.
+    /// The checkpoint to send to a follower whose log may continue at `from` or later. `None` if a new one is needed,
+    /// or would be much smaller.
     pub(super) fn snapshot_of(&self, replica: &Replica, from: Index) -> Option<CheckpointRef> {
         let newest = self.scheduler.kept(replica.shard).newest.filter(|newest| newest.from.index >= from)?;
         let has_deleted_keys = replica.machine.counting().is_some()
@@ -142,8 +145,11 @@ impl Checkpoints {
         if !(is_time || self.scheduler.has_requests()) || !self.scheduler.can_begin() {
             return;
         }
+
+        // The scheduler chooses among the replicas that can be saved now.
         let ready = |replica: &&Replica| {
-            let (readable, shard) = (replica.is_readable() && !replica.machine.lacks_map(), replica.shard);
+            let readable = replica.is_readable() && !replica.machine.lacks_map();
+            let shard = replica.shard;
             // On a full disk the new checkpoint matters more than a snapshot transfer, which may have to start again.
             let is_pinned = self.transfers.pins(now, shard) && !wal.is_disk_full();
             readable && !is_pinned && !self.transfers.is_receiving(shard)
@@ -159,17 +165,19 @@ impl Checkpoints {
         let Some(replica) = due.shard.and_then(|shard| replicas.iter().find(|replica| replica.shard == shard)) else {
             return;
         };
+
         assert!(replica.machine.is_consistent(), "C3: no checkpoint is made of an inconsistent state");
         let at = replica.group.applied_entry_id();
         let configuration = replica.group.configuration_at(at.index);
         self.scheduler.begin(replica.shard, &replica.machine, replica.range(), configuration, at, total_disk_bytes);
+
         // Spreads the other shards' checkpoints over the log growth until this shard is due again.
         let bytes = |replica: &Replica| self.scheduler.estimated_bytes(replica.shard, replica.machine.plain_bytes());
         self.scheduler.set_pace(replicas.iter().map(bytes).sum(), total_disk_bytes);
     }
 
-    /// Reserves disk space for a checkpoint of the largest shard, when the store has grown or lost a replica. `plain_bytes` is
-    /// the memory that all replicas would use without compression.
+    /// Reserves disk space for a checkpoint of the largest shard, when the store has grown or lost a replica.
+    /// `plain_bytes` is the memory that all replicas would use without compression.
     fn request_reserve(&mut self, plain_bytes: u64, replicas: &[Replica]) {
         if plain_bytes.abs_diff(self.reserve_for_bytes) <= plain_bytes / 16 && !self.has_interrupted_purge {
             return;
@@ -198,8 +206,8 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
-    /// Keeps the log read-only while a shard has lost its checkpoints and cannot write another one. The store would not start
-    /// again, so whatever it acknowledged would be lost.
+    /// Keeps the log read-only while a shard has lost its checkpoints and cannot write another one. The store would not
+    /// start again, so whatever it acknowledged would be lost.
     pub(super) fn suspend_log_if_lost(&self, wal: &mut Wal, replicas: &[Replica]) {
         // A replica without a consistent state needs further entries before it can try again.
         let can_retry = |shard| replicas.iter().any(|replica| replica.shard == shard && replica.is_readable());
@@ -238,7 +246,8 @@ impl Checkpoints {
         self.next_checkpoint_at_bytes = 0;
     }
 
-    /// Does a step of upkeep, scans a page for its highest counts, repacks a page, or frees a few pages of a dropped table.
+    /// Does a step of upkeep, scans a page for its highest counts, repacks a page, or frees a few pages of a dropped
+    /// table.
     pub(super) fn maintain_tables(
         &mut self,
         replicas: &mut [Replica],
@@ -254,6 +263,7 @@ impl Checkpoints {
             self.unfinished_tables.remove(&shard);
             return;
         };
+
         let replica = &mut replicas[position];
         let mut tables = replica.machine.counting_mut().map(|counting| &mut counting.tables);
         if !tables.as_mut().is_some_and(|tables| tables.run_maintenance_slice(budget.allows_large_step(), scanned_keys))
@@ -263,14 +273,15 @@ impl Checkpoints {
                 self.deferred_upkeep.insert(shard);
             }
         }
+
         budget.charge(Job::Tables, replica.machine.take_work());
         memory.update(replica);
     }
 }
 
 impl Store {
-    /// Begins the checkpoint that is due, and refills its rate limit. That is cheap, and needs no budget: the budget learns
-    /// only this way that a checkpoint waits.
+    /// Begins the checkpoint that is due, and refills its rate limit. That is cheap, and needs no budget: the budget
+    /// learns only this way that a checkpoint waits.
     pub(super) fn plan_checkpoints(&mut self) {
         let checkpoints = &mut self.checkpoints;
         checkpoints.transfers.give_up_idle(self.now);
@@ -307,15 +318,20 @@ impl Store {
     /// An operation on a checkpoint's file has finished.
     pub(super) fn checkpoint_file(&mut self, done: FileDone) {
         if Transfers::owns(done.id) {
-            if let Some(file) = self.checkpoints.transfers.removing().filter(|_| done.result.is_err()) {
+            if done.result.is_err()
+                && let Some(file) = self.checkpoints.transfers.removing()
+            {
                 self.checkpoints.scheduler.retry_removal(self.now, file);
             }
             let delivered = self.checkpoints.transfers.done(done);
-            if let Some(delivered) = delivered.filter(|_| self.wal.poisoned().is_none()) {
+            if let Some(delivered) = delivered
+                && self.wal.poisoned().is_none()
+            {
                 self.handle_chunk(delivered);
             }
             return;
         }
+
         self.checkpoints.scheduler.done(self.now, done);
         if self.wal.poisoned().is_some() {
             return;
@@ -331,6 +347,7 @@ impl Store {
         if let ChunkResult::Read { bytes: None, checkpoint, .. } = delivered {
             self.checkpoints.mark_corrupt(&mut self.wal, shard, checkpoint.number);
         }
+
         let group = &mut self.replicas[position].group;
         match delivered {
             ChunkResult::Read { to, checkpoint, offset, bytes, .. } => {
@@ -352,19 +369,22 @@ impl Store {
         let Some((reference, loaded)) = self.checkpoints.transfers.take_received(checkpoint) else {
             return self.wal.poison(format!("shard {shard}: the log names a checkpoint that was not received"));
         };
+
         self.redirect_reads(position);
         let replica = &mut self.replicas[position];
         // The checkpoint does not say which proposals it includes.
         replica.give_up_parts(&mut self.output.replies);
+
         let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
         self.memory.free_later(std::mem::replace(&mut replica.machine, machine));
         if replica.machine.contradicts(&self.config.founding_map) {
             return self.wal.poison(OpenError::FoundingMapMismatch.to_string());
         }
         replica.checks.is_quarantined |= replica.has_diverged(replica.group.replica());
-        // They read the state that is gone.
+        // The scans read the state that is gone.
         replica.scans = Scans::default();
         self.memory.update(replica);
+
         self.checkpoints.scheduler.install(shard, reference, self.wal.appended(), self.wal.total_disk_bytes());
         self.output.events.push(ReplicaEvent::CaughtUpByCheckpoint { shard, from: reference.from.index });
     }

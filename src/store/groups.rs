@@ -1,9 +1,9 @@
 //! The store's Raft groups: message routing, replicas that begin and end here, and timers.
 //!
 //! Every input for a group *touches* it, and touched groups are flushed once, at the end of the loop iteration.
-//! [`Store::handle_effects`] handles the effects that a group asks for. It is the only place where a group's records enter the
-//! log and its messages leave, in this order: the records first, then the messages that have to wait until these are
-//! durable.
+//! [`Store::handle_effects`] handles the effects that a group asks for. It is the only place where a group's records
+//! enter the log and its messages leave, in this order: the records first, then the messages that have to wait until
+//! these are durable.
 //!
 //! **Beginning and ending** (rule R1). A replica begins when the leader that has added it writes to it. It does not
 //! begin because its group is formatted elsewhere, nor by any other message. The log remembers its id for ever, so a
@@ -50,6 +50,7 @@ impl Store {
         if self.wal.poisoned().is_some() {
             return;
         }
+
         match message {
             PeerMessage::Raft(envelope) => self.receive_raft(from, envelope),
             PeerMessage::Heartbeats { beats, disk_full, memory_full, reached_quotas, backlog } => {
@@ -61,12 +62,16 @@ impl Store {
                 let frame = HeartbeatFrame { to: self.cluster.here, beats };
                 frame.envelopes().for_each(|envelope| self.receive_raft(from, envelope));
             }
+
+            // Sessions that are over. Only a store that may have a replica of the meta shard is believed.
             PeerMessage::SessionsExpired(_) | PeerMessage::SessionsEnded(_) if !may_know_sessions(from) => {}
             PeerMessage::SessionsExpired(expired_up_to) => {
                 // Other stores of this node may know less than this one.
                 self.output.broadcast(Broadcast::SessionsExpired(expired_up_to));
             }
             PeerMessage::SessionsEnded(ranges) => self.output.broadcast(Broadcast::SessionsEnded(ranges)),
+
+            // Replicas that were removed from their group, or whose shard was split.
             PeerMessage::MembershipQuery { shard, replica } => {
                 if self.position_of(shard).is_some_and(|at| self.replicas[at].has_removed(replica)) {
                     self.output.peers.push((from, PeerMessage::Removed { shard, replica }));
@@ -78,6 +83,7 @@ impl Store {
                     self.end_replica(shard, replica);
                 }
             }
+
             PeerMessage::Leads { shard, term } => {
                 self.output.events.extend(self.announcements.receive(&self.cluster, from, shard, term));
             }
@@ -151,19 +157,24 @@ impl Store {
 
     /// Begins a replica that the group's leader has added and now writes to. Returns its position.
     fn begin_replica(&mut self, envelope: &Envelope) -> Option<usize> {
-        let (shard, replica) = (envelope.shard, envelope.to);
+        let shard = envelope.shard;
+        let replica = envelope.to;
         let range = self.cluster.map().range_of(shard)?;
         let writes = matches!(envelope.message, Message::Append { .. } | Message::Chunk(_));
         let was_here = self.membership.was_removed(shard, replica);
         if !writes || (was_here && !mutant!("removed-replicas-begin-again")) {
             return None;
         }
+
+        // The new replica replaces an earlier replica of the shard, and its checkpoints.
         let at = self.wal.append(Record::ReplicaAdded { shard, replica });
         if let Some(position) = self.position_of(shard) {
             let dropped = self.drop_replica(position);
             self.memory.free_later(dropped.machine);
         }
         self.checkpoints.scheduler.forget(shard, at);
+
+        // It begins empty, and gets its state from the leader.
         let nothing = RecoveredReplica::default();
         let mut group = Group::new(&setup(self.cluster.here, self.now, shard, replica), nothing, self.now);
         group.share_links(&self.outbox.links);
@@ -183,6 +194,7 @@ impl Store {
         else {
             return;
         };
+
         let at = self.wal.append(Record::ReplicaRemoved { shard, replica });
         self.membership.removed.insert(shard, replica);
         let dropped = self.drop_replica(position);
@@ -221,7 +233,8 @@ impl Store {
             free_bytes: self.config.memory_bytes_max.saturating_sub(self.memory.bytes()),
         };
 
-        // No checkpoint of the meta shard can be made before it has the cluster map. So its first entries stay in memory.
+        // No checkpoint of the meta shard can be made before it has the cluster map. So its first entries stay in
+        // memory.
         let Replica { group, machine, .. } = &mut self.replicas[position];
         let limits = if machine.lacks_map() { CacheLimits::default() } else { budget.limits(machine.memory_bytes()) };
         group.set_cache(limits);
@@ -243,16 +256,21 @@ impl Store {
         }
     }
 
-    /// Runs the timers of all replicas that are due.
+    /// Runs the timers of all replicas that are due. A replica has one timer, for the earliest of three things: its
+    /// Raft group, its periodic maintenance, and its sweep (the search for expired keys and event ids).
     pub(super) fn run_timers(&mut self) {
         if self.wal.poisoned().is_some() {
             return;
         }
+
         let log_stalled = self.disk_health.log_stalls(self.now);
         let disk_full = self.disk_health.was_full_lately(self.now);
         let knows_idle_groups = self.cluster.level() >= FormatLevel::SPLITS;
+
         while let Some(shard) = self.schedule.next_due(self.now) {
             let Some(position) = self.position_of(shard) else { continue };
+
+            // The group knows nothing of the store around it, so it is told the conditions.
             let campaigns_full = self.schedule.campaigns_besides(shard) >= STORE_CAMPAIGNS_MAX;
             let may_idle =
                 knows_idle_groups && !(shard == ShardId::META && self.cluster.must_replace_controller_fast());
@@ -265,7 +283,9 @@ impl Store {
             if replica.group.deadline().is_some_and(|deadline| deadline <= self.now) {
                 replica.group.tick(self.now, conditions, &mut self.effects);
             }
+
             if replica.needs_maintenance() && replica.maintenance_at <= self.now {
+                // A timer this late means that the store was paused. Its peers must not be blamed for the silence.
                 if replica.maintenance_at.plus(self.latencies.timing().election_micros) < self.now {
                     self.health.links.note_resume(self.now);
                 }
@@ -276,11 +296,14 @@ impl Store {
                 };
                 self.maintain_or_queue(position);
             }
+
             if self.replicas[position].sweep_at().is_some_and(|at| at <= self.now) {
                 self.schedule.queue_sweep(&mut self.replicas[position]);
             }
+
             self.handle_effects(position);
         }
+
         self.run_sweeps();
     }
 
@@ -371,7 +394,9 @@ impl Store {
         let replica = &mut self.replicas[position];
         if let Some(leader) = replica.take_leader_change() {
             self.output.events.push(ReplicaEvent::Follows { shard: replica.shard, leader });
-            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| leader != self.cluster.here) {
+            if let Some(shutdown) = &mut self.shutdown
+                && leader != self.cluster.here
+            {
                 shutdown.note_leader(self.now, self.latencies.timing(), replica.shard);
             }
             // The new leader may have had no heartbeats from this store so far.
@@ -384,6 +409,7 @@ impl Store {
         self.schedule.set_timer(self.now, replica);
     }
 
+    /// Handles what a group reports about its role or its members.
     pub(super) fn notice(&mut self, position: usize, notice: Notice) {
         let replica = &mut self.replicas[position];
         let shard = replica.shard;
@@ -414,11 +440,14 @@ impl Store {
         }
     }
 
-    /// Handles what a group asks about checkpoints.
+    /// Handles what a group asks about checkpoints, which are its snapshots.
     fn checkpoint_work(&mut self, position: usize, work: CheckpointWork) {
         let shard = self.replicas[position].shard;
+        // A quarantined replica may have wrong counts, which must not spread to other replicas.
         let may_send = !self.replicas[position].checks.is_quarantined || mutant!("quarantined-replicas-send-snapshots");
+
         match work {
+            // Sending: the group chooses a checkpoint for a follower, and reads it in chunks.
             CheckpointWork::Wanted { .. } if !may_send => {}
             CheckpointWork::Wanted { from } => {
                 self.set_cache(position);
@@ -439,6 +468,8 @@ impl Store {
                     }
                 }
             }
+
+            // Receiving: the chunks are stored, and then the checkpoint replaces the state.
             CheckpointWork::Store { checkpoint, span, offset, bytes, last } => {
                 let chunk = ReceivedChunk { checkpoint, span, offset, bytes, last };
                 let wanted = self.wanted(shard);
@@ -449,8 +480,9 @@ impl Store {
                     self.handle_effects(position);
                 }
             }
-            CheckpointWork::MarkCorrupt { number } => self.checkpoints.mark_corrupt(&mut self.wal, shard, number),
             CheckpointWork::Adopt { checkpoint, from: _ } => self.adopt(position, checkpoint),
+
+            CheckpointWork::MarkCorrupt { number } => self.checkpoints.mark_corrupt(&mut self.wal, shard, number),
         }
     }
 }

@@ -51,8 +51,8 @@ pub enum Input {
     },
     /// The store had work, and did not run for this many microseconds.
     Paused(u64),
-    /// Where a shard's replicas should be. Only the shard's leader acts on it, and the next leader may not know it. So the
-    /// sender repeats it until the shard's configuration follows it.
+    /// Where a shard's replicas should be. Only the shard's leader acts on it, and the next leader may not know it. So
+    /// the sender repeats it until the shard's configuration follows it.
     Relocate {
         /// The shard.
         shard: ShardId,

@@ -25,8 +25,8 @@ impl Store {
         self.config.scrub_every_micros = micros;
     }
 
-    /// Changes one counter of a replica behind the back of its log. `choice` selects the table, whether a key is changed,
-    /// deleted or added, and the key. In a table with event ids it may change the deadline of an id instead.
+    /// Changes one counter of a replica behind the back of its log. `choice` selects the table, whether a key is
+    /// changed, deleted or added, and the key. In a table with event ids it may change the deadline of an id instead.
     pub fn forge(&mut self, shard: ShardId, choice: u64) {
         let Some(replica) = self.replicas.iter_mut().find(|replica| replica.shard == shard) else { return };
         let (first, last) = replica.range();
@@ -79,7 +79,8 @@ impl Store {
         &self.cluster.state
     }
 
-    /// The sessions that have expired, if the meta shard has a replica here. `with_ended` adds those that ended earlier.
+    /// The sessions that have expired, if the meta shard has a replica here. `with_ended` adds those that ended
+    /// earlier.
     #[must_use]
     pub fn sessions_over(&self, with_ended: bool) -> Vec<SessionRange> {
         let Some(meta) = self.replicas.first().and_then(|replica| replica.machine.meta()) else {

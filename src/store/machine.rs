@@ -1,8 +1,8 @@
 //! The replicated state machines: what log entries change.
 //!
-//! There are two: that of a counting shard ([`CountingShard`]) and that of the meta shard ([`MetaShard`]). Each changes by
-//! committed entries alone, and decides everything from the entry and its own state, so that a replay of the log decides
-//! the same. This file has what they share: the choice between them, and the results of an entry.
+//! There are two: that of a counting shard ([`CountingShard`]) and that of the meta shard ([`MetaShard`]). Each changes
+//! by committed entries alone, and decides everything from the entry and its own state, so that a replay of the log
+//! decides the same. This file has what they share: the choice between them, and the results of an entry.
 
 use std::ops::Range;
 
@@ -34,7 +34,10 @@ pub(crate) enum ApplyError {
     WrongShard,
     #[error("{0}")]
     Map(&'static str),
-    #[error("the cluster has format level {0}, but this program supports only {newest}; run a newer version", newest = FormatLevel::NEWEST)]
+    #[error(
+        "the cluster has format level {0}, but this program supports only {newest}; run a newer version",
+        newest = FormatLevel::NEWEST
+    )]
     Level(FormatLevel),
     #[error("{0}")]
     Cluster(DecodeError),
@@ -191,7 +194,8 @@ impl StateMachine {
         self.counting().map_or(0, |shard| shard.tables.saved_bytes())
     }
 
-    /// The memory that the state would use without compression. Checkpoints may have plain keys, so their reserve goes by this.
+    /// The memory that the state would use without compression. Checkpoints may have plain keys, so their reserve goes
+    /// by this.
     pub(super) fn plain_bytes(&self) -> u64 {
         self.memory_bytes() + if mutant!("reserve-by-compressed-size") { 0 } else { self.saved_bytes() }
     }

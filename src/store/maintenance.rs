@@ -20,20 +20,22 @@ const SWEPT_KEY_WORK: usize = 2;
 const PASSED_TABLES_PER_UNIT: usize = 4;
 
 impl Store {
-    /// Runs the periodic maintenance of a replica, or queues it if the budget is spent. The timers of many shards may be
-    /// due together.
+    /// Runs the periodic maintenance of a replica, or queues it if the budget is spent. The timers of many shards may
+    /// be due together.
     pub(super) fn maintain_or_queue(&mut self, position: usize) {
         let replica = &mut self.replicas[position];
         replica.is_maintenance_due = !self.budget.allows(Job::Sweeps);
         if replica.is_maintenance_due {
             return self.schedule.queue_sweep(replica);
         }
-        let led = replica.machine.counting().filter(|_| replica.group.is_leader());
+        let led = if replica.group.is_leader() { replica.machine.counting() } else { None };
         let tables = led.map_or(0, |shard| shard.tables.table_count());
         self.run_maintenance(position);
         self.budget.charge(Job::Sweeps, tables / PASSED_TABLES_PER_UNIT);
     }
 
+    /// The periodic tasks of a replica. Most of them are for a leader: it proposes what is due, and then moves
+    /// replicas or its leadership to where they should be.
     fn run_maintenance(&mut self, position: usize) {
         // The cache for lagging followers shrinks when the counters have grown.
         self.set_cache(position);
@@ -56,8 +58,9 @@ impl Store {
         }
 
         self.announce_leader(position);
-        let (time, replica) = (self.clock.at(self.now, &self.cluster), &mut self.replicas[position]);
-        // It was refused if leadership was being transferred, and the shard may have applied nothing since.
+        let time = self.clock.at(self.now, &self.cluster);
+        let replica = &mut self.replicas[position];
+        // The expiry was refused if leadership was being transferred, and the shard may have applied nothing since.
         replica.propose_expiry(self.sessions.expired_up_to, &mut self.effects);
         if mutant!("list-before-the-expiry") {
             replica.propose_namespaces(time, &mut self.effects);
@@ -73,6 +76,7 @@ impl Store {
         }
         self.run_checks(position);
 
+        // A store with a full disk, or on a drained or sick node, hands over if a fit successor exists.
         let followers = self.followers(&self.replicas[position]);
         let should_not_lead = self.disk_health.was_full_lately(self.now) || !followers.is_fit(self.cluster.here);
         if should_not_lead && followers.successor().is_some_and(|to| followers.is_fit_to_lead(to)) {
@@ -86,6 +90,7 @@ impl Store {
                 self.replicas[position].note_leader_transfer(self.now);
             }
         }
+
         if self.replicas[position].shard == ShardId::META {
             self.sessions.announce(self.now, &self.cluster, &mut self.replicas[position], &mut self.output);
         }
@@ -112,8 +117,8 @@ impl Store {
         }
     }
 
-    /// Notes where a shard's replicas should be. The shard's leader begins to move them. Any other replica only remembers
-    /// it: it may have to go on as the next leader.
+    /// Notes where a shard's replicas should be. The shard's leader begins to move them. Any other replica only
+    /// remembers it: it may have to go on as the next leader.
     pub(super) fn relocate(&mut self, shard: ShardId, placement: Placement) {
         let Some(position) = self.position_of(shard) else { return };
         if self.membership.place(shard, placement) {
@@ -200,6 +205,7 @@ impl Store {
             record_bytes_max: self.wal.record_bytes_max(),
             accepted_bytes: replica.accepted_bytes().all,
         };
+
         let Some(shard) = replica.machine.counting_mut() else { return };
         if replica.id_sweeper.run_at.is_some_and(|at| at <= self.now) {
             replica.id_sweeper.run(&conditions, &mut self.sweeps, &mut replica.group, &shard.tables, &mut self.effects);
@@ -212,12 +218,21 @@ impl Store {
 
     /// As a leader: proposes the verdicts and the replica check that are due.
     pub(super) fn run_checks(&mut self, position: usize) {
-        let (now, pass_micros, is_disk_full) = (self.now, self.config.scrub_every_micros, self.is_disk_full());
+        let now = self.now;
+        let pass_micros = self.config.scrub_every_micros;
+        let is_disk_full = self.is_disk_full();
         let has_level = self.cluster.level() >= FormatLevel::CALLS || mutant!("checks-below-their-level");
-        let (replica, effects, events) = (&mut self.replicas[position], &mut self.effects, &mut self.output.events);
+        let replica = &mut self.replicas[position];
+        let effects = &mut self.effects;
+        let events = &mut self.output.events;
         let is_on = pass_micros > 0 && has_level && replica.group.has_applied_own_term();
-        let Some(shard) = replica.machine.counting().filter(|_| is_on) else { return };
+        if !is_on {
+            return;
+        }
+
+        let Some(shard) = replica.machine.counting() else { return };
         let Some(due_at) = replica.checks.tick(now, pass_micros, &mut replica.group, effects, events) else { return };
+
         // Without room, the next maintenance tries again.
         let has_room = || !is_disk_full && self.wal.accepts(ENTRY_BYTES_TARGET.min(self.wal.record_bytes_max()));
         if now < due_at {
@@ -235,8 +250,10 @@ impl Store {
             match applied {
                 AppliedCheck::Summed(index, range, sum) => {
                     let replica = &mut self.replicas[position];
-                    let late = replica.machine.counting().filter(|_| mutant!("sums-include-later-entries"));
-                    let sum = late.map_or(sum, |shard| shard.sum_range(range, replica.range()));
+                    let sum = match replica.machine.counting() {
+                        Some(shard) if mutant!("sums-include-later-entries") => shard.sum_range(range, replica.range()),
+                        _ => sum,
+                    };
                     replica.send_checksum(&self.config, index, sum, &mut self.effects, &mut self.output);
                 }
                 AppliedCheck::Quarantined => {

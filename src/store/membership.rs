@@ -34,8 +34,8 @@ impl Membership {
         self.removed.get(&shard).is_some_and(|removed| replica <= *removed)
     }
 
-    /// The store that should lead a shard: the first one of its placement. If the shard was never placed, it is the first
-    /// one in the cluster map. `None` if the group follows a placement that is not known here.
+    /// The store that should lead a shard: the first one of its placement. If the shard was never placed, it is the
+    /// first one in the cluster map. `None` if the group follows a placement that is not known here.
     pub(super) fn preferred_leader(&self, map: &FoundingMap, replica: &Replica) -> Option<StoreLocation> {
         let followed = replica.group.current_configuration().placement();
         let preferred = match self.placements.get(&replica.shard) {
@@ -58,7 +58,11 @@ impl Membership {
     /// As a leader: the next step of a group towards its placement, unless it has to wait for a follower.
     pub(super) fn next_change(&self, followers: Followers<'_>) -> Option<Change> {
         let leader = followers.leader;
-        let placement = self.placements.get(&leader.shard).filter(|_| leader.group.is_leader())?;
+        let placement = self.placements.get(&leader.shard)?;
+        if !leader.group.is_leader() {
+            return None;
+        }
+
         let keeps_up = |other| other == leader.group.replica() || followers.keeps_up(other);
         // Diverged replicas alone could neither serve the shard, nor give it to other replicas.
         let is_safe =
@@ -91,8 +95,10 @@ impl Replica {
         if now <= self.group.last_contact(now).plus(MEMBERSHIP_QUERY_MICROS) {
             return;
         }
+
         let stores = cluster.stores();
-        let (shard, me) = (self.shard, self.group.replica());
+        let shard = self.shard;
+        let me = self.group.replica();
         self.asked_at = now;
         self.last_asked_store = (self.last_asked_store + 1) % stores.len().max(1);
         let other = stores.get(self.last_asked_store).copied();

@@ -136,9 +136,10 @@ use meta::controller::Controller;
 use meta::sessions::SessionExpiry;
 use peer::leaders::Announcements;
 use peer::outbox::Outbox;
+use proposals::Intake;
 use quotas::Quotas;
 use reads::Reads;
-use recovery::Recovery;
+use recovery::{KeptCheckpoints, Recovery};
 use schedule::Schedule;
 use scrub::findings::Findings;
 use shutdown::Shutdown;
@@ -232,7 +233,8 @@ pub enum OpenError {
     Log(#[from] RecoveryError),
     /// The log has entries of a shard that does not belong to this store.
     #[error(
-        "the log has entries of shard {0}, which node.toml does not assign to this store; is this the right data directory?"
+        "the log has entries of shard {0}, which node.toml does not assign to this store; is this the right data \
+         directory?"
     )]
     UnexpectedShard(ShardId),
     /// The log begins after a shard's first entry, and no checkpoint has the entries before.
@@ -346,12 +348,12 @@ impl Store {
         let mut scheduler = CheckpointScheduler::new(identity, config.checkpoints, next_number, leftovers, now);
 
         // The log needs only the entries after the kept checkpoints.
-        kept.iter().for_each(|(shard, kept, _)| wal.release(*shard, kept.released()));
+        kept.iter().for_each(|one| wal.release(one.shard, one.usable.released()));
         wal.merge_segments(dir.log(), config.adopted_level > FormatLevel::FIRST)?;
-        for (shard, kept, unreadable) in kept {
-            let begins = kept.newest.map_or(Index(0), |newest| newest.from.index);
+        for KeptCheckpoints { shard, usable, unreadable } in kept {
+            let begins = usable.newest.map_or(Index(0), |newest| newest.from.index);
             let newest_at = wal.total_disk_bytes_before(shard, begins);
-            scheduler.adopt(shard, kept, newest_at, unreadable, wal.first_index(shard));
+            scheduler.adopt(shard, usable, newest_at, unreadable, wal.first_index(shard));
         }
 
         // The files of a split shard are kept until its children have checkpoints of their own.
@@ -500,8 +502,8 @@ impl Store {
         }
         self.reads.bound_scans(STORE_SCANS_BYTES_MAX, &mut self.replicas, &mut self.memory);
 
-        // Each step may have poisoned the log. A poisoned store must propose and send nothing. A flush can apply entries,
-        // and the store's reports of them to its own controller can lead to new proposals.
+        // Each step may have poisoned the log. A poisoned store must propose and send nothing. A flush can apply
+        // entries, and the store's reports of them to its own controller can lead to new proposals.
         loop {
             if self.wal.poisoned().is_none() {
                 self.propose_waiting();
@@ -528,11 +530,11 @@ impl Store {
         // The runtime sleeps until the earliest deadline. A timer that is missing here would never run in an idle
         // store.
         let own = self.schedule.deadline(self.now);
-        let commit_updates = self.outbox.deadline().filter(|_| !mutant!("commit-updates-wake-nobody"));
+        let commit_updates = if mutant!("commit-updates-wake-nobody") { None } else { self.outbox.deadline() };
         let checkpoints = self.checkpoints.deadline(self.now, self.shutdown.is_some());
         let clock = self.clock.deadline(self.now, &self.cluster);
         let controller = self.controller_deadline().into_iter().chain(clock).chain(self.announcements.deadline()).min();
-        let flow = self.flow.deadline().filter(|_| self.wal.poisoned().is_none());
+        let flow = if self.wal.poisoned().is_none() { self.flow.deadline() } else { None };
         let deadlines =
             [own, self.wal.deadline(), self.sessions.deadline, checkpoints, commit_updates, controller, flow];
         let scans = self.reads.scanning().filter_map(|shard| self.replicas[self.position_of(shard)?].scans.deadline());
@@ -735,7 +737,7 @@ impl Store {
         if is_read && target != Target::Controller {
             return self.read(position, ticket, body);
         }
-        if let Err(answer) = self.queue(position, ticket, body, class) {
+        if let Intake::Answered(answer) = self.queue(position, ticket, body, class) {
             self.output.replies.push(PartReply { ticket, shard, body: answer });
         }
     }

@@ -127,8 +127,8 @@ impl ReplicaEvent {
     }
 }
 
-/// What one store tells all stores and gateways of its node. The runtime only carries it: `Gateway::deliver` knows which
-/// of the two needs what.
+/// What one store tells all stores and gateways of its node. The runtime only carries it: `Gateway::deliver` knows
+/// which of the two needs what.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Broadcast {
     /// A newer cluster state. The runtime also saves it.

@@ -49,8 +49,8 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// A gateway's own slots are below this number. In the ticket of a forwarded part, the higher bits of the slot name the
-    /// store of the first gateway.
+    /// A gateway's own slots are below this number. In the ticket of a forwarded part, the higher bits of the slot name
+    /// the store of the first gateway.
     pub const SLOTS: u32 = 1 << 20;
     /// The slot of a part whose answer nobody waits for. No request has it.
     pub const UNAWAITED_SLOT: u32 = Ticket::SLOTS - 1;
@@ -402,8 +402,8 @@ pub enum PartResult {
         index: Index,
         /// Position of the first of them in the entry.
         first_position: u32,
-        /// Positions in the part of the increments that would have overflowed, or left their bounds, and of deleted keys
-        /// that did not exist.
+        /// Positions in the part of the increments that would have overflowed, or left their bounds, and of deleted
+        /// keys that did not exist.
         refused: Vec<u32>,
         /// New counts, one for each increment, if wanted; 0 where refused. `schema/client.fbs` says what they are for
         /// updates. With a `limit`, a saturating increment that would overflow has its own delta here. A conditional
@@ -439,7 +439,8 @@ pub enum PartResult {
         counts: Vec<i64>,
         /// Whether the shard has no further keys.
         exhausted: bool,
-        /// All keys of the shard. `None` from an older program. For a window, the sum is that by which the counts changed.
+        /// All keys of the shard. `None` from an older program. For a window, the sum is that by which the counts
+        /// changed.
         totals: Option<Totals>,
         /// How many of its keys have a deadline.
         expiring: u64,
@@ -488,7 +489,8 @@ pub enum PartResult {
     ClusterChanged {
         /// The node that the change is about; 0: none.
         node: NodeNumber,
-        /// The cluster state, encoded, for a node that joins. After a change of the namespaces these, encoded. Otherwise empty.
+        /// The cluster state, encoded, for a node that joins. After a change of the namespaces these, encoded.
+        /// Otherwise empty.
         state: Vec<u8>,
     },
     /// The change is not possible: why, for people. Nothing was changed.

@@ -9,7 +9,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::namespaces::Admission;
 use crate::store::flow::FlowConditions;
 use crate::store::part::{PartBody, PartResult, RequestClass, Ticket};
-use crate::store::replica::{ENTRY_OVERHEAD_BYTES, WaitingPart};
+use crate::store::replica::{ENTRY_OVERHEAD_BYTES, EntryTime, WaitingPart};
 use crate::store::{Store, command};
 use crate::types::error::ErrorCode;
 use crate::types::ids::ShardId;
@@ -21,26 +21,29 @@ const MEMORY_PER_ENTRY_BYTE: u64 = 8;
 /// A replica can take over the leadership if it has answered within this time.
 const ANSWERED_MICROS_MAX: u64 = 1_000_000;
 
+/// What has become of a part that was given to [`Store::queue`].
+#[must_use]
+pub(super) enum Intake {
+    /// It waits for its entry.
+    Queued,
+    /// It gets no entry, and this is its result: a refusal, a redirect, or a reply of the leader.
+    Answered(PartResult),
+}
+
 impl Store {
-    /// Queues a part that changes something, or returns its result if it gets no entry: mostly a refusal or a redirect.
-    pub(super) fn queue(
-        &mut self,
-        position: usize,
-        ticket: Ticket,
-        body: PartBody,
-        class: RequestClass,
-    ) -> Result<(), PartResult> {
+    /// Queues a part that changes something, unless it can be answered without an entry.
+    pub(super) fn queue(&mut self, position: usize, ticket: Ticket, body: PartBody, class: RequestClass) -> Intake {
         let replica = &mut self.replicas[position];
-        let refused = |code| Err(PartResult::Refused { code });
+        let refused = |code| Intake::Answered(PartResult::Refused { code });
 
         // Only a leader that will stay takes writes. The gateway tries another replica.
         let hands_over = replica.group.is_transferring() || replica.checks.is_quarantined;
         let is_remote = ticket.origin.node != self.cluster.here.node;
         if !replica.group.is_leader() || hands_over || (self.shutdown.is_some() && replica.has_peers()) {
-            if let Some(shutdown) = self.shutdown.as_mut().filter(|_| is_remote) {
+            if is_remote && let Some(shutdown) = &mut self.shutdown {
                 shutdown.linger(self.now, self.latencies.timing());
             }
-            return Err(replica.redirect(body));
+            return Intake::Answered(replica.redirect(body));
         }
 
         // A stopping store still takes parts of its own node: those gateways only finish requests that they have
@@ -61,14 +64,14 @@ impl Store {
         if let PartBody::Call(call) = &body
             && let Some(answer) = self.lead_call(position, call)
         {
-            return Err(answer);
+            return Intake::Answered(answer);
         }
         match self.ask_controller(position, &body) {
             // The controller has just begun to lead.
             Some(PartResult::Refused { code: ErrorCode::Unavailable }) => {
-                return Err(self.replicas[position].postpone(body));
+                return Intake::Answered(self.replicas[position].postpone(body));
             }
-            Some(answer) => return Err(answer),
+            Some(answer) => return Intake::Answered(answer),
             None => {}
         }
 
@@ -86,7 +89,7 @@ impl Store {
         };
         let replica = &mut self.replicas[position];
         if !is_admitted {
-            return Err(replica.postpone(body));
+            return Intake::Answered(replica.postpone(body));
         }
 
         // Refuse before proposing: once an entry is in the log, every replica has to apply it.
@@ -107,15 +110,15 @@ impl Store {
             return refused(ErrorCode::Overloaded);
         }
 
-        // A quota is checked here, and not with full memory in `propose_waiting`: the parts of other namespaces must go on
-        // sharing entries. A new leader may not have applied a key yet that its predecessor has acknowledged.
+        // A quota is checked here, and not with full memory in `propose_waiting`: the parts of other namespaces must go
+        // on sharing entries. A new leader may not have applied a key yet that its predecessor has acknowledged.
         self.refresh_quotas();
         if self.quotas.is_any_reached() && self.exceeds_quota(position, &part) {
             let replica = &self.replicas[position];
             if replica.group.has_applied_own_term() || mutant!("new-leaders-refuse-known-keys") {
                 return refused(ErrorCode::MemoryFull);
             }
-            return Err(replica.postpone(part.into_body()));
+            return Intake::Answered(replica.postpone(part.into_body()));
         }
 
         // The part waits for `propose_waiting`, so that it shares an entry with other parts (group commit).
@@ -124,7 +127,7 @@ impl Store {
             self.proposing.push_back(replica.shard);
         }
         replica.queue(WaitingPart { is_bulk, ..part });
-        Ok(())
+        Intake::Queued
     }
 
     /// Lets the held parts of bulk writes go on, as far as flow control allows.
@@ -166,8 +169,7 @@ impl Store {
         // All entries of this call get the same time.
         let routing_seed = self.cluster.map().routing_seed;
         let clock = self.clock.at(self.now, &self.cluster);
-        let time = clock.entry_time();
-        let millis = clock.entry_millis();
+        let time = EntryTime { seconds: clock.entry_time(), millis: clock.entry_millis() };
 
         // The shards whose timed parts are postponed already. A shard may come up once for each of its parts.
         let mut untimed = BTreeSet::new();
@@ -176,12 +178,12 @@ impl Store {
 
             // Periods and deadlines need the cluster's time in the entry. Without it, parts wait or go back to their
             // gateways.
-            let lacks_time = time.is_none() && shard != ShardId::META && self.shutdown.is_none();
+            let lacks_time = time.seconds.is_none() && shard != ShardId::META && self.shutdown.is_none();
             if lacks_time && self.replicas[position].has_waiting() && self.clock.delays_entry(self.now, &self.cluster) {
                 blocked.push(shard);
                 continue;
             }
-            if millis.is_none() {
+            if time.millis.is_none() {
                 let replica = &mut self.replicas[position];
                 if untimed.insert(shard) {
                     replica.postpone_timed_parts(routing_seed, self.cluster.level(), &mut self.output.replies);
@@ -209,7 +211,7 @@ impl Store {
             let bytes = target.max(part.encoded.len()) + RECORD_HEADER_BYTES + ENTRY_OVERHEAD_BYTES;
             let no_growth = memory_full || self.checkpoints.scheduler.is_short_of_room();
             let needs_memory =
-                |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time, &part.encoded, session_room);
+                |shard: &CountingShard| !shard.needs_no_memory(routing_seed, time.seconds, &part.encoded, session_room);
             let refusal = if !self.wal.accepts(bytes) {
                 if self.wal.can_grow() {
                     blocked.push(shard);
@@ -243,13 +245,7 @@ impl Store {
                 // While nothing may grow, each part is checked by itself, so each gets an entry of its own.
                 None => {
                     let bytes = if no_growth { 0 } else { target };
-                    replica.propose_waiting(
-                        self.now,
-                        (time, millis),
-                        bytes,
-                        &mut self.effects,
-                        &mut self.output.replies,
-                    );
+                    replica.propose_waiting(self.now, time, bytes, &mut self.effects, &mut self.output.replies);
                 }
             }
 

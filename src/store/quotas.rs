@@ -129,8 +129,8 @@ impl Quotas {
         &self.reached
     }
 
-    /// Another store says which quotas it has reached. A quota gets a new revision with each size, so an old report does
-    /// not hold back a raised quota.
+    /// Another store says which quotas it has reached. A quota gets a new revision with each size, so an old report
+    /// does not hold back a raised quota.
     #[inline]
     pub(super) fn note_report(&mut self, now: Micros, store: StoreLocation, reached: Vec<Revision>) {
         if !reached.is_empty() {
@@ -151,8 +151,8 @@ impl Quotas {
         self.any_includes(&self.reached, namespace)
     }
 
-    /// Whether a namespace is over a quota here, or at a voter of a shard. All voters have the same keys of that shard, but
-    /// each store has other shards too.
+    /// Whether a namespace is over a quota here, or at a voter of a shard. All voters have the same keys of that shard,
+    /// but each store has other shards too.
     pub(super) fn is_over(&self, now: Micros, replica: &Replica, namespace: NamespaceId) -> bool {
         let voters = replica.group.current_configuration().members().iter().filter(|member| member.incoming);
         let mut reports = voters.filter_map(|voter| self.reports.get(&voter.location));
@@ -175,8 +175,8 @@ impl Quotas {
         uses
     }
 
-    /// The warning about quotas of which seven eighths are used. It has no figures, so that it is the same in all stores,
-    /// and is not logged again each minute.
+    /// The warning about quotas of which seven eighths are used. It has no figures, so that it is the same in all
+    /// stores, and is not logged again each minute.
     pub(super) fn warning(&self, viewer: &Viewer) -> Option<Warning> {
         let mut high: Vec<&QuotaUse> = self.tracked.values().map(|quota| &quota.usage).collect();
         high.retain(|usage| usage.is_almost_reached() && viewer.may_see_quota(&usage.quota.pattern));

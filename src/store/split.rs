@@ -1,5 +1,5 @@
-//! Splits: a counting shard ends, and two child shards begin in the same stores, each with half of its hashes. Nothing is
-//! copied or sent.
+//! Splits: a counting shard ends, and two child shards begin in the same stores, each with half of its hashes. Nothing
+//! is copied or sent.
 //!
 //! ```text
 //! controller ── Split ──► leader: waits until every member has its log, and proposes the split entry (raft/split.rs)
@@ -14,9 +14,9 @@
 //! A shard's number means one range of hashes for ever. Parts and reads for the parent go back to their gateways with
 //! [`PartResult::Split`].
 //!
-//! The parent has no leader after the split, so nobody sends the entry to a replica that lags. Instead, a store that knows
-//! of the split replies to every message for the parent with the id of the entry. The cluster state has that id too, for
-//! a replica whose peers have all moved since.
+//! The parent has no leader after the split, so nobody sends the entry to a replica that lags. Instead, a store that
+//! knows of the split replies to every message for the parent with the id of the entry. The cluster state has that id
+//! too, for a replica whose peers have all moved since.
 //!
 //! | a crash after | a start finds | what follows |
 //! |---|---|---|
@@ -46,7 +46,8 @@ use crate::types::limits::MAINTENANCE_MICROS;
 use crate::types::location::StoreLocation;
 use crate::wal::{GroupState, Record, Wal};
 
-/// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during one.
+/// The pause after the first attempt to split a shard. It doubles with each attempt, because increments wait during
+/// one.
 const SPLIT_PAUSE_MICROS_MIN: u64 = 1_000_000;
 /// The longest pause between two attempts.
 const SPLIT_PAUSE_MICROS_MAX: u64 = 60_000_000;
@@ -66,7 +67,8 @@ pub(super) struct Splits {
 /// A committed split of a replica that has not divided yet.
 pub(super) struct PendingSplit {
     entry: EntryId,
-    /// Messages for the children, from members that have divided already. Lost vote requests would cost an election timeout.
+    /// Messages for the children, from members that have divided already. Lost vote requests would cost an election
+    /// timeout.
     early_messages: Vec<(StoreLocation, Envelope)>,
 }
 
@@ -107,20 +109,24 @@ impl Splits {
 
     /// Tells another store the split entry of a shard, if it is known here.
     pub(super) fn tell(&self, cluster: &ClusterView, to: StoreLocation, shard: ShardId) -> Option<Outgoing> {
-        let entry = self.entry(cluster, shard).filter(|_| !mutant!("splits-not-told"))?;
+        let entry = self.entry(cluster, shard)?;
+        if mutant!("splits-not-told") {
+            return None;
+        }
         Some((to, ControlMessage::Splits(vec![(shard, entry)])))
     }
 
     /// Tells the controller of the splits here that the cluster state lacks.
     pub(super) fn report(&self, cluster: &ClusterView) -> Option<Outgoing> {
-        let ((_, controller), logged) = (cluster.controller?, cluster.state.splits());
+        let (_, controller) = cluster.controller?;
+        let logged = cluster.state.splits();
         let unlogged = self.entries.iter().filter(|(shard, _)| !logged.contains_key(shard));
         let unlogged: Vec<_> = unlogged.map(|(shard, entry)| (*shard, *entry)).collect();
         (!unlogged.is_empty()).then_some((controller, ControlMessage::Splits(unlogged)))
     }
 
-    /// Whether splits allow a new, empty replica of a shard here. A split shard never begins again. A child does not begin
-    /// beside its parent, whose split will create it.
+    /// Whether splits allow a new, empty replica of a shard here. A split shard never begins again. A child does not
+    /// begin beside its parent, whose split will create it.
     pub(super) fn allow_replica(&self, cluster: &ClusterView, replicas: &[Replica], shard: ShardId) -> bool {
         let map = cluster.map();
         let has_ancestor = map.ancestors_of(shard).any(|ancestor| position_of(replicas, ancestor).is_some());
@@ -130,8 +136,8 @@ impl Splits {
             && (!is_split || mutant!("split-shards-begin-again"))
     }
 
-    /// A new checkpoint usually frees an old one, but checkpoints of children free nothing until both exist. So on a full disk
-    /// the parents give up their older checkpoints.
+    /// A new checkpoint usually frees an old one, but checkpoints of children free nothing until both exist. So on a
+    /// full disk the parents give up their older checkpoints.
     fn make_room_for_children(&self, scheduler: &mut CheckpointScheduler, wal: &mut Wal) {
         for &shard in self.retained.keys() {
             if let Some(kept) = scheduler.without_older(shard) {
@@ -150,7 +156,7 @@ impl Splits {
     ) -> Option<(ShardId, ReplicaId)> {
         let needs_parent = |child: ShardId, replica: ReplicaId| {
             let running = position_of(replicas, child).map(|position| replicas[position].group.replica());
-            let split_again = self.retained.get(&child).filter(|_| !mutant!("grandparents-freed-early"));
+            let split_again = if mutant!("grandparents-freed-early") { None } else { self.retained.get(&child) };
             running.or(split_again.copied()) == Some(replica) && scheduler.kept(child).newest.is_none()
         };
         let mut retained = self.retained.iter().map(|(shard, replica)| (*shard, *replica));
@@ -180,6 +186,7 @@ impl Store {
     fn may_split(&self, replica: &Replica) -> bool {
         let is_allowed = self.cluster.level() >= FormatLevel::SPLITS
             && (self.config.founding_map.children_of(replica.shard).is_some() || mutant!("splits-at-any-width"));
+
         // The children's checkpoints need disk space before the parent's are freed.
         let is_ready = |peer: PeerView| {
             let has_room = replica.locate(peer.replica).is_some_and(|at| !self.disk_health.is_full_at(at));
@@ -190,6 +197,7 @@ impl Store {
         let is_merging = replica.machine.counting().is_some_and(|shard| shard.tables.is_merging_trends());
         // Requests wait until a child has its tables. Several divisions at once would lengthen that wait for each.
         let is_dividing = |other: &Replica| other.machine.counting().is_some_and(|shard| shard.tables.is_dividing());
+
         is_allowed
             && !is_merging
             && !self.replicas.iter().any(is_dividing)
@@ -201,7 +209,9 @@ impl Store {
 
     /// Another store says that shards were split.
     pub(super) fn take_splits(&mut self, from: StoreLocation, splits: &[(ShardId, EntryId)]) {
-        if let Some(meta) = MetaLeader::find(&self.replicas).filter(|_| self.is_controller()) {
+        if let Some(meta) = MetaLeader::find(&self.replicas)
+            && self.is_controller()
+        {
             // The controller's next run logs them.
             self.controller.note_splits(meta.state, self.cluster.map(), splits);
         }
@@ -213,8 +223,11 @@ impl Store {
 
     /// A shard was split. A replica of it here splits too, if it was a member then. Otherwise it ends, if `may_end`.
     fn learn_split(&mut self, shard: ShardId, entry: EntryId, may_end: bool) {
-        let can_split = self.config.founding_map.children_of(shard).is_some();
-        let Some(position) = self.position_of(shard).filter(|_| can_split) else { return };
+        if self.config.founding_map.children_of(shard).is_none() {
+            return;
+        }
+
+        let Some(position) = self.position_of(shard) else { return };
         let replica = &mut self.replicas[position];
         if replica.group.commit_before_split(entry) {
             replica.split.get_or_insert(PendingSplit::new(entry));
@@ -255,7 +268,8 @@ impl Store {
         early_messages.into_iter().for_each(|(from, envelope)| self.receive_raft(from, envelope));
     }
 
-    /// Replaces a replica with those of its children. It has applied all entries before the split entry, and none after it.
+    /// Replaces a replica with those of its children. It has applied all entries before the split entry, and none after
+    /// it.
     fn split_replica(&mut self, position: usize, entry: EntryId) {
         let Replica { shard, ref group, ref machine, .. } = self.replicas[position];
         assert!(
@@ -263,16 +277,21 @@ impl Store {
             "M14: a replica divides only after it has applied every entry before the split entry"
         );
         let replica = group.replica();
-        let children = self.config.founding_map.children_of(shard).filter(|_| machine.is_consistent());
-        let Some(children) = children.filter(|_| self.wal.poisoned().is_none()) else {
-            return self.wal.poison(format!("shard {shard} cannot be split at entry {}", entry.index));
+        let children = match self.config.founding_map.children_of(shard) {
+            Some(children) if machine.is_consistent() && self.wal.poisoned().is_none() => children,
+            _ => return self.wal.poison(format!("shard {shard} cannot be split at entry {}", entry.index)),
         };
+
+        // A start divides the state at this record. It needs the parent's files until the children have checkpoints.
         self.wal.append(Record::Split { shard, replica, entry, children });
         self.splits.entries.insert(shard, entry);
         self.splits.retained.insert(shard, replica);
         if !mutant!("checkpoint-outlives-its-shard") {
             self.checkpoints.scheduler.cancel(shard);
         }
+
+        // The parts and reads that waited for the parent are redirected. No replica of the parent can answer them, so
+        // each redirect becomes a reply that sends the gateway to the children.
         let replied = self.output.replies.len();
         self.replicas[position].redirect_superseded(entry, &mut self.output.replies);
         let parent = self.drop_replica(position);
@@ -283,16 +302,19 @@ impl Store {
             }
             self.output.replies.push(reply);
         }
+
         // The other members have to split before the children's vote requests arrive.
         let here = self.cluster.here;
         for to in parent.members().into_iter().filter(|member| *member != here) {
             self.send_all(self.splits.tell(&self.cluster, to, shard));
         }
+
         self.output.events.push(ReplicaEvent::Split { shard, entry, children });
         self.begin_children(parent, entry, children);
         self.send_all(self.splits.report(&self.cluster));
     }
 
+    /// Divides the parent's state, and adds a replica for each half. The children of a leader campaign at once.
     fn begin_children(&mut self, parent: Replica, entry: EntryId, children: [ShardId; 2]) {
         let Replica { group, machine, checks, .. } = parent;
         let campaigns = group.is_leader() || group.current_configuration().is_sole_voter(group.replica());
@@ -306,6 +328,7 @@ impl Store {
             if campaigns {
                 child.group.campaign_after_split(self.now, &mut self.effects);
             }
+
             self.budget.bill(Job::Applying, child.machine.take_work());
             self.memory.update(&mut child);
             self.checkpoints.adopt_child(&self.wal, shard, entry);
@@ -323,13 +346,16 @@ impl Store {
             let state = self.cluster.state.clone();
             state.splits().iter().for_each(|(shard, entry)| self.learn_split(*shard, *entry, true));
         }
-        let (map, scheduler) = (self.cluster.map(), &mut self.checkpoints.scheduler);
+
+        let map = self.cluster.map();
+        let scheduler = &mut self.checkpoints.scheduler;
         while let Some((shard, replica)) = self.splits.unneeded_parent(map, &self.replicas, scheduler) {
             let at = self.wal.append(Record::ReplicaRemoved { shard, replica });
             self.splits.retained.remove(&shard);
             self.membership.removed.insert(shard, replica);
             scheduler.forget(shard, at);
         }
+
         if self.is_disk_full() && !mutant!("parents-keep-two-checkpoints") {
             self.splits.make_room_for_children(&mut self.checkpoints.scheduler, &mut self.wal);
         }

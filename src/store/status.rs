@@ -26,6 +26,8 @@ impl Store {
     /// The warnings, without the names of namespaces that the viewer may not see.
     fn warnings_for(&self, viewer: &Viewer) -> Vec<Warning> {
         let mut warnings = Vec::new();
+
+        // The warnings about this store and its replicas.
         if self.memory.is_full(self.config.memory_bytes_max) {
             let (_, id_bytes) = self.event_ids();
             let largest = self.largest_namespace(viewer);
@@ -44,6 +46,8 @@ impl Store {
         warnings.extend(read_only_warning(&self.cluster, &self.wal));
         warnings.extend(self.findings.warning(&self.cluster));
         warnings.extend(self.replicas.iter().filter_map(Replica::check_warning));
+
+        // Only the controller warns about the whole cluster.
         if self.is_controller()
             && let Some(meta) = self.replicas[0].machine.meta()
         {
@@ -107,7 +111,8 @@ impl Store {
     fn shard_status(&self, replica: &Replica) -> ShardStatus {
         let mut status = replica.status(self.now);
         if let Some(newest) = self.checkpoints.scheduler.kept(replica.shard).newest {
-            (status.checkpoint_index, status.checkpoint_bytes) = (newest.from.index, newest.bytes);
+            status.checkpoint_index = newest.from.index;
+            status.checkpoint_bytes = newest.bytes;
         }
         status
     }
@@ -208,7 +213,8 @@ impl Store {
         self.findings.status()
     }
 
-    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not known.
+    /// How far the clock of this node is ahead of the cluster's, in microseconds. `None` while the cluster's is not
+    /// known.
     #[must_use]
     pub fn clock_offset_micros(&self) -> Option<i64> {
         self.clock.at(self.now, &self.cluster).offset_micros()
@@ -217,7 +223,8 @@ impl Store {
 
 /// A warning while the log is read-only.
 fn read_only_warning(cluster: &ClusterView, wal: &Wal) -> Option<Warning> {
-    let (store, why) = (cluster.here.store, wal.read_only()?);
+    let store = cluster.here.store;
+    let why = wal.read_only()?;
     let remedy = match cluster.is_single_server() {
         true => "run `dkc backup` before you stop the server, and check the disk",
         false => "check the disk; if files are lost, stop the node and run `dkc-server rebuild`",
@@ -230,7 +237,8 @@ fn memory_warning(used_bytes: u64, largest: Option<(String, u64)>, session_bytes
     let mut text =
         "memory is full, and new keys are refused: raise --memory-max, add a node, or delete keys".to_owned();
     if let Some((namespace, bytes)) = largest {
-        let (own, all) = (bytes.div_ceil(1 << 20), used_bytes.div_ceil(1 << 20));
+        let own = bytes.div_ceil(1 << 20);
+        let all = used_bytes.div_ceil(1 << 20);
         text += &format!(". The largest namespace is {namespace}, with {own} of {all} MiB");
     }
     let shares = [
@@ -265,8 +273,8 @@ fn namespaces_warning(namespaces: usize, capacity: usize) -> Option<Warning> {
     is_almost_full(namespaces, capacity).then(|| Warning {
         kind: WarningKind::Namespaces,
         text: format!(
-            "{namespaces} of {capacity} namespaces are used, and at the limit new namespaces and sorted sets are refused: \
-             find old ones with `dkc namespace list` and drop them, or {remedy}"
+            "{namespaces} of {capacity} namespaces are used, and at the limit new namespaces and sorted sets are \
+             refused: find old ones with `dkc namespace list` and drop them, or {remedy}"
         ),
     })
 }
@@ -275,8 +283,8 @@ fn calendars_warning(calendars: usize) -> Option<Warning> {
     is_almost_full(calendars, CALENDARS_MAX).then(|| Warning {
         kind: WarningKind::Namespaces,
         text: format!(
-            "{calendars} of {CALENDARS_MAX} calendar namespaces are used, and at the limit new ones are refused: find old \
-             ones with `dkc namespace list`, and drop them"
+            "{calendars} of {CALENDARS_MAX} calendar namespaces are used, and at the limit new ones are refused: find \
+             old ones with `dkc namespace list`, and drop them"
         ),
     })
 }
@@ -285,8 +293,8 @@ fn nodes_warning(nodes: usize) -> Option<Warning> {
     is_almost_full(nodes, NODES_MAX).then(|| Warning {
         kind: WarningKind::NodeNumbers,
         text: format!(
-            "the cluster has had {nodes} of at most {NODES_MAX} nodes, removed ones included, and at the limit no node can \
-             join or be replaced: move to a new cluster with `dkc backup` and `dkc restore`"
+            "the cluster has had {nodes} of at most {NODES_MAX} nodes, removed ones included, and at the limit no node \
+             can join or be replaced: move to a new cluster with `dkc backup` and `dkc restore`"
         ),
     })
 }

@@ -61,8 +61,7 @@ pub struct RecoveredShard {
 pub(super) struct Recovery {
     pub(super) replicas: Vec<Replica>,
     pub(super) opened: RecoveryReport,
-    /// The usable checkpoints of each shard, and the files of those that cannot be read.
-    pub(super) kept: Vec<(ShardId, CheckpointPair, Vec<CheckpointFile>)>,
+    pub(super) kept: Vec<KeptCheckpoints>,
     /// The replicas that were split, and whose files are kept for their children.
     pub(super) retained: BTreeMap<ShardId, ReplicaId>,
     /// Files that the log does not name.
@@ -73,7 +72,15 @@ pub(super) struct Recovery {
     pub(super) peak_bytes: u64,
 }
 
-/// Recovers all replicas.
+/// The checkpoints of a shard that the log names.
+pub(super) struct KeptCheckpoints {
+    pub(super) shard: ShardId,
+    pub(super) usable: CheckpointPair,
+    /// The files of those that cannot be read.
+    pub(super) unreadable: Vec<CheckpointFile>,
+}
+
+/// Recovers all replicas: reads the log once to learn which there are, loads their checkpoints, and replays the log.
 pub(super) fn recover(
     config: &StoreConfig,
     pool: &Pool,
@@ -87,19 +94,25 @@ pub(super) fn recover(
     if survey.is_empty() && !files.is_empty() {
         return Err(OpenError::LogMissing);
     }
+
     let own = local_replicas(config, survey.end())?;
     let mut recovering = begin_replicas(config, pool, dir.checkpoints(), &survey, &own, progress)?;
     let (log, mut shards) = replay(config, dir, survey, &mut recovering, progress)?;
+
+    // A new checkpoint must not get the number of any file, nor a number that the log names.
     let numbers = log.groups.values().flat_map(|group| group.kept.iter().map(|one| one.number).collect::<Vec<_>>());
     let next_number = files.iter().map(|file| file.number).chain(numbers).max().unwrap_or_default().next();
     let leftovers = unnamed(files, &log);
+
     let state = |shard: &ShardId| log.groups.get(shard).copied().unwrap_or_default();
     let mut replicas = Vec::new();
     let mut peak_bytes = 0;
     for (shard, replica) in recovering {
         // The older checkpoint was not loaded. It may be much larger if the last process has not finished a purge.
-        let files = state(&shard).kept.iter().map(|one| one.bytes).max().filter(|_| shard != ShardId::META);
-        peak_bytes += replica.peak_bytes.max(files.unwrap_or(0));
+        let file_bytes =
+            if shard == ShardId::META { 0 } else { state(&shard).kept.iter().map(|one| one.bytes).max().unwrap_or(0) };
+        peak_bytes += replica.peak_bytes.max(file_bytes);
+
         if replica.machine.contradicts(&config.founding_map) {
             return Err(OpenError::FoundingMapMismatch);
         }
@@ -108,10 +121,12 @@ pub(super) fn recover(
         shards.push(restored);
     }
     shards.sort_by_key(|restored| restored.shard);
+
+    // The store keeps only the checkpoints that were not rejected.
     let checkpoints = |shard: &ShardId| {
         let rejected = shards.iter().filter(|one| one.shard == *shard).flat_map(|one| &one.rejected);
         let unreadable: Vec<_> = rejected.map(|(file, _)| *file).collect();
-        (*shard, usable(*shard, state(shard).kept, &unreadable), unreadable)
+        KeptCheckpoints { shard: *shard, usable: usable(*shard, state(shard).kept, &unreadable), unreadable }
     };
     let kept = own.keys().map(checkpoints).collect();
     let retained = own.iter().filter(|(_, own)| own.is_split).map(|(shard, own)| (*shard, own.replica)).collect();
@@ -135,19 +150,27 @@ fn begin_replicas(
     replicas: &BTreeMap<ShardId, Own>,
     progress: &mut dyn FnMut(OpenProgress),
 ) -> Result<BTreeMap<ShardId, Recovering>, OpenError> {
-    let (base, mut recovering, mut needed_parents) = (survey.base(), BTreeMap::new(), BTreeSet::new());
-    // Children have higher numbers than their parents.
+    let base = survey.base();
+    let mut recovering = BTreeMap::new();
+    let mut needed_parents = BTreeSet::new();
+
+    // A parent is needed only if a child has no checkpoint, so children come first. They have higher numbers than
+    // their parents.
     let parents = replicas.iter().rev().filter(|(_, own)| own.is_split);
     for (&shard, own) in replicas.iter().filter(|(_, own)| !own.is_split).chain(parents) {
         if own.is_split && !needed_parents.contains(&shard) {
             continue;
         }
+
         let kept = survey.end().get(&shard).map_or(CheckpointPair::default(), |group| group.kept);
         let base = base.get(&shard).copied().unwrap_or_default();
         let wanted = wanted(config, pool, shard, own.range);
         let replica = Recovering::begin(config, dir, shard, own.clone(), &wanted, kept, base, progress)?;
+
         let origin = Origin::of(&config.founding_map, replicas, survey.end(), shard);
-        if let Some(origin) = origin.filter(|_| replica.restored.checkpoint.is_none()) {
+        if let Some(origin) = origin
+            && replica.restored.checkpoint.is_none()
+        {
             if !origin.is_retained {
                 let why = replica.restored.rejected.into_iter().map(|(_, error)| error).collect();
                 return Err(OpenError::NoCheckpoint(shard, origin.entry.index, why));
@@ -167,7 +190,8 @@ fn replay(
     recovering: &mut BTreeMap<ShardId, Recovering>,
     progress: &mut dyn FnMut(OpenProgress),
 ) -> Result<(Recovered, Vec<RecoveredShard>), OpenError> {
-    let (mut records, mut parents) = (0, Vec::new());
+    let mut records = 0;
+    let mut parents = Vec::new();
     let mut applied = Applied::default();
     let mut visit = |record: Record| {
         records += 1;
@@ -175,7 +199,7 @@ fn replay(
             progress(OpenProgress::Replaying { records });
         }
         if let Record::Split { shard, replica, entry, children } = record {
-            parents.extend(replay_split(&config.founding_map, recovering, (shard, replica), entry, children)?);
+            parents.extend(replay_split(&config.founding_map, recovering, shard, replica, entry, children)?);
             return Ok(());
         }
         // Records of a replica that was removed later do not matter.
@@ -218,6 +242,7 @@ fn local_replicas(
     config: &StoreConfig,
     end: &BTreeMap<ShardId, GroupState>,
 ) -> Result<BTreeMap<ShardId, Own>, OpenError> {
+    // The replicas that the store was formatted with.
     let here = config.location();
     let mut shards = BTreeMap::new();
     for shard in config.founding_map.shards_created_at(here) {
@@ -232,6 +257,8 @@ fn local_replicas(
         };
         shards.insert(shard, own);
     }
+
+    // The log says which replicas have ended or begun since.
     for (&shard, group) in end {
         let range = config.founding_map.range_of(shard).ok_or(OpenError::UnexpectedShard(shard))?;
         let replica = group.replica;
@@ -259,6 +286,15 @@ pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (
         CountersConfig { sketch_members_max, founding_shards: None, ..setup }
     };
     LoadOptions { range, setup: (shard != ShardId::META).then(setup) }
+}
+
+/// The state at which the replay of a replica begins.
+struct FirstState {
+    machine: StateMachine,
+    /// The configuration in force there, and the index of its entry.
+    configuration: (Index, Configuration),
+    /// `None` if the state is empty.
+    checkpoint: Option<CheckpointRef>,
 }
 
 /// A replica while its log is replayed.
@@ -304,14 +340,17 @@ impl Recovering {
         progress: &mut dyn FnMut(OpenProgress),
     ) -> Result<Recovering, OpenError> {
         let store = config.identity();
-        let (awaits_begin, base) = (base.replica != own.logged, base.of(own.logged));
+        let awaits_begin = base.replica != own.logged;
+        let base = base.of(own.logged);
         let mut rejected = Vec::new();
+
         for reference in kept.iter() {
             let file = CheckpointFile { shard, number: reference.number };
             match load_reached(dir, &Preamble { store, file }, &reference, base.last_index, wanted, progress) {
                 Ok(loaded) => {
                     let machine = StateMachine::of_checkpoint(loaded.state, reference.to.index);
-                    let begun = (machine, loaded.configuration, Some(reference));
+                    let begun =
+                        FirstState { machine, configuration: loaded.configuration, checkpoint: Some(reference) };
                     let started = Recovering::started(own, shard, awaits_begin, begun, rejected);
                     let term_at_from = (base.last_index == reference.from.index).then_some(base.last_term);
                     // Only a checkpoint of another replica reaches further than the log before it.
@@ -321,24 +360,32 @@ impl Recovering {
                 Err(error) => rejected.push((file, error)),
             }
         }
+
+        // Without a checkpoint, the log must still have the first entry of the shard.
         if base.last_index > Index(0) {
             let why = rejected.into_iter().map(|(_, error)| error).collect();
             return Err(OpenError::NoCheckpoint(shard, base.last_index, why));
         }
-        let begun = (StateMachine::new(shard, wanted.setup.clone()), (Index(0), own.initial.clone()), None);
+        let begun = FirstState {
+            machine: StateMachine::new(shard, wanted.setup.clone()),
+            configuration: (Index(0), own.initial.clone()),
+            checkpoint: None,
+        };
         Ok(Recovering::started(own, shard, awaits_begin, begun, rejected))
     }
 
+    /// A replica before the first record is replayed. `rejected` has the checkpoints that could not be loaded.
     fn started(
         own: Own,
         shard: ShardId,
         awaits_begin: bool,
-        (machine, configuration, checkpoint): (StateMachine, (Index, Configuration), Option<CheckpointRef>),
+        FirstState { machine, configuration, checkpoint }: FirstState,
         rejected: Vec<(CheckpointFile, LoadError)>,
     ) -> Recovering {
         let (from, to) = checkpoint.map_or_else(Default::default, |reference| (reference.from, reference.to));
         let pages = machine.page_count() as u64;
         let restored = RecoveredShard { shard, checkpoint, rejected, passed_over: 0, pages_split: 0 };
+
         Recovering {
             own,
             machine,
@@ -369,6 +416,7 @@ impl Recovering {
             self.awaits_begin = !matches!(record, Record::ReplicaAdded { replica, .. } if replica == self.own.replica);
             return Ok(());
         }
+
         let known = match record {
             Record::ReplicaAdded { .. } | Record::ReplicaRemoved { .. } | Record::Split { .. } => {
                 return Err("its replica begins or ends in between".into());
@@ -389,6 +437,7 @@ impl Recovering {
                 commit
             }
         };
+
         self.commit = self.commit.max(known);
         self.apply_committed(routing_seed, applied)
     }
@@ -484,6 +533,7 @@ impl Recovering {
         }
     }
 
+    /// Makes the running replica, after the last record. `state` is that of its group at the end of the log.
     fn finish(
         self,
         config: &StoreConfig,
@@ -496,6 +546,7 @@ impl Recovering {
         if (self.applied.index < self.to.index && !self.installed) || self.own.is_split {
             return Err(OpenError::LogTooShort(shard, self.applied.index, self.to.index));
         }
+
         let replica = self.own.replica;
         let state = State {
             term: state.term,
@@ -514,8 +565,8 @@ impl Recovering {
 }
 
 /// The digest of a counting shard's state, computed by applying all its entries to an empty state. Checkers compare
-/// recovered states with it. The shard need not be in the store of `config`. For a child, the entries of its ancestors come
-/// first, each up to its split entry.
+/// recovered states with it. The shard need not be in the store of `config`. For a child, the entries of its ancestors
+/// come first, each up to its split entry.
 ///
 /// # Errors
 /// An entry cannot be applied.
@@ -537,7 +588,8 @@ pub fn digest_of_log<'a>(
         machine.apply(config.founding_map.routing_seed, &entry, &mut effects).map_err(|error| error.to_string())?;
         if let Some(child) = lineage.pop_if(|_| entry.is_split()) {
             let [lower, upper] = machine.divide(map, present, entry.id()).ok_or("the shard cannot be split")?;
-            (machine, present) = (if map.is_upper_child(child) { upper } else { lower }, child);
+            machine = if map.is_upper_child(child) { upper } else { lower };
+            present = child;
         }
     }
     Ok(machine.counting().ok_or("the meta shard counts nothing")?.digest())

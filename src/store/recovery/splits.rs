@@ -1,9 +1,9 @@
 //! Recovery across splits. A child without a usable checkpoint gets its state from its parent, which the log keeps for
 //! that.
 //!
-//! Only [`Record::Split`](crate::wal::Record::Split) divides a state. Without it, a split entry stays unapplied, and the
-//! running store reaches it again. The record also proves that all entries before the split entry are committed, which the
-//! commit index on disk may not show yet.
+//! Only [`Record::Split`](crate::wal::Record::Split) divides a state. Without it, a split entry stays unapplied, and
+//! the running store reaches it again. The record also proves that all entries before the split entry are committed,
+//! which the commit index on disk may not show yet.
 
 use std::collections::BTreeMap;
 
@@ -45,14 +45,17 @@ impl Origin {
 pub(super) fn replay_split(
     map: &FoundingMap,
     recovering: &mut BTreeMap<ShardId, Recovering>,
-    (shard, replica): (ShardId, ReplicaId),
+    shard: ShardId,
+    replica: ReplicaId,
     entry: EntryId,
     children: [ShardId; 2],
 ) -> Result<Option<RecoveredShard>, String> {
     if map.children_of(shard) != Some(children) {
         return Err(format!("the children of shard {shard} contradict the cluster map"));
     }
-    let (mut halves, mut restored) = ([None, None], None);
+
+    let mut halves = [None, None];
+    let mut restored = None;
     if let Some(mut parent) = recovering.remove(&shard) {
         parent.apply_before_split(map.routing_seed, entry)?;
         let configuration = parent.last_configuration();
@@ -60,6 +63,7 @@ pub(super) fn replay_split(
         halves = machines.map(|machine| Some((machine, configuration.clone())));
         restored = Some(parent.restored);
     }
+
     for (child, half) in children.into_iter().zip(halves) {
         if let Some(child) = recovering.get_mut(&child).filter(|child| child.own.replica == replica) {
             child.begin_after_split(entry, half)?;
@@ -101,9 +105,14 @@ impl Recovering {
             self.term_at_from = (self.from.index == split.index).then_some(split.term);
             return Ok(());
         }
+
         (self.machine, self.configuration) = half.ok_or("a child has neither a checkpoint nor a parent")?;
         self.has_peers = self.configuration.1.members().len() != 1;
-        (self.before, self.from, self.to, self.applied, self.commit) = (split, split, split, split, split.index);
+        self.before = split;
+        self.from = split;
+        self.to = split;
+        self.applied = split;
+        self.commit = split.index;
         Ok(())
     }
 }

@@ -51,7 +51,7 @@ use crate::types::location::StoreLocation;
 use crate::types::status::{PeerStatus, ShardStatus};
 use crate::wire::calls::Payload;
 use outcomes::Proposal;
-use sessions::SessionProposals;
+use sessions::{InTerm, SessionProposals};
 
 /// Bytes of an entry besides its parts, at most.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 16;
@@ -70,6 +70,15 @@ pub(super) struct WaitingPart {
     pub(super) encoded: Vec<u8>,
     /// Whether it counts against the window of bulk writes (`store/flow/mod.rs`).
     pub(super) is_bulk: bool,
+}
+
+/// The cluster's time for a new entry. A field is `None` if the time is not known, or the format level is too low.
+#[derive(Clone, Copy)]
+pub(super) struct EntryTime {
+    /// For periods and windows.
+    pub(super) seconds: Option<UnixSeconds>,
+    /// For the deadlines of keys.
+    pub(super) millis: Option<UnixMillis>,
 }
 
 /// The size of the parts that a replica has accepted, and not applied yet.
@@ -99,6 +108,7 @@ impl WaitingPart {
             PartBody::Increment { encoded, .. } => std::mem::take(encoded),
             PartBody::Attach { session, epoch } => command::attach_part(*session, *epoch),
             PartBody::Resolve(stamp) => command::resolve_part(stamp),
+
             PartBody::OpenSession { name, opening, tracks_input } => {
                 command::open_part(name, *opening, *tracks_input && !is_first)
             }
@@ -109,12 +119,15 @@ impl WaitingPart {
                 command::leave_part(*session, *epoch, *progress, *input)
             }
             PartBody::ForgetSession { name, version } if !is_first => command::forget_part(name, *version),
+
             PartBody::RaiseLevel(level) => command::level_part(*level),
             PartBody::ChangeCluster(change) if !is_first => {
                 command::cluster_part(&ClusterCommand::Change(change.clone()).encode())
             }
             PartBody::LearnNamespaces(list) => command::namespaces_part(list),
             PartBody::Call(call) => command::call_part(&Payload::encode(&**call)),
+
+            // These get no entry: reads, parts for the store itself, and changes that the first format level lacks.
             PartBody::ForgetSession { .. }
             | PartBody::Scoped(..)
             | PartBody::ListNamespaces
@@ -213,6 +226,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    /// A replica of the shard with this range of hashes. No requests wait for it yet.
     pub(super) fn new(
         shard: ShardId,
         group: Group,
@@ -362,7 +376,9 @@ impl Replica {
         let leader = leader.and_then(|leader| self.locate(leader));
         let mut members = self.members();
         // Otherwise the gateways of this node would send each read here first.
-        if let Some(own) = self.locate(self.group.replica()).filter(|_| self.checks.is_quarantined) {
+        if self.checks.is_quarantined
+            && let Some(own) = self.locate(self.group.replica())
+        {
             members.retain(|member| *member != own);
         }
         PartResult::Redirect { leader, members, body: Box::new(body) }
@@ -376,7 +392,10 @@ impl Replica {
 
     /// When the next slice of a sweep is due, unless it is queued already.
     pub(super) fn sweep_at(&self) -> Option<Micros> {
-        self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min().filter(|_| !self.is_sweep_queued)
+        if self.is_sweep_queued {
+            return None;
+        }
+        self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min()
     }
 
     /// First and last hash of the shard's range.
@@ -471,7 +490,7 @@ impl Replica {
     pub(super) fn propose_waiting(
         &mut self,
         now: Micros,
-        (time, millis): (Option<UnixSeconds>, Option<UnixMillis>),
+        time: EntryTime,
         bytes_target: usize,
         effects: &mut Effects,
         replies: &mut Vec<PartReply>,
@@ -479,7 +498,7 @@ impl Replica {
         // The leader writes the time into the header, so that no replica needs its own clock to apply the entry.
         let (count, bytes) = self.next_entry_size(bytes_target.saturating_sub(ENTRY_OVERHEAD_BYTES));
         let mut payload = Vec::with_capacity(ENTRY_OVERHEAD_BYTES + bytes);
-        match (&self.machine, millis) {
+        match (&self.machine, time.millis) {
             (StateMachine::Counters(shard), Some(millis)) => {
                 command::begin_batch_at(
                     &mut payload,
@@ -492,7 +511,7 @@ impl Replica {
             {
                 command::begin_untimed_batch(&mut payload, shard.epoch);
             }
-            _ => self.begin_entry(&mut payload, now, time),
+            _ => self.begin_entry(&mut payload, now, time.seconds),
         }
 
         // The parts have the log's encoding already.
@@ -526,7 +545,8 @@ impl Replica {
         let mut keys = 0;
         let mut bytes = 0;
         for (count, part) in self.waiting.iter().enumerate() {
-            if let Some((scope, _)) = command::scope_of_part(&part.encoded).filter(|_| part.keys() > 0)
+            if let Some((scope, _)) = command::scope_of_part(&part.encoded)
+                && part.keys() > 0
                 && !tables.contains(&key_of(scope))
             {
                 tables.push(key_of(scope));
@@ -577,7 +597,7 @@ impl Replica {
     /// next one. Otherwise sessions would live longer.
     fn propose_entry(&mut self, now: Micros, payload: Vec<u8>, effects: &mut Effects) -> Result<Index, Refusal> {
         let index = self.group.propose(payload, effects)?;
-        self.session_proposals.measured = (self.group.term(), now);
+        self.session_proposals.measured = InTerm::new(self.group.term(), now);
         Ok(index)
     }
 
@@ -600,8 +620,8 @@ impl Replica {
         self.waiting.iter().chain(proposed).any(|part| matches!(part.body, PartBody::ChangeCluster(_)))
     }
 
-    /// Applies committed entries in up to `steps_max` steps while the budget allows, and answers the parts in them. `watch`
-    /// is called with each entry. The meta shard never pauses: the cluster state must not wait behind counting.
+    /// Applies committed entries in up to `steps_max` steps while the budget allows, and answers the parts in them.
+    /// `watch` is called with each entry. The meta shard never pauses: the cluster state must not wait behind counting.
     pub(super) fn apply_committed(
         &mut self,
         routing_seed: u64,
@@ -615,7 +635,8 @@ impl Replica {
         while self.shard == ShardId::META || (steps < steps_max && budget.allows(Job::Applying)) {
             steps += 1;
 
-            // The tables first split the pages that the last entry has nearly filled. After a split of the shard they divide.
+            // The tables first split the pages that the last entry has nearly filled. After a split of the shard they
+            // divide.
             if self.group.unapplied_bytes() > 0
                 && let Some(shard) = self.machine.counting_mut().filter(|shard| shard.tables.needs_upkeep())
             {
@@ -678,6 +699,7 @@ impl Replica {
         }
     }
 
+    /// What operators see of this replica. The store adds the figures of its checkpoint.
     pub(super) fn status(&self, now: Micros) -> ShardStatus {
         let (keys, sessions, sessions_max) = match &self.machine {
             StateMachine::Counters(shard) => {
@@ -721,7 +743,7 @@ impl Replica {
     }
 }
 
-/// The answer to a part of the entry at `index`.
+/// The answer to a part of the entry at `index`. `all` has the outcomes of all increments of that entry.
 fn answer(
     index: Index,
     want_values: bool,
@@ -732,7 +754,7 @@ fn answer(
         PartOutcome::Applied { outcomes, first_position, limit, has_no_refusals } => {
             let outcomes = &all[outcomes];
             let refused = if has_no_refusals { Vec::new() } else { refused_positions(outcomes) };
-            let limit = limit.filter(|_| !refused.is_empty());
+            let limit = if refused.is_empty() { None } else { limit };
             let values = if want_values { values(outcomes, limit).collect() } else { Vec::new() };
             PartResult::Incremented { index, first_position, refused, values, limit }
         }
@@ -742,6 +764,7 @@ fn answer(
         PartOutcome::Operated { first_position, refused, values, limit } => {
             PartResult::Incremented { index, first_position, refused, values, limit }
         }
+
         PartOutcome::Refused(code) => PartResult::Refused { code },
         PartOutcome::Attached(attachment) => PartResult::Attached { index, attachment },
         PartOutcome::Resolved(fate) => PartResult::Resolved(fate),
@@ -772,7 +795,8 @@ mod tests {
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };
         replica.queue(WaitingPart::new(ticket, body, FormatLevel::FIRST).expect("it changes something"));
         let mut replies = Vec::new();
-        replica.propose_waiting(Micros(700), (None, None), 0, &mut Effects::default(), &mut replies);
+        let time = EntryTime { seconds: None, millis: None };
+        replica.propose_waiting(Micros(700), time, 0, &mut Effects::default(), &mut replies);
         assert!(matches!(replies[..], [PartReply { body: PartResult::Redirect { .. }, .. }]), "it does not lead");
         assert_eq!(replica.elapsed(Micros(1_000)), 1_000);
     }

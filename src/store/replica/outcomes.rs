@@ -47,7 +47,8 @@ impl Replica {
         self.give_up_while(|proposal| proposal.give_up_at.is_some_and(|at| at <= now), replies);
     }
 
-    /// An entry is committed. Returns its proposal if that was made here, and redirects the proposals that it rules out.
+    /// An entry is committed. Returns its proposal if that was made here, and redirects the proposals that it rules
+    /// out.
     pub(super) fn take_proposal(&mut self, entry: EntryId, replies: &mut Vec<PartReply>) -> Option<Proposal> {
         let is_own = |proposal: &Proposal| {
             proposal.entry == entry

@@ -64,8 +64,8 @@ impl SessionLimits {
         SessionLimits { reserve_bytes, idle_bytes_max: reserve_bytes / 2, ..SessionLimits::default() }
     }
 
-    /// The budget of sessions, if counters leave `room_bytes` of a store's memory. Half of the room stays free for new keys.
-    /// Below the minimum, evictions would free too little to help.
+    /// The budget of sessions, if counters leave `room_bytes` of a store's memory. Half of the room stays free for new
+    /// keys. Below the minimum, evictions would free too little to help.
     pub(crate) fn budget(&self, session_bytes: u64, room_bytes: u64) -> SessionBudget {
         let is_memory_short = session_bytes > room_bytes / 2;
         SessionBudget {
@@ -88,24 +88,38 @@ impl Default for SessionLimits {
     }
 }
 
+/// Something that a leader has noted in one term. It does not count in a later term.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InTerm<T> {
+    term: Term,
+    value: T,
+}
+
+impl<T> InTerm<T> {
+    pub(super) fn new(term: Term, value: T) -> InTerm<T> {
+        InTerm { term, value }
+    }
+}
+
 /// What a leader has proposed and announced about sessions, so that it does not repeat itself before that is applied.
 #[derive(Debug, Default)]
 pub(super) struct SessionProposals {
     /// The last session up to which it has proposed to expire all, and the term in which it did.
-    expired_up_to: (Term, SessionId),
+    expired_up_to: InTerm<SessionId>,
     /// When it last proposed that.
     expiry_proposed_at: Micros,
     /// Up to when, and in which term, this leader of the meta shard has measured log time.
-    pub(super) measured: (Term, Micros),
-    /// The last session that it has considered for eviction, the last entry that evicts some, and when it looks for
-    /// others if there was none.
-    considered: (Term, SessionId),
-    evicted: (Term, Index),
+    pub(super) measured: InTerm<Micros>,
+    /// The last session that it has considered for eviction.
+    considered: InTerm<SessionId>,
+    /// The last entry that evicts sessions.
+    evicted: InTerm<Index>,
+    /// When it looks for sessions to evict again, after it has found none.
     evicts_at: Micros,
     /// Sessions that stores have reported as idle, until their eviction is proposed.
     idle: BTreeSet<SessionId>,
     /// The last entry that it has proposed to refuse ended sessions.
-    ended: (Term, Index),
+    ended: InTerm<Index>,
     /// Ended sessions that it has been told of, and has yet to propose.
     ended_waiting: Vec<SessionRange>,
     /// Where the next announcement of ended sessions continues.
@@ -114,7 +128,7 @@ pub(super) struct SessionProposals {
 
 impl SessionProposals {
     fn may_propose(&self, term: Term, expired_up_to: SessionId) -> bool {
-        self.expired_up_to.0 != term || self.expired_up_to.1 < expired_up_to
+        self.expired_up_to.term != term || self.expired_up_to.value < expired_up_to
     }
 }
 
@@ -158,15 +172,16 @@ impl Replica {
         if wanted == 0 || now < self.session_proposals.evicts_at || self.is_under_way(self.session_proposals.evicted) {
             return Vec::new();
         }
+
         let term = self.group.term();
-        let (considered_in, last) = self.session_proposals.considered;
-        let after = if considered_in == term { last } else { SessionId::NONE };
+        let considered = self.session_proposals.considered;
+        let after = if considered.term == term { considered.value } else { SessionId::NONE };
         let (evicted, last) = registry.evictable(after, self.elapsed(now), evictable_micros, wanted);
         if last == after {
             self.session_proposals.evicts_at = now.plus(MAINTENANCE_MICROS);
         } else if evicted.is_empty() {
             // All of these have names.
-            self.session_proposals.considered = (term, last);
+            self.session_proposals.considered = InTerm::new(term, last);
         }
         evicted
     }
@@ -177,7 +192,8 @@ impl Replica {
         let idle_up_to = self.applied_history.advance(now, self.group.applied(), idle_micros);
         // To a replica that gets no entries, all sessions seem idle.
         let is_current = self.group.caught_up_at(now).is_some_and(|at| now <= at.plus(CAUGHT_UP_MICROS_MAX));
-        Some(ShardWindows { windows: &self.machine.counting()?.windows, idle_up_to: idle_up_to.filter(|_| is_current) })
+        let idle_up_to = if is_current { idle_up_to } else { None };
+        Some(ShardWindows { windows: &self.machine.counting()?.windows, idle_up_to })
     }
 
     /// As the leader of the meta shard: notes idle sessions for eviction, unless they are young or have a name.
@@ -199,24 +215,26 @@ impl Replica {
         let sessions = std::iter::from_fn(|| self.session_proposals.idle.pop_first()).take(EVICTED_AT_ONCE);
         payload.extend(sessions.flat_map(command::evict_part));
         match self.propose_entry(now, payload, effects) {
-            Ok(index) => self.session_proposals.evicted = (self.group.term(), index),
+            Ok(index) => self.session_proposals.evicted = InTerm::new(self.group.term(), index),
             Err(_) => self.session_proposals.idle.clear(),
         }
     }
 
     /// Whether an entry that this leader has proposed is not applied yet.
-    fn is_under_way(&self, (proposed_in, index): (Term, Index)) -> bool {
-        proposed_in == self.group.term() && self.group.applied() < index
+    fn is_under_way(&self, entry: InTerm<Index>) -> bool {
+        entry.term == self.group.term() && self.group.applied() < entry.value
     }
 
     /// Time since this leader's last entry; 0 before its first.
     pub(super) fn elapsed(&self, now: Micros) -> u64 {
-        let (term, at) = self.session_proposals.measured;
+        let InTerm { term, value: at } = self.session_proposals.measured;
         if term == self.group.term() { now.0.saturating_sub(at.0) } else { 0 }
     }
 
     /// As the leader of the meta shard: proposes to expire sessions that are old enough, to evict some if there is no
     /// room, or to advance log time when that is due. Returns when to check again.
+    ///
+    /// Sessions age in *log time*: each entry says how much time its leader has measured since the entry before it.
     pub(crate) fn maintain_sessions(&mut self, now: Micros, age_micros: u64, effects: &mut Effects) -> Option<Micros> {
         // Until a leader has applied an entry of its own term, it may not have applied everything that it inherited.
         if !self.group.has_applied_own_term() {
@@ -224,11 +242,13 @@ impl Replica {
             self.session_proposals.idle.clear();
             return None;
         }
+
         if !self.session_proposals.idle.is_empty() {
             self.evict_idle_sessions(now, effects);
         }
         let evicted = self.evictable(now);
         let registry = self.registry()?;
+
         // Sessions that are due soon after the oldest expire together with it, because each expiry is an entry in the
         // log of every shard.
         let slack = (age_micros / SESSION_SLACK_DIVISOR).min(SESSION_EXPIRY_MICROS);
@@ -238,15 +258,19 @@ impl Replica {
         if by_age.is_none() && by_end.is_none() {
             return None;
         }
+
+        // A new leader begins to measure log time now. The age that is left counts from the last measurement.
         let term = self.group.term();
-        if self.session_proposals.measured.0 != term {
-            self.session_proposals.measured = (term, now);
+        if self.session_proposals.measured.term != term {
+            self.session_proposals.measured = InTerm::new(term, now);
         }
-        let by_age = by_age.map(|next| self.session_proposals.measured.1.plus(next));
+        let by_age = by_age.map(|next| self.session_proposals.measured.value.plus(next));
         let at = by_age.into_iter().chain(by_end).min()?;
         if now < at && evicted.is_empty() {
             return Some(at);
         }
+
+        // One entry has the expiry and the evictions. Without either, it only advances log time.
         let elapsed = self.elapsed(now);
         let due = self.registry()?.due(elapsed, age_micros);
         let due = due.filter(|&expired_up_to| at <= now && self.session_proposals.may_propose(term, expired_up_to));
@@ -259,14 +283,17 @@ impl Replica {
                 // It may be in a leadership transfer that fails, and then goes on.
                 return Some(now.plus(MAINTENANCE_MICROS));
             };
+
             if let Some(expired_up_to) = due {
-                (self.session_proposals.expired_up_to, self.session_proposals.expiry_proposed_at) =
-                    ((term, expired_up_to), now);
+                self.session_proposals.expired_up_to = InTerm::new(term, expired_up_to);
+                self.session_proposals.expiry_proposed_at = now;
             }
             if let Some(last) = evicted.last() {
-                (self.session_proposals.considered, self.session_proposals.evicted) = ((term, *last), (term, index));
+                self.session_proposals.considered = InTerm::new(term, *last);
+                self.session_proposals.evicted = InTerm::new(term, index);
             }
         }
+
         // The proposal changes the registry when it is applied, and then this is called again.
         None
     }
@@ -290,12 +317,13 @@ impl Replica {
         if !self.group.is_leader() || shard.windows.expired_up_to() >= expired_up_to {
             return;
         }
+
         let up_to = self.end_of_step(shard.windows.sessions_in(&[(SessionId::NONE, expired_up_to)]), expired_up_to);
         let term = self.group.term();
         if self.session_proposals.may_propose(term, up_to)
             && self.group.propose(command::expire(up_to), effects).is_ok()
         {
-            self.session_proposals.expired_up_to = (term, up_to);
+            self.session_proposals.expired_up_to = InTerm::new(term, up_to);
         }
     }
 
@@ -319,12 +347,13 @@ impl Replica {
         if !shard.windows.keeps_any(&waiting) {
             return;
         }
+
         let end = self.end_of_step(shard.windows.sessions_in(&waiting), SessionId(u64::MAX));
         if let Ok(index) = self.group.propose(command::ended(&cut_after(&waiting, end)), effects) {
             let rest = waiting.into_iter().filter(|(_, last)| *last > end);
             let rest = rest.map(|(first, last)| (first.max(SessionId(end.0 + 1)), last));
-            (self.session_proposals.ended, self.session_proposals.ended_waiting) =
-                ((self.group.term(), index), rest.collect());
+            self.session_proposals.ended = InTerm::new(self.group.term(), index);
+            self.session_proposals.ended_waiting = rest.collect();
         }
     }
 
