@@ -361,7 +361,7 @@ impl Batch {
                 continue;
             }
 
-            // Equal calls share a request.
+            // Equal calls share a request, if their kind allows it.
             let next = self.unsent.len();
             // The first request is not in the map, because most rounds have no other.
             let at = match self.unsent.front() {

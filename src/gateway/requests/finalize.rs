@@ -103,7 +103,7 @@ impl Finalization {
                 return None;
             }
             self.step = FinalizeStep::Adopt;
-            // A named node that has replied is not lost. All answers of the next step are still open.
+            // A named node that has replied is not lost. Every node is silent again until it answers the next step.
             self.lost = self.reply.nodes.iter().filter(|node| is_unreachable(node)).map(|node| node.node).collect();
             self.reply.nodes.iter_mut().for_each(|node| node.readiness = Readiness::Silent);
         } else {

@@ -75,7 +75,7 @@ impl OperationCache {
             return Ok(KeyedPlan { key: Some(key.into()), plan: Plan::single(operation, call.bytes()) });
         }
 
-        // Find the paths. Each complete run also leaves a template of its reply.
+        // Find the paths. The replies of complete runs become templates, up to a limit on number and size.
         let invocation = call.invocation();
         let mut name = NameUse::default();
         let mut templates = ReplyTemplates::default();

@@ -278,7 +278,7 @@ impl<'a> Parser<'a> {
             return self.branches();
         }
 
-        // A name that is no variable can only begin a call.
+        // A name that is not a variable can only begin a call.
         let Token::Name(name) = *self.peek() else { return Err(self.unexpected()) };
         if self.slot_of(name).is_none() {
             return Ok(Statement::Assign(Vec::new(), vec![self.call()?]));
