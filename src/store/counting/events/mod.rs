@@ -82,7 +82,7 @@ impl EventWriter<'_> {
             return EventOutcome { count: state.map_or(0, |state| state.count), is_new: false, code };
         }
 
-        // The id is new, so the increment is applied or refused.
+        // The event is not a duplicate, so its increment is applied or refused.
         if !is_in_page && saved.is_some_and(|effect| effect != Effect::New(EventVerdict::Counted)) {
             // The refusal holds even if salvage has lost the count that caused it. Only a due key is deleted.
             counters.operate(hash, key, |state| state);

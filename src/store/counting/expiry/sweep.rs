@@ -279,7 +279,8 @@ impl Sweeper {
         let SweepConditions { time, is_readable, .. } = *conditions;
         let now = time.now;
 
-        // The next slice runs at the next maintenance tick at the latest, or when the wait of a size read ends.
+        // A leader with deadlines or waiting reads runs again by the next maintenance tick, or earlier if the wait of a
+        // size read ends.
         let size_reads = self.reads.iter().filter(|waiting| waiting.read.is_size());
         let wait_ends = size_reads.map(|waiting| waiting.since.plus(SIZE_WAIT_MICROS_MAX));
         let tick = wait_ends.filter(|end| *end > now).fold(now.next_tick(MAINTENANCE_MICROS), Micros::min);

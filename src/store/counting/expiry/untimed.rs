@@ -54,7 +54,7 @@ fn needs_time(
         return Ok(false);
     };
 
-    // Most parts can be decided without reading their keys.
+    // First the cases that need no look at the keys.
     let expiring = shard
         .counters_of(scope)
         .filter(|counters| counters.deadline_count() > 0 && !mutant!("deadlines-served-without-a-time"));
