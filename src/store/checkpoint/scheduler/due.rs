@@ -57,7 +57,8 @@ impl CheckpointScheduler {
                 continue;
             }
 
-            // The first checkpoint of a split's child comes before all others, because it frees the parent's files.
+            // The first checkpoint of a split's child comes before all others. The parent's files are kept until both
+            // children have one.
             let newest = own.kept.newest;
             let rank = (own.newest_at.max(failures.begun_at), shard);
             let is_child = self.children.contains(&shard);
