@@ -457,7 +457,8 @@ impl Wal {
     }
 
     /// Continues after an operation on a spare segment. A preparation has the steps `Zero`, `SyncFile`, `Publish` (the
-    /// rename) and `SyncDir`. After a failure, `Discard` removes the unfinished file, and the log tries again later.
+    /// rename) and `SyncDir`. After a failure, `Discard` removes the unfinished file, and the log tries again later,
+    /// unless `preparation_failed` poisons it.
     fn preparation_done(&mut self, now: Micros, id: DiskOpId, result: Result<(), DiskError>) {
         let (epoch, step) = match self.preparation {
             Preparation::Step { op, epoch, step } if op == id => (epoch, step),
