@@ -303,7 +303,7 @@ impl Client {
             (Reply::PlanCluster(plan), _) => Answer::Cluster(ClusterAnswer::Planned(plan)),
             (Reply::JoinCluster { number, state }, _) => Answer::Cluster(ClusterAnswer::Joined { number, state }),
 
-            // A name is forgotten in two steps. The first request only learns its version, and the second names it.
+            // A name is forgotten in two steps: the first request learns its version, and the second sends that back.
             (Reply::ForgetSession { version, .. }, Request::ForgetSession { name, version: NameVersion(0) })
                 if version != NameVersion(0) =>
             {

@@ -859,6 +859,7 @@ fn check(op: &Op) -> Result<(), SubmitError> {
         }
         Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
 
+        // Increments of tracked input.
         Op::Increment { want_values, delivery: Delivery::Tracked { input_digest, .. }, .. }
             if *want_values || *input_digest == 0 =>
         {

@@ -353,7 +353,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// Reads one file in chunks to its end, and passes the keys of its complete lines to `sink`.
+    /// Reads one file in chunks to its end, and passes its keys to `sink`.
     fn count_file(
         &mut self,
         file: &InputFile<'_>,

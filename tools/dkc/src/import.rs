@@ -142,7 +142,7 @@ fn accept_notes(args: &ImportArgs, notes: &[String]) -> io::Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Opens the session of a file. Also returns whether to read the file as versions before 0.1 did. That matters only if
+/// Opens the session of a file. Also returns whether to read the file as the first release did. That matters only if
 /// the session does not track its input, and these versions read other keys in the file. Then an import that one of
 /// them began continues as it began, and a new import uses another session. `None` if a signal came.
 fn open_session(

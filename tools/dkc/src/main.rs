@@ -234,6 +234,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             return Ok(code);
         }
         Command::Status { watch: true, .. } => return operator::watch(client, &mut out, format),
+        Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
 
         // Commands that write or read files.
         Command::Export(args) => {
@@ -251,8 +252,6 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             drop(out);
             return inspect::run(format, what);
         }
-
-        Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
     }
 
     out.flush()?;

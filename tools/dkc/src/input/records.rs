@@ -11,7 +11,7 @@
 //! | `json` | objects, one per line or in an array |
 //! | `count` | a single count |
 //! | `skipped` | rows without a count |
-//! | `legacy` | all of these as versions before 0.1 did |
+//! | `legacy` | all of these as the first release did |
 //!
 //! A file with several possible readings is refused, with its columns and the options that select them. A line that
 //! does not fit the others is refused, with its content. Where one reading is much more likely than another, or is the
@@ -83,7 +83,7 @@ pub(crate) struct ReadOptions<'a> {
     pub(crate) plain: bool,
     /// Spaces around keys are left out. This is no part of the session's name, so a file does not count again with it.
     pub(crate) trim: bool,
-    /// Read as versions before 0.1 did, to continue an import that one of them began.
+    /// Read as the first release (0.0.1, format level 0) did, to continue an import that it began.
     pub(crate) legacy: bool,
 }
 
@@ -111,7 +111,7 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// Whether versions before 0.1 could read this file too, but found other keys.
+    /// Whether the first release could read this file too, but found other keys.
     pub(crate) fn differs_from_legacy(&self) -> bool {
         self.columns.is_none() && matches!(self.before, LegacyResult::Different | LegacyResult::Unknown)
     }
@@ -123,7 +123,7 @@ impl Findings {
     }
 }
 
-/// How versions before 0.1 read the file, compared with this one.
+/// How the first release read the file, compared with this one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum LegacyResult {
     #[default]
@@ -341,7 +341,7 @@ impl<'a, S: Sink> Rows<'a, S> {
         self.skipped.add(line);
     }
 
-    /// Records how versions before 0.1 read a part of the file. The largest difference counts.
+    /// Records how the first release read a part of the file. The largest difference counts.
     fn note_legacy(&mut self, before: LegacyResult) {
         self.findings.before = self.findings.before.max(before);
     }

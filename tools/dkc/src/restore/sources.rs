@@ -134,8 +134,8 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Fails
-    /// if a file has changed since it was checked.
+    /// Reads the files again. Calls `each` for every block, with only the keys that are selected and in `part`. Event
+    /// ids are not filtered. Fails if a file has changed since it was checked.
     pub(super) fn read(
         &self,
         activity: &str,

@@ -40,7 +40,7 @@ pub(super) fn is_missing(cell: &[u8]) -> bool {
     matches!(trim(cell), b"" | b"-")
 }
 
-/// The format that `dkc` writes, and the only one that versions before 0.1 accept.
+/// The format that `dkc` writes, and the only one that the first release accepts.
 pub(super) fn strict(cell: &[u8]) -> Option<i64> {
     str::from_utf8(cell).ok()?.parse().ok()
 }

@@ -74,7 +74,8 @@ impl Layout {
         let is_usual = usual.contains(&dialect);
         let is_given = hint.is_some() || args.separator.is_some();
 
-        // An ambiguous file is refused. A rival is a reading with another separator that also fits all rows.
+        // A rival is a reading with another separator that also fits all rows. It makes the file ambiguous, unless the
+        // dialect is usual for the format and there are no column options.
         let mut rivals = fits.iter().filter(|other| other.is_complete() && other.rivals(fit));
         if let Some(rival) = rivals.next()
             && (!is_usual || args != ColumnArgs::NONE)

@@ -1,5 +1,5 @@
-//! Reads files as versions before 0.1 did. An import that such a version began has to continue like this, because a
-//! request must have the same keys each time.
+//! Reads files as the first release (0.0.1, format level 0) did. An import that it began has to continue like this,
+//! because a request must have the same keys each time.
 
 use super::count::COUNT;
 use super::{LINE_BYTES_MAX, RECORD_BYTES_MAX, ReadError, RecordLimiter};

@@ -57,7 +57,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// Records how versions before 0.1 read a file with this layout.
+/// Records how the first release read a file with this layout.
 fn compare_with_legacy(layout: &Layout, format: FileFormat, start: Sample<'_>, rows: &mut Rows<'_, impl Sink>) {
     let dialect = layout.dialect;
     let is_usual = match format {
