@@ -28,8 +28,8 @@ struct Header {
     selection: Option<Selection>,
 }
 
-/// Reads a log whose directives name its fields, and adds the key and count of each row. A later list of fields replaces
-/// the earlier one.
+/// Reads a log whose directives name its fields, and adds the key and count of each row. A later list of fields
+/// replaces the earlier one.
 pub(super) fn read(
     mut source: impl BufRead,
     reading: ReadOptions<'_>,
