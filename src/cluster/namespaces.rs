@@ -350,7 +350,7 @@ impl Namespaces {
         check(&wanted)?;
         self.check_periods(&wanted, calendar.as_ref())?;
 
-        // The first change records the settings that the namespace was created with.
+        // The first change records the retention that the namespace was created with, and whether it had bounds.
         let Some(changes) = &mut self.changes else { return Ok(false) };
         if changes.first_kept.iter().all(|(changed, _)| *changed != id) {
             changes.first_kept.push((id, kept_before));
