@@ -1,7 +1,7 @@
 //! Chooses the next file operation, and handles its completion. The operations serve the marker of a purge, the running
 //! checkpoint, files that are no longer needed, and the *reserve*: the file that keeps disk space for a checkpoint.
 
-use super::{CheckpointNotice, CheckpointPhase, CheckpointScheduler, FileTask, Reserve};
+use super::{CHECKPOINT_RESERVE_BYTES_MIN, CheckpointNotice, CheckpointPhase, CheckpointScheduler, FileTask, Reserve};
 use crate::store::checkpoint::files::{FileAction, FileDone, FileOp, FileOpId};
 use crate::store::checkpoint::purge::{Purge, PurgeStep};
 use crate::types::ids::Micros;
