@@ -9,7 +9,8 @@
 //! Applying never reads a quota: replicas cannot differ, and snapshots, moves and splits are never refused.
 //!
 //! To measure the use of the quotas, a store sums the memory of all its tables. It does that once a second. It does it
-//! sooner if the tables have grown enough to reach a quota, or shrunk enough to fall below a quota.
+//! sooner if the tables have grown enough to reach a quota, or shrunk enough to fall below a quota, but only after a
+//! change of at least `QUOTA_STEP_BYTES`.
 
 use std::collections::BTreeMap;
 
