@@ -39,6 +39,8 @@ pub(super) enum Load {
     OldKeys,
     /// Keys that exist, one batch of 1,024 at a time
     OneBatch,
+    /// Keys that exist, at a steady 300 batches of 1,024 a second
+    Steady,
     /// Keys that exist, on 16 connections with 8 batches of 16,384 in flight
     LargeBatches,
     /// Pipelines of 20 ZINCRBY at the full hour, on --sets sorted sets that were busy for an hour
@@ -68,7 +70,7 @@ impl Load {
     }
 
     pub(super) fn exists_in_redis(self) -> bool {
-        !matches!(self, Load::Count | Load::LargeBatches | Load::Hour | Load::Checkpoints | Load::Delete)
+        !matches!(self, Load::Count | Load::Steady | Load::LargeBatches | Load::Hour | Load::Checkpoints | Load::Delete)
     }
 
     pub(super) fn sets_clock(self) -> bool {
@@ -90,6 +92,7 @@ impl Load {
             }
             Load::OldKeys => old_keys(args, server, ""),
             Load::OneBatch => old_keys(args, server, "--connections 1 --depth 1"),
+            Load::Steady => old_keys(args, server, "--rate 300"),
             Load::LargeBatches => old_keys(args, server, "--connections 16 --batch 16384"),
             Load::Hour => trends::hour(args, server),
             Load::Checkpoints => trends::checkpoints(args, server),
