@@ -3,11 +3,14 @@
 use anyhow::{Context, Result, bail, ensure};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of different keys of a load.
 const KEYS: usize = 20_000;
+/// How long the keys of [`MASS_EXPIRY`] may take to go, and the pause between two checks.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(300);
+const EXPIRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A rate limiter with a fixed window, as libraries send it.
 const LIMITER: &str =
@@ -54,9 +57,42 @@ const LOADS: [Load; 16] = [
     Load { commands: OTHERS, connections: 50, pipeline: 4, rounds: 20 },
 ];
 
+/// Many keys that expire within seconds. With few, the compiler takes the sweep for rare code, and it gets slower.
+const MASS_EXPIRY: Load =
+    Load { commands: &[&["SET", "mass:@", "1", "EX", "5"]], connections: 1, pipeline: 1_000, rounds: 400 };
+
 /// Sends all loads to a server.
 pub(super) fn run(address: SocketAddr) -> Result<()> {
+    expire_many_keys(address).context("the mass expiry")?;
     LOADS.iter().try_for_each(|load| load.send(address).with_context(|| format!("the load {:?}", load.commands)))
+}
+
+/// Sets the keys of [`MASS_EXPIRY`], and waits until the server has deleted them.
+fn expire_many_keys(address: SocketAddr) -> Result<()> {
+    let keys_before = await_keys_at_most(address, u64::MAX)?;
+    MASS_EXPIRY.send(address)?;
+    await_keys_at_most(address, keys_before).map(drop)
+}
+
+/// Returns the number of keys. It asks again after an error too, because a busy machine may cause an election.
+fn await_keys_at_most(address: SocketAddr, keys_max: u64) -> Result<u64> {
+    let since = Instant::now();
+    loop {
+        match count_keys(address) {
+            Ok(keys) if keys <= keys_max => return Ok(keys),
+            _ if since.elapsed() < EXPIRY_TIMEOUT => std::thread::sleep(EXPIRY_PAUSE),
+            last => bail!("{} keys are too many after {EXPIRY_TIMEOUT:?}", last? - keys_max),
+        }
+    }
+}
+
+fn count_keys(address: SocketAddr) -> Result<u64> {
+    let mut connection = connect(address)?;
+    connection.get_mut().write_all(b"*1\r\n$6\r\nDBSIZE\r\n")?;
+    let mut reply = String::new();
+    connection.read_line(&mut reply)?;
+    let keys = reply.trim_end().strip_prefix(':').and_then(|number| number.parse().ok());
+    keys.with_context(|| format!("the server has answered DBSIZE with {reply:?}"))
 }
 
 impl Load {
