@@ -48,7 +48,7 @@ impl Store {
             return;
         }
 
-        // For any other store, the deadline means that the controller has not polled it for too long.
+        // In a store that is not the controller, the deadline means that no poll has come for too long.
         if MetaLeader::find(&self.replicas).is_none() {
             let nodes = self.cluster.nodes_to_ask(self.now);
             let report = Arc::new(self.load_report());
