@@ -20,7 +20,7 @@ use dkc::counters::{Counters, CountersConfig, Increment};
 use dkc::sessions::window::{Decision, DedupTable};
 use dkc::store::checkpoint::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, EnvelopeHeader, EnvelopeKind, Preamble};
 use dkc::types::ids::{
-    CheckpointNumber, ClusterId, Index, KeyHash, NodeId, Sequence, SessionEpoch, SessionId, ShardId, StoreId,
+    CheckpointNumber, ClusterId, HashRange, Index, KeyHash, NodeId, Sequence, SessionEpoch, SessionId, ShardId, StoreId,
 };
 use dkc::types::prng::mix;
 use dkc::types::session::RequestSeq;
@@ -34,7 +34,7 @@ fn keys() -> u64 {
 }
 
 fn setup() -> CountersConfig {
-    CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), SEED, 2_048)
+    CountersConfig::new(HashRange::ALL, SEED, 2_048)
 }
 
 fn numbered(number: u64) -> Vec<u8> {

@@ -14,19 +14,17 @@
 mod mode;
 
 use std::hint::black_box;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 use dkc::counters::simple::SimpleCounters;
 use dkc::counters::{Counters, CountersConfig, HashSecret, Increment, IncrementOutcome, Pool, RoutingHash};
-use dkc::types::ids::KeyHash;
+use dkc::types::ids::{HashRange, KeyHash};
 use dkc::types::limits::{APPLY_CHUNK_KEYS, TOP_CANDIDATES};
 use dkc::types::prng::{Prng, mix};
 use mode::is_measuring;
 
-const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 /// Operations of one contender in one turn.
 const TURN: usize = 1 << 15;
 
@@ -111,7 +109,11 @@ fn store_pool() -> Pool {
 
 fn counters(candidates: usize) -> Counters {
     let pool = store_pool();
-    Counters::new(CountersConfig { secret: HashSecret([5, 6]), pool, ..CountersConfig::new(ALL_HASHES, 0, candidates) })
+    Counters::new(CountersConfig {
+        secret: HashSecret([5, 6]),
+        pool,
+        ..CountersConfig::new(HashRange::ALL, 0, candidates)
+    })
 }
 
 /// Counters that hold every key once.
@@ -273,7 +275,7 @@ fn pool(_: &mut Criterion) {
             Counters::new(CountersConfig {
                 secret: HashSecret([5, 6]),
                 pool,
-                ..CountersConfig::new(ALL_HASHES, 0, TOP_CANDIDATES)
+                ..CountersConfig::new(HashRange::ALL, 0, TOP_CANDIDATES)
             })
         });
         let mut outcomes = Vec::with_capacity(scale.turn);
@@ -411,7 +413,8 @@ fn hostile(_: &mut Criterion) {
     let (keys, turns) = if is_measuring() { (200_000, 100) } else { (4_000, 10) };
     let routes: [RoutingHash; 3] = [KeyHash::of, |_, key| KeyHash(KeyHash::of(0, key).0 >> 40), |_, _| KeyHash(77)];
     let mut contenders = routes.map(|route| {
-        let setup = CountersConfig { secret: HashSecret([5, 6]), ..CountersConfig::new(ALL_HASHES, 0, TOP_CANDIDATES) };
+        let setup =
+            CountersConfig { secret: HashSecret([5, 6]), ..CountersConfig::new(HashRange::ALL, 0, TOP_CANDIDATES) };
         (Counters::with_hash(setup, route), route)
     });
     let stream = Stream::new(16, 0..keys);
@@ -446,7 +449,7 @@ fn growth(_: &mut Criterion) {
     let scale = scale();
     let pool = store_pool();
     let mut counters =
-        Counters::new(CountersConfig { pool: pool.clone(), ..CountersConfig::new(ALL_HASHES, 0, TOP_CANDIDATES) });
+        Counters::new(CountersConfig { pool: pool.clone(), ..CountersConfig::new(HashRange::ALL, 0, TOP_CANDIDATES) });
     let mut outcomes = Vec::new();
     let before = resident_bytes();
     let (mut sum, mut weight, mut worst, mut worst_at) = (0.0, 0.0, 0.0f64, 0);

@@ -9,7 +9,7 @@ use std::hint::black_box;
 use std::mem;
 
 use dkc::counters::{Counters, CountersConfig, Increment};
-use dkc::types::ids::{Index, KeyHash, UnixSeconds};
+use dkc::types::ids::{HashRange, Index, KeyHash, UnixSeconds};
 
 /// The keys come over this many minutes, so that the sketch has a full hour of slices.
 const MINUTES: u64 = 100;
@@ -20,7 +20,7 @@ fn main() {
     }
     let splits: Option<u64> = std::env::args().find_map(|word| word.parse().ok());
     let keys: u64 = if splits.is_some() { 10_000_000 } else { 10_000 };
-    let config = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let config = CountersConfig::of_shard(HashRange::ALL, 0, 4);
     let (mut counters, mut outcomes) = (Counters::new(config.clone()), Vec::new());
     for number in 0..keys {
         if number.is_multiple_of(keys / MINUTES) {

@@ -155,10 +155,7 @@ struct Server {
 impl Server {
     fn empty(shards: u32) -> Server {
         let map = FoundingMap::even(0, NodeId(1), 1, shards);
-        let shard = |position| {
-            let (first, last) = map.range(position);
-            Counters::new(CountersConfig::of_shard(first..=last, 0, map.shards.len()))
-        };
+        let shard = |position| Counters::new(CountersConfig::of_shard(map.range(position), 0, map.shards.len()));
         Server { shards: (0..map.shards.len()).map(shard).collect(), map }
     }
 

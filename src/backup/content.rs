@@ -11,7 +11,7 @@ use crate::types::ids::{
     UnixSeconds,
 };
 use crate::types::keys::PackedKeys;
-use crate::types::namespace::{Namespace, NamespaceList, PartScope};
+use crate::types::namespace::{Namespace, NamespaceList, PartScope, TableKey};
 use crate::types::operation::KeyState;
 use crate::types::quota::Quota;
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
@@ -154,7 +154,7 @@ pub struct Catalog {
     /// Their calendars.
     pub calendars: Calendars,
     /// The periods that expired while the file was written. Their blocks are incomplete.
-    pub expired: Vec<(NamespaceId, u64)>,
+    pub expired: Vec<TableKey>,
     /// The last session that was opened.
     pub last_session: SessionId,
     /// The session names, in ascending order.

@@ -11,10 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ids::{IdWalk, IdsLeftOut, Row};
-use super::walk::{BadReply, Step, TableKey, Walk};
+use super::walk::{BadReply, Step, Walk};
 use crate::types::event::{EventDigest, EventRecord};
 use crate::types::ids::KeyHash;
 use crate::types::limits::{ROUND_REPLY_BYTES_TARGET, ROUND_REQUESTS_MAX};
+use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::ReadRange;
 use crate::wire::calls::event_ids::{EventIdsReply, KeysReply, ReadEventIds};
 
@@ -150,7 +151,7 @@ impl ReadAhead {
             if let (Read::Keys(read), Reply::Keys(KeysReply { range, .. })) = (&read, &reply)
                 && (range.periods.is_some() || !range.keys.is_empty())
             {
-                self.found_tables.insert(read.table);
+                self.found_tables.insert(read.table.into());
             }
 
             // The result waits until all earlier lanes have ended.
@@ -191,8 +192,8 @@ impl Read {
     /// The table, and whether it reads ids.
     fn kind(&self) -> (TableKey, bool) {
         match self {
-            Read::Keys(read) => (read.table, false),
-            Read::Ids(read) => (read.table, true),
+            Read::Keys(read) => (read.table.into(), false),
+            Read::Ids(read) => (read.table.into(), true),
         }
     }
 }
@@ -226,7 +227,7 @@ enum IdReads {
 
 impl Lane {
     fn of(walk: Walk) -> Option<(LaneId, Lane)> {
-        let id = walk.request().map(|first| (first.from.hash, first.table))?;
+        let id = walk.request().map(|first| (first.from.hash, first.table.into()))?;
         Some((id, Lane { walk, ids: None }))
     }
 

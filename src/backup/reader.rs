@@ -1,7 +1,6 @@
 //! Reads a backup file, and checks every byte of it.
 
 use std::io::Read;
-use std::ops::RangeInclusive;
 
 use super::block;
 use super::content::{Block, Catalog, Header, Range, Totals};
@@ -9,7 +8,7 @@ use super::envelope::{self, EnvelopeReader, ReadError};
 use super::ids::IdBlock;
 use crate::cluster::codec::Encode;
 use crate::types::calendar::Calendars;
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACES_MAX, NUMBER_MAX, SESSION_NAME_BYTES_MAX, SESSION_NAMES_MAX};
 use crate::types::namespace::Namespace;
@@ -38,7 +37,7 @@ pub struct Reader<R> {
     envelopes: EnvelopeReader<R>,
     header: Header,
     /// The present range.
-    hashes: Option<RangeInclusive<KeyHash>>,
+    hashes: Option<HashRange>,
     /// The keys of its last block.
     keys: PackedKeys,
     totals: Totals,
@@ -89,7 +88,7 @@ impl<R: Read> Reader<R> {
     fn range(&mut self) -> Result<Range, ReadError> {
         let range: Range = self.decode()?;
         self.require(range.first <= range.last, "a range ends before it begins")?;
-        self.hashes = Some(range.first..=range.last);
+        self.hashes = Some(HashRange { first: range.first, last: range.last });
         self.keys = PackedKeys::default();
         Ok(range)
     }
@@ -98,9 +97,8 @@ impl<R: Read> Reader<R> {
         let block =
             block::decode(&self.envelopes.content, has_deadlines).map_err(|reason| self.envelopes.damaged(reason))?;
         let seed = block.table.scope.namespace.routing_seed(self.header.routing_seed);
-        let has_all =
-            |hashes: &RangeInclusive<_>| block.keys.iter().all(|key| hashes.contains(&KeyHash::of(seed, key)));
-        self.require(self.hashes.as_ref().is_some_and(has_all), "a key is outside its range")?;
+        let has_all = |hashes: HashRange| block.keys.iter().all(|key| hashes.contains(KeyHash::of(seed, key)));
+        self.require(self.hashes.is_some_and(has_all), "a key is outside its range")?;
 
         self.totals.blocks += 1;
         self.totals.keys += block.keys.len() as u64;

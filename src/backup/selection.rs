@@ -146,7 +146,7 @@ impl<'a> Selection<'a> {
     /// written.
     #[must_use]
     pub fn includes(&self, file: usize, Table { scope, cleared }: Table) -> bool {
-        let has_expired = |catalog: &Catalog| catalog.expired.contains(&(scope.namespace, scope.period));
+        let has_expired = |catalog: &Catalog| catalog.expired.contains(&scope.table_key());
         let is_current = self.namespaces.get(&scope.namespace).is_some_and(|namespace| namespace.cleared == cleared);
         scope.is_default() || (is_current && !self.files[file].catalog.as_ref().is_some_and(has_expired))
     }

@@ -15,7 +15,7 @@ use crate::types::ids::{
     UnixSeconds,
 };
 use crate::types::limits::{DEADLINE_MILLIS_MAX, KEY_BYTES_MAX};
-use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods};
+use crate::types::namespace::{Namespace, NamespaceList, PartScope, Periods, TableKey};
 use crate::types::operation::KeyState;
 use crate::types::prng::Prng;
 use crate::types::quota::{Quota, QuotaSize};
@@ -312,7 +312,7 @@ fn dropped_cleared_and_expired_tables_are_left_out_and_unknown_namespaces_get_a_
             namespace(4, "salvaged-6", 0),
             namespace(5, "dropped later", 0),
         ],
-        expired: vec![(NamespaceId(4), 7)],
+        expired: vec![TableKey { namespace: NamespaceId(4), period: 7 }],
         ..catalog()
     };
     let existing = [(2, 5), (3, 8), (4, 0), (6, 0)].map(|(id, cleared)| (NamespaceId(id), Revision(cleared))).to_vec();

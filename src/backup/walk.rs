@@ -14,13 +14,10 @@ use std::ops::{Bound, RangeInclusive};
 
 use super::content::{Block, Freshness, Range, Table};
 use crate::mutant::mutant;
-use crate::types::ids::{KeyHash, NamespaceId};
-use crate::types::namespace::PartScope;
+use crate::types::ids::{HashRange, KeyHash, NamespaceId};
+use crate::types::namespace::{PartScope, TableKey};
 use crate::types::session::SavedName;
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange};
-
-/// Namespace and period.
-pub(super) type TableKey = (NamespaceId, u64);
 
 /// A reply does not continue a backup or a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,8 +38,8 @@ pub struct Step {
 pub struct Walk {
     tables: RangeInclusive<TableKey>,
     request: Option<ReadRange>,
-    /// The first and the last hash of the present range. `None` before its first reply.
-    range: Option<(KeyHash, KeyHash)>,
+    /// The hashes of the present range. `None` before its first reply.
+    range: Option<HashRange>,
     /// The lowest table after the present one that a shard of the range has reported.
     next_table: Option<TableKey>,
     /// Whether it was split: then it ends with the present range.
@@ -55,13 +52,13 @@ impl Walk {
     /// A walk over all keys of a cluster.
     #[must_use]
     pub fn everything() -> Walk {
-        Walk::new((NamespaceId::DEFAULT, 0)..=(NamespaceId(u32::MAX), u64::MAX), Vec::new())
+        Walk::new(TableKey::DEFAULT..=TableKey { namespace: NamespaceId(u32::MAX), period: u64::MAX }, Vec::new())
     }
 
     /// A walk over the keys of these tables that begin with a prefix.
     #[must_use]
     pub fn new(tables: RangeInclusive<TableKey>, prefix: Vec<u8>) -> Walk {
-        let request = Some(ReadRange { table: *tables.start(), from: RangePosition::default(), prefix });
+        let request = Some(ReadRange { table: (*tables.start()).into(), from: RangePosition::default(), prefix });
         Walk { tables, request, range: None, next_table: None, is_split: false, end_table: None }
     }
 
@@ -77,7 +74,8 @@ impl Walk {
     /// With this reply, the walk would leave out hashes or never end.
     pub fn advance(&mut self, reply: RangeReply) -> Result<Step, BadReply> {
         let request = self.request.as_mut().ok_or(BadReply)?;
-        let (first, last) = self.range.unwrap_or((request.from.hash, reply.last_hash));
+        let hashes = self.range.unwrap_or(HashRange { first: request.from.hash, last: reply.last_hash });
+        let HashRange { first, last } = hashes;
         let advances = (request.from.hash..=last).contains(&reply.last_hash)
             && reply.next.as_ref().is_none_or(|next| *next > request.from && next.hash <= reply.last_hash)
             && reply.next_table.is_none_or(|next| next > request.table);
@@ -86,9 +84,10 @@ impl Walk {
         }
 
         let freshness = Freshness::of_applied(reply.applied, None);
-        let is_new = self.range.replace((first, last)).is_none();
+        let is_new = self.range.replace(hashes).is_none();
         let range = is_new.then(|| Range { first, last, shard: reply.shard, freshness, ..Range::default() });
-        let scope = PartScope { namespace: request.table.0, periods: reply.periods, period: request.table.1 };
+        let TableKey { namespace, period } = request.table.into();
+        let scope = PartScope { namespace, periods: reply.periods, period };
         let block = Block {
             table: Table { scope, cleared: reply.cleared },
             keys: reply.keys,
@@ -97,7 +96,7 @@ impl Walk {
         };
 
         let is_own = |next: &TableKey| self.tables.contains(next) && self.end_table.is_none_or(|end| *next < end);
-        let next_table = reply.next_table.filter(is_own);
+        let next_table = reply.next_table.map(TableKey::from).filter(is_own);
         self.next_table = self.next_table.into_iter().chain(next_table).min();
 
         // The next read continues this table, or begins the next table of the range, or begins the next range.
@@ -105,12 +104,12 @@ impl Walk {
         if let Some(next) = reply.next.or(after(reply.last_hash).filter(|next| next.hash <= last)) {
             request.from = next;
         } else if let Some(table) = self.next_table.take() {
-            request.table = table;
+            request.table = table.into();
             request.from = RangePosition::at(first);
         } else if let Some(next) = after(last)
             && !self.is_split
         {
-            request.table = *self.tables.start();
+            request.table = (*self.tables.start()).into();
             request.from = next;
             self.range = None;
         } else {
@@ -126,13 +125,14 @@ impl Walk {
         if self.is_split {
             return None;
         }
-        let (first, last) = self.range?;
+        let HashRange { first, last } = self.range?;
         let request = self.request.clone()?;
-        let read =
-            |table, hash| Some(ReadRange { table, from: RangePosition::at(hash), prefix: request.prefix.clone() });
+        let read = |table: TableKey, hash| {
+            Some(ReadRange { table: table.into(), from: RangePosition::at(hash), prefix: request.prefix.clone() })
+        };
 
         // Each walk of this range ends where the next one begins.
-        let later = tables.range((Bound::Excluded(request.table), Bound::Unbounded));
+        let later = tables.range((Bound::Excluded(TableKey::from(request.table)), Bound::Unbounded));
         let starts: Vec<TableKey> = later.copied().filter(|table| self.tables.contains(table)).collect();
         self.is_split = true;
         self.end_table = starts.first().copied();

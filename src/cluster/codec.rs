@@ -14,6 +14,7 @@ use crate::types::ids::{
 };
 use crate::types::limits::{NODES_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
+use crate::types::namespace::TableKey;
 
 /// No list has more elements. The longest ones have a few for each node and each shard.
 const LIST_MAX: u64 = 2 * (NODES_MAX + SHARDS_MAX) as u64;
@@ -251,6 +252,17 @@ impl<T: Encode> Encode for Option<T> {
 
     fn take(rest: &mut Reader<'_>) -> Result<Option<T>, DecodeError> {
         if bool::take(rest)? { T::take(rest).map(Some) } else { Ok(None) }
+    }
+}
+
+impl Encode for TableKey {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.namespace.put(out);
+        self.period.put(out);
+    }
+
+    fn take(rest: &mut Reader<'_>) -> Result<TableKey, DecodeError> {
+        Ok(TableKey { namespace: Encode::take(rest)?, period: Encode::take(rest)? })
     }
 }
 

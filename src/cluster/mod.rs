@@ -28,7 +28,7 @@ pub use splits::{PresentShard, ShardMap};
 
 use std::collections::BTreeSet;
 
-use crate::types::ids::{FormatLevel, KeyHash, NodeId, ShardId, StoreId};
+use crate::types::ids::{FormatLevel, HashRange, KeyHash, NodeId, ShardId, StoreId};
 use crate::types::limits::{GROUP_VOTERS_MAX, SHARDS_MAX};
 use crate::types::location::StoreLocation;
 
@@ -115,11 +115,11 @@ impl FoundingMap {
         position_in(&self.shards, hash, |home| home.start)
     }
 
-    /// The first and last hash of the shard at a position in `shards`.
+    /// The hashes of the shard at a position in `shards`.
     #[must_use]
-    pub fn range(&self, position: usize) -> (KeyHash, KeyHash) {
+    pub fn range(&self, position: usize) -> HashRange {
         let last = self.shards.get(position + 1).map_or(u64::MAX, |next| next.start.0 - 1);
-        (self.shards[position].start, KeyHash(last))
+        HashRange { first: self.shards[position].start, last: KeyHash(last) }
     }
 
     /// All stores in which replicas were created, in ascending order.
@@ -273,6 +273,7 @@ impl MapReader<'_> {
 #[cfg(test)]
 mod tests {
     use crate::cluster::*;
+    use crate::types::ids::{HashRange, KeyHash};
 
     #[test]
     fn maps_cover_every_hash_once_and_come_back() {
@@ -282,9 +283,9 @@ mod tests {
                 let map = FoundingMap::formatted(5, &nodes, shards, copies);
                 let mut next = 0u64;
                 for position in 0..map.shards.len() {
-                    let (start, last) = map.range(position);
-                    assert_eq!(start.0, next);
-                    assert_eq!((map.position_of(start), map.position_of(last)), (position, position));
+                    let HashRange { first, last } = map.range(position);
+                    assert_eq!(first.0, next);
+                    assert_eq!((map.position_of(first), map.position_of(last)), (position, position));
                     next = last.0.wrapping_add(1);
                 }
                 assert_eq!(next, 0, "the last range ends at the last hash");

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::FoundingMap;
 use crate::mutant::mutant;
-use crate::types::ids::{KeyHash, ShardId};
+use crate::types::ids::{HashRange, KeyHash, ShardId};
 use crate::types::limits::SHARDS_MAX;
 
 impl FoundingMap {
@@ -67,21 +67,25 @@ impl FoundingMap {
         self.parent_of(shard).is_some() && (shard.0 - self.shards.len() as u32).is_multiple_of(2)
     }
 
-    /// The first and last hash of a shard, if a shard can have this number. It need not exist now. The meta shard owns
+    /// The hashes of a shard, if a shard can have this number. It need not exist now. The meta shard owns
     /// no keys; its range is only hash 0.
     #[must_use]
-    pub fn range_of(&self, shard: ShardId) -> Option<(KeyHash, KeyHash)> {
+    pub fn range_of(&self, shard: ShardId) -> Option<HashRange> {
         if shard == ShardId::META {
-            return Some((KeyHash(0), KeyHash(0)));
+            return Some(HashRange { first: KeyHash(0), last: KeyHash(0) });
         }
         self.founder_of(shard).map(|_| self.counting_range(shard))
     }
 
-    fn counting_range(&self, shard: ShardId) -> (KeyHash, KeyHash) {
+    fn counting_range(&self, shard: ShardId) -> HashRange {
         let Some(parent) = self.parent_of(shard) else { return self.range(shard.0 as usize - 1) };
-        let (first, last) = self.counting_range(parent);
+        let HashRange { first, last } = self.counting_range(parent);
         let middle = first.0.midpoint(last.0);
-        if self.is_upper_child(shard) { (KeyHash(middle + 1), last) } else { (first, KeyHash(middle)) }
+        if self.is_upper_child(shard) {
+            HashRange { first: KeyHash(middle + 1), last }
+        } else {
+            HashRange { first, last: KeyHash(middle) }
+        }
     }
 }
 
@@ -136,7 +140,7 @@ impl ShardMap {
         if let Some(parent) = self.founding.parent_of(shard) {
             self.add_split(parent);
         }
-        let (start, _) = self.founding.counting_range(upper);
+        let start = self.founding.counting_range(upper).first;
         let position = self.position_of(start);
         self.shards[position].shard = lower;
         self.shards.insert(position + 1, PresentShard { start, shard: upper });
@@ -205,7 +209,7 @@ impl ShardMap {
         if !self.is_split(shard) && !self.contains(shard) {
             return &[];
         }
-        let (first, last) = self.founding.counting_range(shard);
+        let HashRange { first, last } = self.founding.counting_range(shard);
         &self.shards[self.position_of(first)..=self.position_of(last)]
     }
 }
@@ -214,7 +218,7 @@ impl ShardMap {
 mod tests {
     use crate::cluster::splits::*;
     use crate::mutant::assert_caught;
-    use crate::types::ids::NodeId;
+    use crate::types::ids::{HashRange, KeyHash, NodeId};
     use crate::types::prng::Prng;
 
     fn founding(shards: u32) -> Arc<FoundingMap> {
@@ -227,8 +231,8 @@ mod tests {
             for parent in (1..500).map(ShardId) {
                 let [lower, upper] = map.children_of(parent).expect("it is wide enough");
                 let [whole, low, high] = [parent, lower, upper].map(|shard| map.range_of(shard).expect("a range"));
-                assert_eq!((low.0, low.1.0 + 1, high.1), (whole.0, high.0.0, whole.1));
-                assert!((low.1.0 - low.0.0).abs_diff(high.1.0 - high.0.0) <= 1);
+                assert_eq!((low.first, low.last.0 + 1, high.last), (whole.first, high.first.0, whole.last));
+                assert!(low.width().abs_diff(high.width()) <= 1);
                 assert_eq!([lower, upper].map(|child| map.is_upper_child(child)), [false, true]);
                 for child in [lower, upper] {
                     assert_eq!(map.parent_of(child), Some(parent));
@@ -245,8 +249,11 @@ mod tests {
         let map = founding(4);
         assert_eq!(map.children_of(ShardId(1)), Some([ShardId(5), ShardId(6)]));
         assert_eq!(map.children_of(ShardId(5)), Some([ShardId(13), ShardId(14)]));
-        assert_eq!(map.range_of(ShardId(14)), Some((KeyHash(1 << 60), KeyHash((1 << 61) - 1))));
-        assert_eq!(founding(3).range_of(ShardId(5)).map(|range| range.0), Some(KeyHash(0x2aaa_aaaa_aaaa_aaab)));
+        assert_eq!(
+            map.range_of(ShardId(14)),
+            Some(HashRange { first: KeyHash(1 << 60), last: KeyHash((1 << 61) - 1) })
+        );
+        assert_eq!(founding(3).range_of(ShardId(5)).map(|range| range.first), Some(KeyHash(0x2aaa_aaaa_aaaa_aaab)));
     }
 
     #[test]
@@ -280,7 +287,7 @@ mod tests {
             assert_eq!(map.epoch() as usize, 1 + map.shards().len() - founding.shards.len());
             let mut next = 0;
             for shard in map.ids() {
-                let (first, last) = founding.range_of(shard).expect("a range");
+                let HashRange { first, last } = founding.range_of(shard).expect("a range");
                 assert_eq!((first.0, map.shard_of(first), map.shard_of(last)), (next, shard, shard));
                 next = last.0.wrapping_add(1);
             }

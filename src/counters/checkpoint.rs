@@ -20,7 +20,7 @@ use crate::archive::{
     ArchivedDeadlinePagePiece, ArchivedPageImage, DeadlinePagePiece, NO_DEADLINE, PageImage, SlicePiece,
 };
 use crate::mutant::mutant;
-use crate::types::ids::{Index, KeyHash, UnixMillis};
+use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis};
 use crate::types::operation::KeyState;
 
 pub use super::table::checkpoint::{DirectorySizeCheck, Extent};
@@ -288,8 +288,8 @@ impl CountersRestore {
         &mut self,
         until: Option<Extent>,
         applied: Index,
-        range: (KeyHash, KeyHash),
-    ) -> Result<Vec<(KeyHash, KeyHash)>, &'static str> {
+        range: HashRange,
+    ) -> Result<Vec<HashRange>, &'static str> {
         let mut hashes = Vec::new();
         while let Some((pages, _)) = &self.loading
             && let Some(extent) = pages.missing_before(until)
@@ -357,6 +357,7 @@ mod tests {
     use crate::counters::checkpoint::*;
     use crate::counters::{HashSecret, IncrementOutcome, PageCursor, Pool};
     use crate::mutant;
+    use crate::types::ids::{HashRange, KeyHash};
     use crate::types::prng::Prng;
     use crate::types::update::Update;
 
@@ -373,7 +374,7 @@ mod tests {
     }
 
     fn setup(keys_max: usize) -> CountersConfig {
-        let hashes = KeyHash(0)..=KeyHash(u64::MAX);
+        let hashes = HashRange::ALL;
         CountersConfig {
             page_keys_max: keys_max,
             secret: HashSecret([3, 4]),
@@ -529,7 +530,7 @@ mod tests {
         for number in 0..200 {
             live.apply_batch(&[Increment { hash: KeyHash(5), key: &key(number), delta: 1 }], &mut outcomes);
         }
-        let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 9, HashSecret([3, 4]), same);
+        let hashing = Hashing::new(HashRange::ALL, 9, HashSecret([3, 4]), same);
         let mut pages = TableRestore::new(hashing, Pool::default(), 3, None);
         for page in live.pages() {
             let image = take(page, Index(1));
@@ -552,7 +553,7 @@ mod tests {
             let images: Vec<_> = live.pages().map(|page| take(page, Index(1))).collect();
             for lost in (0..images.len()).map(|first| first..=first + first % 3) {
                 let (mut restoring, mut gaps, mut kept) = (CountersRestore::hashed_by(setup(3), route), Vec::new(), 0);
-                let all = (KeyHash(0), KeyHash(u64::MAX));
+                let all = HashRange::ALL;
                 for (_, image) in images.iter().enumerate().filter(|(place, _)| !lost.contains(place)) {
                     gaps.extend(restoring.fill_gap(Some(image.extent), Index(1), all).unwrap());
                     let counters = image.counters.iter().map(|(key, count)| (&key[..], *count));
@@ -563,7 +564,7 @@ mod tests {
                 assert_eq!(restoring.finish().unwrap().0.len(), kept);
                 for (place, image) in images.iter().enumerate().filter(|(place, _)| is_exact || lost.contains(place)) {
                     for hash in image.counters.iter().map(|(key, _)| route(9, key)) {
-                        assert_eq!(gaps.iter().any(|gap| (gap.0..=gap.1).contains(&hash)), lost.contains(&place));
+                        assert_eq!(gaps.iter().any(|gap| gap.contains(hash)), lost.contains(&place));
                     }
                 }
             }

@@ -12,16 +12,14 @@
 //!
 //! The result depends only on the replicated state, so all replicas get the same children.
 
-use std::ops::RangeInclusive;
-
 use super::{Counters, CountersConfig, candidates_per_large_table, candidates_per_shard, trending};
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 
 impl CountersConfig {
     /// The configuration of the child shard, or later descendant, that owns `hashes`.
     #[must_use]
-    pub fn of_descendant(&self, hashes: RangeInclusive<KeyHash>) -> CountersConfig {
-        let founding_hashes = Some(self.founding_hashes.as_ref().unwrap_or(&self.hashes).clone());
+    pub fn of_descendant(&self, hashes: HashRange) -> CountersConfig {
+        let founding_hashes = Some(self.founding_hashes.unwrap_or(self.hashes));
         let mut config = CountersConfig { hashes, founding_hashes, ..self.clone() };
         if let Some(founding_shards) = self.founding_shards {
             // Not from the present number of shards: replicas learn that at different times.
@@ -37,16 +35,17 @@ impl CountersConfig {
     /// first.
     #[must_use]
     pub fn of_children(&self, upper_first: KeyHash) -> [CountersConfig; 2] {
-        let (first, last) = (*self.hashes.start(), *self.hashes.end());
+        let HashRange { first, last } = self.hashes;
         assert!(first < upper_first && upper_first <= last, "each child owns a hash");
-        [first..=KeyHash(upper_first.0 - 1), upper_first..=last].map(|hashes| self.of_descendant(hashes))
+        let lower = HashRange { first, last: KeyHash(upper_first.0 - 1) };
+        let upper = HashRange { first: upper_first, last };
+        [lower, upper].map(|hashes| self.of_descendant(hashes))
     }
 
     /// How often the founding range was halved to give the shard's range.
     pub(super) fn splits(&self) -> u32 {
-        let width = |hashes: &RangeInclusive<KeyHash>| u128::from(hashes.end().0 - hashes.start().0) + 1;
-        let founding = width(self.founding_hashes.as_ref().unwrap_or(&self.hashes));
-        let own = width(&self.hashes);
+        let founding = self.founding_hashes.unwrap_or(self.hashes).width();
+        let own = self.hashes.width();
         // Rounded, because a range with an odd width has unequal halves.
         ((founding + own / 2) / own).max(1).ilog2()
     }

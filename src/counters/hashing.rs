@@ -31,12 +31,10 @@
 //! ([`super::table`]). It is SipHash, a pseudo-random function. A second XXH3 would not do, because XXH3 promises
 //! nothing against chosen input.
 
-use std::ops::RangeInclusive;
-
 use siphasher::sip::SipHasher24;
 
 use super::CountersConfig;
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 
 /// The key of the secret hash: 128 random bits of the process. No answer depends on them.
 #[derive(Clone, Copy, Default)]
@@ -76,13 +74,8 @@ pub(super) struct Bits {
 }
 
 impl Hashing {
-    pub(super) fn new(
-        hashes: &RangeInclusive<KeyHash>,
-        routing_seed: u64,
-        secret: HashSecret,
-        route: RoutingHash,
-    ) -> Hashing {
-        let (start, last) = (hashes.start().0, hashes.end().0);
+    pub(super) fn new(hashes: HashRange, routing_seed: u64, secret: HashSecret, route: RoutingHash) -> Hashing {
+        let (start, last) = (hashes.first.0, hashes.last.0);
         assert!(start <= last, "a shard owns at least one hash");
         let shift = (last - start).leading_zeros();
         Hashing { start, shift, first: start, last, splits: 0, routing_seed, secret, route }
@@ -90,13 +83,13 @@ impl Hashing {
 
     /// For a founding shard, or for a descendant of one.
     pub(super) fn of_shard(config: &CountersConfig, route: RoutingHash) -> Hashing {
-        let founding = config.founding_hashes.as_ref().unwrap_or(&config.hashes);
+        let founding = config.founding_hashes.unwrap_or(config.hashes);
         Hashing::new(founding, config.routing_seed, config.secret, route).of_child(config)
     }
 
     /// The same hash functions and positions, for a part of the range.
     pub(super) fn of_child(&self, config: &CountersConfig) -> Hashing {
-        let (first, last) = (config.hashes.start().0, config.hashes.end().0);
+        let (first, last) = (config.hashes.first.0, config.hashes.last.0);
         assert!(
             self.first <= first && first <= last && last <= self.last,
             "a child owns a part of its parent's hashes"
@@ -199,13 +192,14 @@ pub(super) fn index_hash(hash: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use crate::counters::hashing::*;
+    use crate::types::ids::{HashRange, KeyHash};
     use crate::types::prng::Prng;
 
     #[test]
     fn the_secret_hash_is_siphash_2_4() {
         // The first two vectors of the reference implementation: key 00 01 .. 0f, empty input and input 00.
         let secret = HashSecret([0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908]);
-        let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, secret, KeyHash::of);
+        let hashing = Hashing::new(HashRange::ALL, 0, secret, KeyHash::of);
         assert_eq!(hashing.secret_hash(&[]), 0x726f_db47_dd0e_0e31);
         assert_eq!(hashing.secret_hash(&[0]), 0x74f8_39c5_93dc_67fd);
     }
@@ -213,7 +207,12 @@ mod tests {
     #[test]
     fn positions_keep_the_order_of_hashes_and_use_the_top_bit() {
         for (start, last) in [(0, u64::MAX), (5, 5), (7, 8), (3 << 61, (5 << 61) + 12_345), (1 << 63, u64::MAX)] {
-            let hashing = Hashing::new(&(KeyHash(start)..=KeyHash(last)), 0, HashSecret::default(), KeyHash::of);
+            let hashing = Hashing::new(
+                HashRange { first: KeyHash(start), last: KeyHash(last) },
+                0,
+                HashSecret::default(),
+                KeyHash::of,
+            );
             assert_eq!(hashing.position(KeyHash(start)), 0);
             let last_position = hashing.position(KeyHash(last));
             assert!(start == last || last_position >= 1 << 63);

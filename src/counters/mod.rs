@@ -83,7 +83,7 @@ use std::ops::RangeInclusive;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::mutant::mutant;
-use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
+use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 #[cfg(doc)]
 use crate::types::limits::KEY_INLINE_BYTES_MAX;
@@ -246,9 +246,9 @@ impl<'a> PageView<'a> {
 #[derive(Clone)]
 pub struct CountersConfig {
     /// The range of hashes that the shard owns. It has at least one hash.
-    pub hashes: RangeInclusive<KeyHash>,
+    pub hashes: HashRange,
     /// The range of the shard's founding ancestor; `None` if that is `hashes`.
-    pub founding_hashes: Option<RangeInclusive<KeyHash>>,
+    pub founding_hashes: Option<HashRange>,
     /// With how many shards the cluster was founded. If it is known, each split reduces `candidates` and
     /// `sketch_members_max`.
     pub founding_shards: Option<usize>,
@@ -278,7 +278,7 @@ pub struct CountersConfig {
 impl CountersConfig {
     /// The default configuration for one of this many founding shards of a cluster.
     #[must_use]
-    pub fn of_shard(hashes: RangeInclusive<KeyHash>, routing_seed: u64, shards: usize) -> CountersConfig {
+    pub fn of_shard(hashes: HashRange, routing_seed: u64, shards: usize) -> CountersConfig {
         let sketch_members_max = trending::members_per_shard(shards);
         CountersConfig {
             sketch_members_max,
@@ -290,7 +290,7 @@ impl CountersConfig {
 
     /// The default configuration for a shard that owns `hashes`: pages of the usual size, in this thread's pool.
     #[must_use]
-    pub fn new(hashes: RangeInclusive<KeyHash>, routing_seed: u64, candidates: usize) -> CountersConfig {
+    pub fn new(hashes: HashRange, routing_seed: u64, candidates: usize) -> CountersConfig {
         CountersConfig {
             hashes,
             founding_hashes: None,

@@ -6,12 +6,11 @@
 //! A subtable has no hash order, so a read that touches one visits all its pages. The result is bounded all the same.
 
 use std::iter;
-use std::ops::RangeInclusive;
 
 use super::table::Cursor;
 use super::{Counter, Counters, KeyRef, PageCursor, PageView};
 use crate::mutant::mutant;
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 
 /// Pages that one range spans, at most. A subtable counts as one. Deletes can leave any number of empty pages.
 const RANGE_PAGES_MAX: usize = 64;
@@ -44,7 +43,8 @@ impl Counters {
 
         // A range may have far more keys than fit, so the list is cut back whenever it has doubled.
         let mut counters = Vec::new();
-        for counter in self.counters_in(from.0..=last).filter(|counter| counter.sort_key() >= from) {
+        for counter in self.counters_in(HashRange { first: from.0, last }).filter(|counter| counter.sort_key() >= from)
+        {
             // One more than fits is kept: the next read begins there.
             if counters.len() / 2 > keys_max {
                 counters.select_nth_unstable_by_key(keys_max, Counter::sort_key);
@@ -100,12 +100,12 @@ impl Counters {
     }
 
     /// The counters with these hashes, in no particular order. The hashes must be in the shard's range.
-    pub fn counters_in(&self, hashes: RangeInclusive<KeyHash>) -> impl Iterator<Item = Counter<'_>> {
+    pub fn counters_in(&self, hashes: HashRange) -> impl Iterator<Item = Counter<'_>> {
         let hashing = self.table.hashing();
-        let last = hashing.position(*hashes.end());
-        let pages = self.pages_from(hashing.position(*hashes.start()));
+        let last = hashing.position(hashes.last);
+        let pages = self.pages_from(hashing.position(hashes.first));
         let pages = pages.take_while(move |page| page.extent().position <= last);
-        pages.flat_map(PageView::counters).filter(move |counter| hashes.contains(&counter.hash))
+        pages.flat_map(PageView::counters).filter(move |counter| hashes.contains(counter.hash))
     }
 
     /// The pages from the one with this position on. In a subtable they begin with its first page.
@@ -119,6 +119,7 @@ impl Counters {
 mod tests {
     use crate::counters::range::*;
     use crate::counters::{CountersConfig, HashSecret, Increment};
+    use crate::types::ids::{HashRange, KeyHash};
     use crate::types::prng::Prng;
     use crate::types::update::Update;
 
@@ -134,7 +135,7 @@ mod tests {
     }
 
     fn replica((first, last): (u64, u64), page_keys_max: usize, keys: &[Vec<u8>]) -> Counters {
-        let config = CountersConfig::new(KeyHash(first)..=KeyHash(last), 0, 4);
+        let config = CountersConfig::new(HashRange { first: KeyHash(first), last: KeyHash(last) }, 0, 4);
         let secret = HashSecret([page_keys_max as u64, 1]);
         let compression = crate::counters::tests::compression_of(page_keys_max as u64);
         let mut counters =
@@ -187,7 +188,10 @@ mod tests {
             while let Some(start) = first.map(KeyHash) {
                 let last = leader.range_end(start, 20);
                 let expected = keys.iter().filter(|key| (start..=last).contains(&first_bytes(0, key))).count();
-                assert_eq!([&leader, &follower].map(|one| one.counters_in(start..=last).count()), [expected; 2]);
+                assert_eq!(
+                    [&leader, &follower].map(|one| one.counters_in(HashRange { first: start, last }).count()),
+                    [expected; 2]
+                );
                 (first, total) = ((last.0 < range.1).then(|| last.0 + 1), total + expected);
             }
             assert_eq!(total, keys.len());

@@ -166,7 +166,7 @@ const _: () = assert!(SCAN_CHANGES_BYTES_MAX > KEY_BYTES_MAX + CHANGE_BYTES);
 mod tests {
     use crate::counters::scan::*;
     use crate::counters::{Counters, CountersConfig, HashSecret, Increment};
-    use crate::types::ids::KeyHash;
+    use crate::types::ids::{HashRange, KeyHash};
     use crate::types::keys::PackedKeys;
     use crate::types::prng::Prng;
     use crate::types::update::Update;
@@ -199,7 +199,7 @@ mod tests {
         for seed in 0..300 {
             let mut prng = Prng::new(seed);
             let route = if seed % 2 == 0 { KeyHash::of } else { colliding_hash };
-            let all_hashes = KeyHash(0)..=KeyHash(u64::MAX);
+            let all_hashes = HashRange::ALL;
             let setup = CountersConfig {
                 secret: HashSecret([seed, 7]),
                 page_keys_max: 8,
@@ -262,10 +262,8 @@ mod tests {
 
     #[test]
     fn a_scan_that_cannot_remember_all_changes_is_lost_and_holds_nothing() {
-        let mut counters = Counters::new(CountersConfig {
-            page_keys_max: 8,
-            ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 4)
-        });
+        let mut counters =
+            Counters::new(CountersConfig { page_keys_max: 8, ..CountersConfig::new(HashRange::ALL, 0, 4) });
         let mut prng = Prng::new(1);
         for _ in 0..50 {
             increment(&mut prng, &mut counters, KeyHash::of, 1_000);

@@ -291,7 +291,7 @@ impl CandidateSet {
         let empty = CandidateSet::for_shard(config);
         let has_grown = self.grows_at_keys == u64::MAX;
         CandidateSet {
-            members: self.members.iter().filter(|member| config.hashes.contains(&member.hash)).copied().collect(),
+            members: self.members.iter().filter(|member| config.hashes.contains(member.hash)).copied().collect(),
             admission: if rebuild.is_some() { Boundary::MINUS_INFINITY } else { self.admission.clone() },
             certification: self.certification.clone(),
             rebuild,

@@ -53,10 +53,11 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use crate::counters::*;
+    use crate::types::ids::HashRange;
     use crate::types::limits::ENTRY_KEYS_TARGET;
 
     fn empty() -> Counters {
-        let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 3_000);
+        let config = CountersConfig::new(HashRange::ALL, 0, 3_000);
         Counters::new(CountersConfig { compression: Some(Compression::DEFAULT), ..config })
     }
 

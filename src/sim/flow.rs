@@ -96,8 +96,7 @@ impl Run {
         let keys: Vec<[u8; 16]> = (0..KEYS).map(u128::to_be_bytes).collect();
         let is_led_elsewhere = |key: &[u8; 16]| {
             let hash = KeyHash::of(map.routing_seed, key);
-            let owns =
-                |shard: &ShardId| map.range_of(*shard).is_some_and(|(first, last)| first <= hash && hash <= last);
+            let owns = |shard: &ShardId| map.range_of(*shard).is_some_and(|range| range.contains(hash));
             cluster.leader((1..=scenario.shards).map(ShardId).find(owns).expect("a shard")) != Some(SLOW_SITE)
         };
         let keys_led_elsewhere = keys.iter().copied().filter(is_led_elsewhere).collect();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::cluster::FoundingMap;
 use crate::store::command::{self, Command};
-use crate::types::ids::{KeyHash, NamespaceId, ShardId};
+use crate::types::ids::{HashRange, KeyHash, NamespaceId, ShardId};
 use crate::wal::Record;
 
 /// Whether a record is the entry that ends a shard.
@@ -18,7 +18,7 @@ pub(super) fn is_split_entry(record: &Record) -> bool {
 /// Whether a key is in the range of a shard.
 pub(super) fn owns(map: &FoundingMap, shard: ShardId, namespace: NamespaceId, key: &[u8]) -> bool {
     let hash = KeyHash::of(namespace.routing_seed(map.routing_seed), key);
-    map.range_of(shard).is_some_and(|(first, last)| (first..=last).contains(&hash))
+    map.range_of(shard).is_some_and(|range| range.contains(hash))
 }
 
 /// The values of a shard, of its ancestors, and of its descendants.
@@ -37,9 +37,8 @@ pub(super) fn check_cover(map: &FoundingMap, shards: impl Iterator<Item = ShardI
     let shards: Vec<ShardId> = shards.collect();
     let mut ranges: Vec<_> = shards.iter().filter_map(|shard| map.range_of(*shard)).collect();
     ranges.sort_unstable();
-    let follow = |next: u128, (first, last): &(KeyHash, KeyHash)| {
-        (u128::from(first.0) == next).then_some(u128::from(last.0) + 1)
-    };
+    let follow =
+        |next: u128, range: &HashRange| (u128::from(range.first.0) == next).then_some(u128::from(range.last.0) + 1);
     match ranges.iter().try_fold(0, follow) {
         Some(end) if end == 1 << 64 => Ok(()),
         _ => Err(format!("the ranges of shards {shards:?} have a gap or an overlap")),

@@ -36,13 +36,13 @@ use super::lineage::{check_cover, of_relatives, owns};
 use super::namespace_changes::NamespaceChanges;
 use super::ranges::RangeAnswer;
 use super::replay::{AppliedIncrement, LoggedChange, Replay, ReplayOutcome, RequestKey, replay_logs};
-use super::tables::{DEFAULT_TABLE, TableKey};
 use super::trending::ShardWindow;
 use super::workload::{ClientRequest, CountersAsked};
 use crate::cluster::FoundingMap;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, Sequence, SessionId, ShardId};
 use crate::types::keys::PackedKeys;
+use crate::types::namespace::TableKey;
 use crate::types::operation::Outcome;
 use crate::types::totals::Totals;
 use crate::types::update::Update;
@@ -453,7 +453,7 @@ impl Model {
         }
         let changes = found.values().flat_map(Replay::own_changes);
         for item in changes.filter_map(LoggedChange::applied).filter(|item| !item.is_sweep()) {
-            match allowed.get_mut(&(item.table.0, &item.key[..], item.update, item.delta)) {
+            match allowed.get_mut(&(item.table.namespace, &item.key[..], item.update, item.delta)) {
                 Some(left) if *left > 0 => *left -= 1,
                 _ => {
                     let asks = |op: &&ModelRequest| {
@@ -495,7 +495,7 @@ impl Model {
         for (index, changes) in &replay.entries {
             let time = replay.times.get(index).copied();
             let located = |what| format!("shard {shard} at {index}: {what}");
-            tables.entry(DEFAULT_TABLE).or_default().begin_entry(time);
+            tables.entry(TableKey::DEFAULT).or_default().begin_entry(time);
             for change in changes {
                 let item = match change {
                     LoggedChange::Applied(item) => item,
@@ -504,7 +504,7 @@ impl Model {
                         continue;
                     }
                     LoggedChange::Divided(child) => {
-                        tables.iter_mut().for_each(|(key, table)| table.divide(map, *child, key.0));
+                        tables.iter_mut().for_each(|(key, table)| table.divide(map, *child, key.namespace));
                         continue;
                     }
                     LoggedChange::IdsSwept(sweep) if !self.clocks.admits_second(sweep.time) => {
@@ -530,8 +530,9 @@ impl Model {
                 history.check_shard(answer, counts).map_err(located)?;
             }
             for answer in self.ranges.get(&(shard, *index)).into_iter().flatten() {
-                let table = answer.request.table;
-                let cleared = replay.namespaces.range(..=index).last().and_then(|(_, list)| list.cleared(table.0));
+                let table = TableKey::from(answer.request.table);
+                let cleared =
+                    replay.namespaces.range(..=index).last().and_then(|(_, list)| list.cleared(table.namespace));
                 let next =
                     tables.iter().find(|(other, one)| **other > table && !one.counts.is_empty()).map(|(next, _)| *next);
                 let state = tables.get(&table).unwrap_or(&nothing);
@@ -539,7 +540,7 @@ impl Model {
                 answer.check_ids(map, &state.ids, found).map_err(located)?;
             }
             for op in reads.remove(index).unwrap_or_default() {
-                let key = (op.counters.namespace, op.counters.period.unwrap_or(0));
+                let key = TableKey { namespace: op.counters.namespace, period: op.counters.period.unwrap_or(0) };
                 let table = tables.get(&key).unwrap_or(&nothing);
                 check_freshness(map, op, shard, *index)?;
                 let answers: Vec<_> = windows.iter().filter(|answer| answer.asked.table == key).collect();
@@ -613,7 +614,7 @@ fn check_totals(op: &ModelRequest, totals: &TopTotals) -> Result<(), String> {
 /// A shard applies only increments of keys in its range.
 fn check_owner(map: &FoundingMap, shard: ShardId, replay: &Replay) -> Result<(), String> {
     let mut applied = replay.own_changes().filter_map(LoggedChange::applied);
-    match applied.find(|item| !owns(map, shard, item.table.0, &item.key)) {
+    match applied.find(|item| !owns(map, shard, item.table.namespace, &item.key)) {
         Some(item) => Err(format!("shard {shard} has applied an increment of another shard: {item:?}")),
         None => Ok(()),
     }
@@ -724,7 +725,8 @@ fn check_increments(
     }
     // An ancestor has applied the part, together with keys that other shards have now.
     let is_foreign = |point: &LogPosition| {
-        index <= origin && outcomes.get(point).is_some_and(|(logged, _)| !owns(map, shard, logged.table.0, &logged.key))
+        index <= origin
+            && outcomes.get(point).is_some_and(|(logged, _)| !owns(map, shard, logged.table.namespace, &logged.key))
     };
     let points = (part.first_position..).map(|position| (index, position)).filter(|point| !is_foreign(point));
     for (position, point) in part_positions(&reply.parts, &reply.order, shard).into_iter().zip(points) {

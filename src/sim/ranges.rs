@@ -7,11 +7,11 @@ use super::events::ModelIds;
 use super::lineage::of_relatives;
 use super::model::ModelTable;
 use super::replay::{LoggedChange, Replay};
-use super::tables::TableKey;
 use crate::backup::Row;
 use crate::cluster::FoundingMap;
 use crate::counters::event_ids::IdKey;
 use crate::types::ids::{Index, KeyHash, Revision, ShardId};
+use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::{RangeReply, ReadRange};
 
 /// A range read that was answered.
@@ -41,9 +41,9 @@ impl RangeAnswer {
             let mut later = entries.filter(|(index, _)| *index > reply.applied.index).flat_map(|(_, changes)| changes);
             later.any(|change| match change {
                 LoggedChange::IdsSwept(sweep) => {
-                    sweep.table == request.table && sweep.range.contains(&id) && deadline < sweep.time.0
+                    sweep.table == request.table.into() && sweep.range.contains(&id) && deadline < sweep.time.0
                 }
-                other => *other == LoggedChange::Emptied(request.table),
+                other => *other == LoggedChange::Emptied(request.table.into()),
             })
         };
         let mut groups = rows.chunk_by(|_, next| matches!(next, Row::Id(_)));
@@ -72,8 +72,7 @@ impl RangeAnswer {
     ) -> Result<(), String> {
         let RangeAnswer { request, reply, .. } = self;
         let seed = request.table.0.routing_seed(map.routing_seed);
-        let (first, last) = map.range_of(reply.shard).ok_or("a range read is answered by no shard")?;
-        let is_own = |hash: KeyHash| (first..=last).contains(&hash);
+        let range = map.range_of(reply.shard).ok_or("a range read is answered by no shard")?;
         let is_asked = |key: &[u8]| {
             let position = (KeyHash::of(seed, key), key);
             position >= (request.from.hash, &request.from.key[..])
@@ -85,15 +84,15 @@ impl RangeAnswer {
         shown.sort_unstable();
         let wrong = if reply.applied.index < self.seen_before {
             format!("lacks entry {}, which was acknowledged before it", self.seen_before)
-        } else if !is_own(request.from.hash) || reply.last_hash != last {
+        } else if !range.contains(request.from.hash) || reply.last_hash != range.last {
             "is not of the range of its shard".into()
-        } else if reply.next.as_ref().is_some_and(|next| !is_own(next.hash)) {
+        } else if reply.next.as_ref().is_some_and(|next| !range.contains(next.hash)) {
             "continues in another shard".into()
         } else if shown != expected {
             format!("should have {expected:?}")
         } else if reply.cleared != cleared {
             format!("comes after clear {cleared}")
-        } else if next_table.is_some_and(|table| reply.next_table.is_none_or(|next| next > table)) {
+        } else if next_table.is_some_and(|table| reply.next_table.is_none_or(|next| TableKey::from(next) > table)) {
             format!("skips table {next_table:?}")
         } else {
             return check_column(&reply.keys, &reply.deadlines, deadlines, self.clocks);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::deadlines::fingerprint;
 use super::events::LoggedEvent;
-use super::tables::{ReplayTables, TableKey};
+use super::tables::ReplayTables;
 use crate::cluster::FoundingMap;
 use crate::cluster::codec::Encode;
 use crate::cluster::state::ClusterCommand;
@@ -20,7 +20,7 @@ use crate::types::cluster::ClusterChange;
 use crate::types::ids::{
     FormatLevel, Index, NameVersion, OpeningId, Sequence, SessionEpoch, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
-use crate::types::namespace::NamespaceList;
+use crate::types::namespace::{NamespaceList, TableKey};
 use crate::types::operation::{Case, Operation};
 use crate::types::session::{RequestSeq, SavedName, namespace_of_session};
 use crate::types::throttle::Throttle;
@@ -223,7 +223,7 @@ impl Replay {
                     let is_refused = !was_applied && (lacks_time || !self.tables.admit(scope, bounds_from, batch.time));
                     let applies =
                         !is_refused && stamped.is_none_or(|stamped| self.applies(&stamped.stamp, request_outcome));
-                    let table = (scope.namespace, scope.period);
+                    let table = scope.table_key();
                     let is_bounded = bounds_from == BoundsFrom::Namespace;
                     let bounds = if is_bounded { self.tables.bounds(scope.namespace) } else { Bounds::NONE };
                     if applies {
@@ -264,7 +264,8 @@ impl Replay {
                 }
                 CommandPart::Call(encoded) => {
                     if let AnyControl::ResetWindows(call) = decode_call(encoded)? {
-                        items.extend(call.namespaces.iter().map(|id| LoggedChange::WindowsReset((*id, 0))));
+                        let tables = call.namespaces.iter().map(|&namespace| TableKey { namespace, period: 0 });
+                        items.extend(tables.map(LoggedChange::WindowsReset));
                     }
                 }
                 CommandPart::Namespaces(encoded) => {

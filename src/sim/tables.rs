@@ -4,14 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::store::command::{BoundsFrom, ExpiredPeriods};
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
-use crate::types::namespace::{NamespaceList, NamespaceSettings, PartScope, Periods};
+use crate::types::namespace::{NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use crate::types::update::Bounds;
-
-/// Namespace and period.
-pub(super) type TableKey = (NamespaceId, u64);
-
-/// The counters of the default namespace.
-pub(super) const DEFAULT_TABLE: TableKey = (NamespaceId::DEFAULT, 0);
 
 /// This many seconds before its log entry a period may have begun by the clock of a gateway.
 const SKEW_SECONDS: u64 = 60;
@@ -70,7 +64,7 @@ impl ReplayTables {
         let is_kept = scope.period + u64::from(periods.kept) + u64::from(is_late) >= now / length;
         let deleted =
             self.deleted.get(&scope.namespace).filter(|deleted| (scope.period..now / length).contains(*deleted));
-        has_begun && is_kept && (deleted.is_none() || self.tables.contains(&(scope.namespace, scope.period)))
+        has_begun && is_kept && (deleted.is_none() || self.tables.contains(&scope.table_key()))
     }
 
     /// An entry names periods to delete. Returns those that go.
@@ -79,8 +73,9 @@ impl ReplayTables {
     /// One of them can still be read.
     pub(super) fn delete(&mut self, expired: &ExpiredPeriods) -> Result<Vec<TableKey>, String> {
         let mut gone = Vec::new();
-        for &(id, period) in &expired.periods {
-            if expired.revision != self.revision || !self.tables.remove(&(id, period)) {
+        for &key in &expired.periods {
+            let TableKey { namespace: id, period } = key;
+            if expired.revision != self.revision || !self.tables.remove(&key) {
                 continue;
             }
             let periods = self.settings_of(id).and_then(|settings| settings.periods);
@@ -95,7 +90,7 @@ impl ReplayTables {
                 let before = self.deleted.get(&id).copied().filter(|deleted| *deleted < present);
                 self.deleted.insert(id, period.max(before.unwrap_or(0)));
             }
-            gone.push((id, period));
+            gone.push(key);
         }
         Ok(gone)
     }
@@ -106,28 +101,29 @@ impl ReplayTables {
         let expired = self.periods.iter().filter_map(|(id, periods)| {
             let length = u64::from(periods.seconds);
             let period = (now / length).checked_sub(u64::from(periods.kept) + 1)?;
-            (now % length >= GRACE_SECONDS).then_some((*id, period))
+            (now % length >= GRACE_SECONDS).then_some(TableKey { namespace: *id, period })
         });
         expired.filter(|key| self.tables.remove(key)).collect()
     }
 
     /// Something is counted there. Returns the periods that have to go for it.
     pub(super) fn enter(&mut self, scope: PartScope, time: Option<UnixSeconds>) -> Vec<TableKey> {
-        let key = (scope.namespace, scope.period);
+        let key = scope.table_key();
         let mut gone = Vec::new();
-        if key == DEFAULT_TABLE || !self.tables.insert(key) {
+        if key == TableKey::DEFAULT || !self.tables.insert(key) {
             return gone;
         }
         let Some(periods) = scope.periods.filter(|_| self.settings.is_none()) else { return gone };
         self.periods.insert(scope.namespace, periods);
         let present = time.map_or(scope.period, |UnixSeconds(now)| now / u64::from(periods.seconds));
         loop {
-            let own: Vec<TableKey> = self.tables.iter().copied().filter(|(id, _)| *id == scope.namespace).collect();
+            let own: Vec<TableKey> =
+                self.tables.iter().copied().filter(|one| one.namespace == scope.namespace).collect();
             if own.len() <= periods.kept as usize + 2 {
                 return gone;
             }
             let mut others: Vec<TableKey> = own.into_iter().filter(|one| *one != key).collect();
-            others.sort_by_key(|(_, period)| (period.abs_diff(present), *period));
+            others.sort_by_key(|other| (other.period.abs_diff(present), other.period));
             let farthest = others.pop().expect("there are more than two");
             self.tables.remove(&farthest);
             gone.push(farthest);
@@ -155,7 +151,7 @@ impl ReplayTables {
             None => *id > self.last,
         };
         self.deleted.retain(|id, _| stays(id));
-        let (stay, gone): (Vec<_>, Vec<_>) = self.tables.iter().copied().partition(|(id, _)| stays(id));
+        let (stay, gone): (Vec<_>, Vec<_>) = self.tables.iter().copied().partition(|key| stays(&key.namespace));
         self.tables = stay.into_iter().collect();
         gone
     }

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::tables::TableKey;
 use crate::types::ids::UnixSeconds;
+use crate::types::namespace::TableKey;
 use crate::types::totals::TopWindow;
 use crate::wire::client::TopKReply;
 
@@ -262,9 +262,9 @@ fn check_exact(reply: &TopKReply, k: usize, rises: &BTreeMap<&[u8], u64>) -> Res
 
 #[cfg(test)]
 mod tests {
-    use crate::sim::tables::DEFAULT_TABLE;
     use crate::sim::trending::*;
     use crate::types::ids::{Index, ShardId};
+    use crate::types::namespace::TableKey;
     use crate::types::totals::Totals;
     use crate::wire::client::Part;
 
@@ -291,7 +291,7 @@ mod tests {
             ..TopKReply::default()
         };
         listed.iter().for_each(|(key, _)| reply.keys.push(key));
-        let asked = WindowAsked { table: DEFAULT_TABLE, k: 9, from: UnixSeconds(600) };
+        let asked = WindowAsked { table: TableKey::DEFAULT, k: 9, from: UnixSeconds(600) };
         let answer = ShardWindow { asked, reply, exact_keys_max: 2, checked: false };
         history.check_shard(&answer, &Counts::from([(&b"a"[..], 7)]))
     }

@@ -3,7 +3,6 @@
 
 use super::deadlines;
 use super::events::Broker;
-use super::tables::TableKey;
 use crate::client::ClientError;
 use crate::client::batch::Batch;
 use crate::client::core::{Answer, Delivery, Op};
@@ -12,7 +11,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::namespace::Scope;
+use crate::types::namespace::{Scope, TableKey};
 use crate::types::operation::{Case, Operation, Operations};
 use crate::types::prng::Prng;
 use crate::types::update::{Bounds, OwnBound, Update};
@@ -95,7 +94,7 @@ pub(super) struct CountersAsked {
 
 impl CountersAsked {
     /// Whether they are those of a table.
-    pub(super) fn include(self, (namespace, period): TableKey) -> bool {
+    pub(super) fn include(self, TableKey { namespace, period }: TableKey) -> bool {
         namespace == self.namespace && self.period.is_none_or(|asked| asked == period)
     }
 }

@@ -29,7 +29,7 @@ impl Store {
     /// changed, deleted or added, and the key. In a table with event ids it may change the deadline of an id instead.
     pub fn forge(&mut self, shard: ShardId, choice: u64) {
         let Some(replica) = self.replicas.iter_mut().find(|replica| replica.shard == shard) else { return };
-        let (first, last) = replica.range();
+        let range = replica.range();
         let Some(shard) = replica.machine.counting_mut() else { return };
         let tables: Vec<_> = shard.tables.iter().map(|(key, _)| key).collect();
         let (table, choice) = (tables[choice as usize % tables.len()], choice as usize / tables.len());
@@ -39,13 +39,13 @@ impl Store {
             id.record.deadline = u32::MAX;
             return ids.entry(id.key()).set(id, 0);
         }
-        let seed = table.0.routing_seed(self.cluster.map().routing_seed);
-        let existing = counters.counters_in(first..=last).nth(choice / 3 % counters.len().max(1) as usize);
+        let seed = table.namespace.routing_seed(self.cluster.map().routing_seed);
+        let existing = counters.counters_in(range).nth(choice / 3 % counters.len().max(1) as usize);
         let mut new_keys = (0u64..).map(|number| format!("forged {number}").into_bytes());
         let (update, key, delta) = match (existing, choice % 3) {
             (Some(counter), 0) => (Update::Add, Some(counter.key.to_vec()), if counter.count > 0 { -1 } else { 1 }),
             (Some(counter), 1) => (Update::Delete, Some(counter.key.to_vec()), 0),
-            _ => (Update::Add, new_keys.find(|key| (first..=last).contains(&KeyHash::of(seed, key))), 1),
+            _ => (Update::Add, new_keys.find(|key| range.contains(KeyHash::of(seed, key))), 1),
         };
         let key = key.unwrap_or_default();
         counters.update(update, &[Increment { hash: KeyHash::of(seed, &key), key: &key, delta }], &mut Vec::new());

@@ -21,7 +21,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::batch::BatchBuffers;
 use crate::store::meta::MetaShard;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, NodeNumber, ShardId};
+use crate::types::ids::{EntryId, FormatLevel, HashRange, Index, KeyHash, NodeNumber, ShardId};
 use crate::types::namespace::Limit;
 use crate::wire::payload::PayloadError;
 
@@ -115,15 +115,15 @@ impl StateMachine {
 
     /// The settings of a shard's counters. `map` is the founding map.
     pub(super) fn setup(
-        (first, last): (KeyHash, KeyHash),
+        range: HashRange,
         map: &FoundingMap,
         secret: HashSecret,
         page_keys_max: usize,
         pool: &Pool,
     ) -> CountersConfig {
-        let (start, end) = map.range(map.position_of(first));
-        let founding = CountersConfig::of_shard(start..=end, map.routing_seed, map.shards.len());
-        CountersConfig { secret, page_keys_max, pool: pool.clone(), ..founding.of_descendant(first..=last) }
+        let founding_range = map.range(map.position_of(range.first));
+        let founding = CountersConfig::of_shard(founding_range, map.routing_seed, map.shards.len());
+        CountersConfig { secret, page_keys_max, pool: pool.clone(), ..founding.of_descendant(range) }
     }
 
     /// Applies one committed entry. Its results replace the contents of `results`.
@@ -160,7 +160,7 @@ impl StateMachine {
         divide: impl FnOnce(CountingShard, KeyHash) -> [CountingShard; 2],
     ) -> Option<[StateMachine; 2]> {
         let StateMachine::Counters(state) = self else { return None };
-        let (upper_first, _) = map.range_of(map.children_of(shard)?[1])?;
+        let upper_first = map.range_of(map.children_of(shard)?[1])?.first;
         Some(divide(*state, upper_first).map(|half| StateMachine::Counters(Box::new(half))))
     }
 

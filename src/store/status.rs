@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use crate::cluster::namespaces::Namespaces;
 use crate::store::Store;
-use crate::store::counting::tables::{DEFAULT_TABLE, Table};
+use crate::store::counting::tables::Table;
 use crate::store::health::commits;
 use crate::store::meta::cluster_view::ClusterView;
 use crate::store::replica::Replica;
 use crate::store::scrub::ScrubStatus;
 use crate::types::ids::{NamespaceId, NodeId, NodeNumber};
 use crate::types::limits::{CALENDARS_MAX, NAMESPACES_MAX, NODES_MAX, SESSION_NAMES_MAX};
+use crate::types::namespace::TableKey;
 use crate::types::status::{NamespaceSize, ShardStatus, StoreStatus};
 use crate::types::viewer::Viewer;
 use crate::types::warning::{Warning, WarningKind};
@@ -126,9 +127,9 @@ impl Store {
         }
         for replica in &self.replicas {
             let Some(shard) = replica.machine.counting() else { continue };
-            for ((namespace, _), table) in shard.tables.iter() {
+            for (key, table) in shard.tables.iter() {
                 // The default namespace has no name. Nor has a dropped one, whose tables go soon.
-                let Some(size) = sizes.get_mut(&namespace) else { continue };
+                let Some(size) = sizes.get_mut(&key.namespace) else { continue };
                 size.keys += if replica.group.is_leader() { table.counters.len() } else { 0 };
                 size.memory_bytes += table.memory_bytes();
             }
@@ -141,7 +142,7 @@ impl Store {
     fn largest_namespace(&self, viewer: &Viewer) -> Option<(String, u64)> {
         let named = self.namespace_sizes().into_iter().max_by_key(|size| size.memory_bytes)?;
         let shards = self.replicas.iter().filter_map(|replica| replica.machine.counting());
-        let default_tables = shards.filter_map(|shard| shard.tables.get(DEFAULT_TABLE));
+        let default_tables = shards.filter_map(|shard| shard.tables.get(TableKey::DEFAULT));
         let default_bytes: u64 = default_tables.map(Table::memory_bytes).sum();
         if named.memory_bytes > default_bytes {
             viewer.may_see(Some(&named.name)).then(|| (format!("{:?}", named.name), named.memory_bytes))

@@ -341,6 +341,41 @@ impl KeyHash {
     }
 }
 
+/// Consecutive hashes, such as those that a shard owns. Ranges sort by their first hash, and then by their last.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HashRange {
+    /// The lowest hash in the range.
+    pub first: KeyHash,
+    /// The highest hash in the range.
+    pub last: KeyHash,
+}
+
+impl HashRange {
+    /// All hashes.
+    pub const ALL: HashRange = HashRange { first: KeyHash(0), last: KeyHash(u64::MAX) };
+
+    /// Whether a hash is in the range.
+    #[inline]
+    #[must_use]
+    pub fn contains(self, hash: KeyHash) -> bool {
+        self.first <= hash && hash <= self.last
+    }
+
+    /// Whether it ends before it begins.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.last < self.first
+    }
+
+    /// The number of hashes. The range must not be empty.
+    #[inline]
+    #[must_use]
+    pub fn width(self) -> u128 {
+        u128::from(self.last.0 - self.first.0) + 1
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::types::ids::*;

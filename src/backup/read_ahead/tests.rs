@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::types::ids::NamespaceId;
+use crate::types::namespace::TableKey;
 use crate::types::prng::Prng;
 use crate::wire::calls::backups::{RangePosition, RangeReply};
 
 /// The table whose keys each fill a reply.
-const LARGE: TableKey = (NamespaceId(1), 0);
+const LARGE: TableKey = TableKey { namespace: NamespaceId(1), period: 0 };
 
 struct Cluster {
     keys: BTreeSet<(TableKey, u64)>,
@@ -34,17 +35,18 @@ impl Cluster {
     /// A reply has one key at most.
     fn reply(&self, read: &Read) -> Reply {
         let Read::Keys(ReadRange { table, from, .. }) = read else { panic!("there are no ids") };
+        let table = TableKey::from(*table);
         let first = self.ends.range(..from.hash.0).next_back().map_or(0, |before| before + 1);
         let last = *self.ends.range(from.hash.0..).next().unwrap();
         let mut range = RangeReply { last_hash: KeyHash(last), ..RangeReply::default() };
-        let mut rest = self.keys.range((*table, from.hash.0)..=(*table, last)).map(|(_, hash)| *hash);
+        let mut rest = self.keys.range((table, from.hash.0)..=(table, last)).map(|(_, hash)| *hash);
         if let Some(hash) = rest.next() {
             range.keys.push(&hash.to_be_bytes());
-            range.counts = vec![0; if *table == LARGE { RangeReply::KEY_BYTES_MAX / 8 } else { 1 }];
+            range.counts = vec![0; if table == LARGE { RangeReply::KEY_BYTES_MAX / 8 } else { 1 }];
         }
         range.next = rest.next().map(|hash| RangePosition::at(KeyHash(hash)));
-        let mut later = self.keys.range(((table.0, table.1 + 1), 0)..);
-        range.next_table = later.find(|(_, hash)| (first..=last).contains(hash)).map(|(table, _)| *table);
+        let mut later = self.keys.range((TableKey { period: table.period + 1, ..table }, 0)..);
+        range.next_table = later.find(|(_, hash)| (first..=last).contains(hash)).map(|&(table, _)| table.into());
         Reply::Keys(KeysReply { range, has_ids: false })
     }
 
@@ -58,7 +60,7 @@ impl Cluster {
                 ranges.extend(range.map(|range| range.first.0..=range.last.0));
                 for hash in block.keys.iter().map(|key| u64::from_be_bytes(key.try_into().unwrap())) {
                     assert!(ranges.last().unwrap().contains(&hash));
-                    found.push(((block.table.scope.namespace, block.table.scope.period), hash));
+                    found.push((block.table.scope.table_key(), hash));
                 }
             }
             let mut replies = Vec::new();
@@ -83,14 +85,18 @@ impl Cluster {
 }
 
 fn periods(count: u64) -> impl Iterator<Item = TableKey> {
-    (0..count).map(|period| (NamespaceId(2), period))
+    (0..count).map(|period| TableKey { namespace: NamespaceId(2), period })
 }
 
 #[test]
 fn each_key_is_returned_once_and_in_its_range_while_shards_split() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
-        let keys = (0..60).map(|_| ((NamespaceId(2 * prng.below(4) as u32), prng.below(3)), prng.bits())).collect();
+        let key = |_| {
+            let table = TableKey { namespace: NamespaceId(2 * prng.below(4) as u32), period: prng.below(3) };
+            (table, prng.bits())
+        };
+        let keys = (0..60).map(key).collect();
         let ends = (0..prng.below(8)).map(|_| prng.bits()).chain([u64::MAX]).collect();
         let mut splits_left = 16;
         Cluster { keys, ends }.walk(|ends| {
@@ -117,7 +123,7 @@ fn small_tables_are_read_together_also_behind_a_large_one() {
 
 #[test]
 fn wrong_guesses_at_most_double_the_requests() {
-    let own_periods = |shard| periods(48 * 20).filter(|(_, period)| period % 48 == shard).collect();
+    let own_periods = |shard| periods(48 * 20).filter(|table| table.period % 48 == shard).collect();
     let cost = Cluster::even(48, own_periods).walk(|_| {});
     assert!(cost.requests <= 2 * 48 * (20 + 1), "{cost:?}");
 }

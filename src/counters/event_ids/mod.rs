@@ -22,7 +22,7 @@ use std::ops::{Range, RangeInclusive};
 
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
-use crate::types::ids::{KeyHash, UnixSeconds};
+use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
 use page::{IdPage, LEAF_IDS_MAX, Slot};
 use stored::{SortKey, deadline, is_due, sort_key};
 
@@ -161,17 +161,12 @@ impl IdMap {
     ///
     /// # Errors
     /// They are invalid, not ascending, or of another shard.
-    pub fn load(
-        &mut self,
-        hashes: &RangeInclusive<KeyHash>,
-        bytes: &[u8],
-        ttl_seconds_max: u32,
-    ) -> Result<(), &'static str> {
+    pub fn load(&mut self, hashes: HashRange, bytes: &[u8], ttl_seconds_max: u32) -> Result<(), &'static str> {
         let (ids, []) = bytes.as_chunks() else { return Err("an event id is truncated") };
         let mut last = self.pages.last().and_then(|page| page.ids().next_back()).map(sort_key);
         self.ttl_seconds_max = self.ttl_seconds_max.max(ttl_seconds_max);
         for id in ids {
-            let is_valid = StoredId::of_bytes(id).is_some_and(|id| hashes.contains(&id.hash));
+            let is_valid = StoredId::of_bytes(id).is_some_and(|id| hashes.contains(id.hash));
             if !is_valid || last.replace(sort_key(id)) >= Some(sort_key(id)) {
                 return Err("an event id is invalid, out of order, or of another shard");
             }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::Index;
+use crate::types::ids::{HashRange, Index};
 use crate::types::prng::{Prng, mix};
 
 fn config() -> CountersConfig {
-    CountersConfig { pool: Pool::borrowed(), ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 1) }
+    CountersConfig { pool: Pool::borrowed(), ..CountersConfig::new(HashRange::ALL, 0, 1) }
 }
 
 /// The event with this number, on one of `keys` keys.
@@ -98,7 +98,7 @@ fn only_whole_ascending_ids_of_the_shard_are_loaded() {
     let [a, b, far] = [1, 2, 9].map(|hash| StoredId::new(KeyHash(hash), id(1, 1, 1).record, Index(1)).to_bytes());
     let loads = |pieces: [&[u8]; 2]| {
         let mut map = IdMap::new(&config());
-        pieces.iter().all(|piece| map.load(&(KeyHash(0)..=KeyHash(2)), piece, 1).is_ok())
+        pieces.iter().all(|piece| map.load(HashRange { first: KeyHash(0), last: KeyHash(2) }, piece, 1).is_ok())
     };
     assert!(loads([&a, &b]));
     assert_eq!([[&b[..], &a], [&a, &a], [&a, &far], [&a, &b[..31]], [&[0; 32], &a]].map(loads), [false; 5]);

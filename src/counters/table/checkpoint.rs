@@ -6,7 +6,7 @@ use crate::counters::compression::Compression;
 use crate::counters::hashing::Hashing;
 use crate::counters::page::{Page, PagePlace, end};
 use crate::counters::pool::Pool;
-use crate::types::ids::{Index, KeyHash};
+use crate::types::ids::{HashRange, Index, KeyHash};
 use crate::types::limits::DIRECTORY_DEPTH_SLACK;
 use crate::types::operation::KeyState;
 
@@ -261,12 +261,12 @@ impl TableRestore {
         Some(Extent { position, depth, second: Some((second, second_depth)) })
     }
 
-    /// The first and the last hash of a range that can be in a page.
+    /// The hashes of a range that can be in a page.
     pub(in crate::counters) fn hashes_of(
         &self,
         extent: Extent,
-        (first, last): (KeyHash, KeyHash),
-    ) -> Option<(KeyHash, KeyHash)> {
+        HashRange { first, last }: HashRange,
+    ) -> Option<HashRange> {
         // Positions keep the order of hashes.
         let first_from = |position: u64| {
             let (mut low, mut high) = (u128::from(first.0), u128::from(last.0) + 1);
@@ -283,7 +283,7 @@ impl TableRestore {
         };
         let start = first_from(extent.position);
         let after = end(extent.position, extent.depth).map_or(u128::from(last.0) + 1, first_from);
-        (start < after).then(|| (KeyHash(start as u64), KeyHash((after - 1) as u64)))
+        (start < after).then(|| HashRange { first: KeyHash(start as u64), last: KeyHash((after - 1) as u64) })
     }
 
     /// Adds the next page, which comes from a table with the same positions.

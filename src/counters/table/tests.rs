@@ -2,6 +2,7 @@
 
 use crate::counters::HashSecret;
 use crate::counters::table::*;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
 
 /// A routing hash for tests: the first eight bytes of the key.
@@ -11,7 +12,7 @@ fn first_bytes(_: u64, key: &[u8]) -> KeyHash {
 
 fn empty(start: u64, last: u64, keys_max: usize) -> Table {
     let secret = HashSecret([1, 2]);
-    let hashing = Hashing::new(&(KeyHash(start)..=KeyHash(last)), 0, secret, first_bytes);
+    let hashing = Hashing::new(HashRange { first: KeyHash(start), last: KeyHash(last) }, 0, secret, first_bytes);
     Table::new(hashing, Pool::default(), keys_max, Some(Compression::restless(20)))
 }
 
@@ -190,7 +191,7 @@ fn lookups_end_right_although_the_table_changes_meanwhile() {
 #[test]
 fn a_dropped_table_gives_its_blocks_back() {
     let pool = Pool::borrowed();
-    let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
+    let hashing = Hashing::new(HashRange::ALL, 0, HashSecret::default(), KeyHash::of);
     for _ in 0..3 {
         let mut table = Table::new(hashing.clone(), pool.clone(), 100, None);
         for number in 0..5_000u64 {
@@ -208,7 +209,7 @@ fn a_dropped_table_gives_its_blocks_back() {
 fn pages_split_between_log_entries_and_hardly_earlier_than_they_must() {
     // Returns the splits within entries of 128 inserts, and the number of pages. Without upkeep, only full pages split.
     let grow = |has_upkeep: bool| {
-        let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret([1, 2]), first_bytes);
+        let hashing = Hashing::new(HashRange::ALL, 0, HashSecret([1, 2]), first_bytes);
         let mut table = Table::new(hashing, Pool::default(), 480, None);
         let mut prng = Prng::new(1);
         let mut splits = 0;

@@ -4,9 +4,8 @@ use super::images::restarted;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
-
-const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
 /// Generates a key from its number and the total number of keys.
 pub(super) type Keys = fn(u64, u64) -> Vec<u8>;
@@ -43,7 +42,7 @@ fn random_bytes(seed: u64, length: usize) -> Vec<u8> {
 }
 
 pub(super) fn config(compression: Option<Compression>) -> CountersConfig {
-    CountersConfig { compression, pool: Pool::borrowed(), ..CountersConfig::new(ALL_HASHES, 0, 16) }
+    CountersConfig { compression, pool: Pool::borrowed(), ..CountersConfig::new(HashRange::ALL, 0, 16) }
 }
 
 pub(super) fn update(counters: &mut Counters, update: Update, key: &[u8], delta: i64) {
@@ -87,7 +86,8 @@ fn bytes_per_counter(compression: Option<Compression>, keys: Keys, count: u64, s
     let width = u64::MAX / shards as u64;
     let config = |shard: usize, pool: &Pool| {
         let first = shard as u64 * width;
-        let hashes = KeyHash(first)..=KeyHash(if shard + 1 == shards { u64::MAX } else { first + width - 1 });
+        let last = if shard + 1 == shards { u64::MAX } else { first + width - 1 };
+        let hashes = HashRange { first: KeyHash(first), last: KeyHash(last) };
         CountersConfig { compression, pool: pool.clone(), ..CountersConfig::of_shard(hashes, 0, shards) }
     };
     let mut live: Vec<Counters> = (0..shards).map(|shard| Counters::new(config(shard, &pools[0]))).collect();
@@ -198,7 +198,7 @@ fn the_same_keys_take_the_same_memory_after_splits_restarts_and_a_restore() {
     let new_store = || config(Some(Compression::DEFAULT));
     let split = |root: &CountersConfig, counters: Counters| {
         let halves = |(config, counters): (CountersConfig, Counters)| {
-            let children = config.of_children(KeyHash(config.hashes.start().0.midpoint(config.hashes.end().0) + 1));
+            let children = config.of_children(KeyHash(config.hashes.first.0.midpoint(config.hashes.last.0) + 1));
             children.clone().into_iter().zip(counters.divide(&children))
         };
         (0..4).fold(vec![(root.clone(), counters)], |shards, _| shards.into_iter().flat_map(halves).collect())

@@ -5,10 +5,9 @@ use crate::counters::checkpoint::{AppliedUpTo, CountersRestore, Extent};
 use crate::counters::simple::SimpleStates;
 use crate::counters::*;
 use crate::mutant;
+use crate::types::ids::HashRange;
 use crate::types::limits::DEADLINE_MILLIS_MAX;
 use crate::types::prng::Prng;
-
-pub(super) const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
 /// A routing hash with few different values, so that keys collide and pages become subtables.
 fn colliding_hash(_: u64, key: &[u8]) -> KeyHash {
@@ -59,7 +58,7 @@ pub(super) struct Pair {
 
 impl Pair {
     /// Small pages and a small candidate set. Keys collide for odd seeds.
-    pub(super) fn new(seed: u64, hashes: RangeInclusive<KeyHash>) -> Pair {
+    pub(super) fn new(seed: u64, hashes: HashRange) -> Pair {
         let route = if seed.is_multiple_of(2) { KeyHash::of } else { colliding_hash };
         let (page_keys_max, secret) = (2 + (seed % 13) as usize, HashSecret([seed, 3]));
         let config = CountersConfig {
@@ -145,9 +144,9 @@ impl Pair {
         }
         self.counters.begin_scan(9);
         assert_eq!(self.scan(9, |_| {}), expected);
-        let (mut from, mut read) = (Some((*self.config.hashes.start(), KeyRef::from(&[][..]))), Vec::new());
+        let (mut from, mut read) = (Some((self.config.hashes.first, KeyRef::from(&[][..]))), Vec::new());
         while let Some(start) = from {
-            assert!(self.config.hashes.contains(&start.0), "a range read ends at the last hash of the shard");
+            assert!(self.config.hashes.contains(start.0), "a range read ends at the last hash of the shard");
             let RangeRead { counters, next } = self.counters.read_range((start.0, &start.1.to_vec()), 40, usize::MAX);
             let state = |one: &Counter<'_>| (one.key.to_vec(), KeyState { count: one.count, deadline: one.deadline });
             read.extend(counters.iter().map(state));
@@ -217,7 +216,7 @@ impl Log {
 #[test]
 fn reads_and_scans_equal_the_reference_while_keys_expire() {
     for seed in 0..26 {
-        let (mut pair, mut log) = (Pair::new(seed, ALL_HASHES), Log::new(seed));
+        let (mut pair, mut log) = (Pair::new(seed, HashRange::ALL), Log::new(seed));
         for _ in 0..5 {
             (0..80).for_each(|_| log.step(&mut pair));
             pair.check();
@@ -231,7 +230,7 @@ fn reads_and_scans_equal_the_reference_while_keys_expire() {
 #[test]
 fn a_fuzzy_checkpoint_and_the_rest_of_the_log_restore_deadlines() {
     for seed in 0..26 {
-        let (mut pair, mut log) = (Pair::new(seed, ALL_HASHES), Log::new(seed));
+        let (mut pair, mut log) = (Pair::new(seed, HashRange::ALL), Log::new(seed));
         (0..300).for_each(|_| log.step(&mut pair));
         let (start, mut pieces, mut cursor) = (log.entries.len(), Vec::new(), Some(PageCursor::START));
         while let Some(page) = cursor.map(|at| pair.counters.page(at)) {
@@ -273,7 +272,7 @@ fn replay(counters: &mut Counters, (applied, index): (&AppliedUpTo, Index), rout
 
 #[test]
 fn a_key_that_moves_to_another_block_is_found_when_due() {
-    let mut counters = Counters::new(CountersConfig { compression: None, ..CountersConfig::new(ALL_HASHES, 0, 4) });
+    let mut counters = Counters::new(CountersConfig { compression: None, ..CountersConfig::new(HashRange::ALL, 0, 4) });
     let mut set = |number: u128, deadline: Option<UnixMillis>| {
         let key = number.to_le_bytes();
         counters.operate(KeyHash::of(0, &key), &key, |_| Some(KeyState { count: 1, deadline }));
@@ -298,7 +297,7 @@ fn bugs_with_deadlines_are_noticed() {
 
 #[test]
 fn windows_follow_counts_that_are_set_or_expire() {
-    let (mut pair, now) = (Pair::new(0, ALL_HASHES), UnixMillis(6_000_000));
+    let (mut pair, now) = (Pair::new(0, HashRange::ALL), UnixMillis(6_000_000));
     let set = |number, count, deadline| Change::Set(key(number), Some(KeyState { count, deadline }));
     let changes = [set(1, 5, None), set(1, 90, None), set(2, 70, Some(UnixMillis(now.0 + 4)))];
     let last = Change::Update(Update::Add, vec![(key(2), 3)]);
@@ -311,7 +310,7 @@ fn windows_follow_counts_that_are_set_or_expire() {
 
 #[test]
 fn an_entry_without_a_time_deletes_nothing() {
-    let mut pair = Pair::new(0, ALL_HASHES);
+    let mut pair = Pair::new(0, HashRange::ALL);
     let (key, deadline) = (key(1), Some(UnixMillis(5)));
     pair.apply(Index(1), UnixMillis(1), &Change::Set(key.clone(), Some(KeyState { count: 2, deadline })));
     pair.counters.set_entry_millis(Some(UnixMillis(9)));
@@ -331,7 +330,7 @@ fn a_digest_includes_the_deadline_and_is_unchanged_without_one() {
 
 #[test]
 fn a_saved_deadline_beyond_the_limit_is_refused() {
-    let mut pair = Pair::new(0, ALL_HASHES);
+    let mut pair = Pair::new(0, HashRange::ALL);
     pair.apply(Index(1), UnixMillis(1), &Change::Set(key(1), Some(1.into())));
     let mut piece = saved(pair.counters.page(PageCursor::START), Index(1));
     assert!(piece.deadlines.is_empty(), "a page without deadlines is saved as it always was");
@@ -344,7 +343,7 @@ fn a_key_of_16_bytes_with_a_deadline_takes_at_most_38_bytes() {
     const KEYS: u64 = 60_000;
     // An increment and then a deadline leaves a gap for each key, which is the worst case.
     let bytes = |deadline| {
-        let mut counters = Counters::new(CountersConfig::new(ALL_HASHES, 0, 16));
+        let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 16));
         for number in 0..KEYS {
             let key = u128::from(number).to_le_bytes();
             let hash = KeyHash::of(0, &key);

@@ -2,9 +2,8 @@
 
 use crate::counters::simple::SimpleCounters;
 use crate::counters::*;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
-
-const ALL_HASHES: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
 struct Pair {
     counters: Counters,
@@ -30,7 +29,7 @@ impl Pair {
             secret,
             pool: Pool::borrowed(),
             compression,
-            ..CountersConfig::new(ALL_HASHES, 0, candidates)
+            ..CountersConfig::new(HashRange::ALL, 0, candidates)
         };
         let counters = Counters::with_hash(setup, route);
         Pair { counters, simple: SimpleCounters::default(), route, outcomes: Default::default() }
@@ -203,7 +202,7 @@ fn the_enemy_of_tags_knows_the_constant() {
 #[test]
 fn the_secret_shows_in_no_answer() {
     let run = |secret| {
-        let setup = CountersConfig { page_keys_max: 16, secret, ..CountersConfig::new(ALL_HASHES, 0, 8) };
+        let setup = CountersConfig { page_keys_max: 16, secret, ..CountersConfig::new(HashRange::ALL, 0, 8) };
         let mut counters = Counters::with_hash(setup, |_, _| KeyHash(77));
         let mut prng = Prng::new(9);
         let mut outcomes = Vec::new();

@@ -1,17 +1,18 @@
 //! The children of a shard, compared with the reference implementation.
 
-use super::deadlines::{ALL_HASHES, Change, Pair, change, key, saved};
+use super::deadlines::{Change, Pair, change, key, saved};
 use crate::counters::*;
 use crate::mutant;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
 
-fn middle(hashes: &RangeInclusive<KeyHash>) -> KeyHash {
-    KeyHash(hashes.start().0.midpoint(hashes.end().0) + 1)
+fn middle(hashes: HashRange) -> KeyHash {
+    KeyHash(hashes.first.0.midpoint(hashes.last.0) + 1)
 }
 
 fn divide(parent: Pair) -> [Pair; 2] {
     let Pair { counters, simple, config, route } = parent;
-    let cut = middle(&config.hashes);
+    let cut = middle(config.hashes);
     let configs = config.of_children(cut);
     let parts = counters.divide(&configs).into_iter().zip(simple.divide(|key| route(0, key) >= cut)).zip(configs);
     let mut children = parts.map(|((counters, simple), config)| Pair { counters, simple, config, route });
@@ -34,12 +35,16 @@ fn children_equal_the_reference_through_ten_splits() {
     let all: Vec<Vec<u8>> = (0..40_000).map(key).collect();
     for seed in 0..14 {
         let mut prng = Prng::new(seed);
-        let range = if seed % 4 < 2 { ALL_HASHES } else { KeyHash(3 << 60)..=KeyHash((13 << 60) + 76) };
+        let range = if seed % 4 < 2 {
+            HashRange::ALL
+        } else {
+            HashRange { first: KeyHash(3 << 60), last: KeyHash((13 << 60) + 76) }
+        };
         let mut pair = Pair::new(seed, range);
         let mut own: Vec<(KeyHash, &Vec<u8>)> = all.iter().map(|key| ((pair.route)(0, key), key)).collect();
         let (mut index, mut now) = (Index(0), UnixMillis(1 << 40));
         for _ in 0..10 {
-            own.retain(|(hash, _)| pair.config.hashes.contains(hash));
+            own.retain(|(hash, _)| pair.config.hashes.contains(*hash));
             let keys: Vec<Vec<u8>> = own.iter().take(120).map(|(_, key)| (*key).clone()).collect();
             for _ in 0..if keys.is_empty() { 0 } else { 120 } {
                 (index, now) = (index.next(), UnixMillis(now.0 + prng.below(5)));
@@ -61,7 +66,7 @@ fn children_equal_the_reference_through_ten_splits() {
             }
             let is_upper = own.get(prng.below(own.len().max(1) as u64) as usize).map(|one| one.0);
             let [lower, upper] = children;
-            pair = if is_upper.is_some_and(|hash| upper.config.hashes.contains(&hash)) { upper } else { lower };
+            pair = if is_upper.is_some_and(|hash| upper.config.hashes.contains(hash)) { upper } else { lower };
         }
     }
 }
@@ -69,7 +74,7 @@ fn children_equal_the_reference_through_ten_splits() {
 #[test]
 fn a_narrow_child_grows_without_subtables_and_its_checkpoint_loads() {
     let narrow = |_, key: &[u8]| KeyHash(KeyHash::of(0, key).0 >> 12);
-    let mut pair = Pair::new(0, ALL_HASHES);
+    let mut pair = Pair::new(0, HashRange::ALL);
     (pair.counters, pair.route) = (Counters::with_hash(pair.config.clone(), narrow), narrow);
     for _ in 0..12 {
         [pair, _] = divide(pair);
@@ -85,7 +90,7 @@ fn a_narrow_child_grows_without_subtables_and_its_checkpoint_loads() {
 
 #[test]
 fn a_child_refuses_saved_keys_of_its_sibling() {
-    let mut pair = Pair::new(12, ALL_HASHES);
+    let mut pair = Pair::new(12, HashRange::ALL);
     pair.apply(Index(1), UnixMillis(1), &Change::Update(Update::Add, (0..12).map(|number| (key(number), 1)).collect()));
     let pieces: Vec<_> = pair.counters.pages().map(|page| saved(page, Index(1))).collect();
     for child in divide(pair) {
@@ -95,12 +100,12 @@ fn a_child_refuses_saved_keys_of_its_sibling() {
 
 #[test]
 fn sizes_follow_from_the_range_alone() {
-    let founding = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX / 3), 0, 3);
+    let founding = CountersConfig::of_shard(HashRange { first: KeyHash(0), last: KeyHash(u64::MAX / 3) }, 0, 3);
     let mut config = founding.clone();
     for splits in 1..=10 {
-        config = config.of_children(middle(&config.hashes))[splits as usize % 2].clone();
-        let expected = CountersConfig::of_shard(ALL_HASHES, 0, 3 << splits);
-        for found in [&config, &founding.of_descendant(config.hashes.clone())] {
+        config = config.of_children(middle(config.hashes))[splits as usize % 2].clone();
+        let expected = CountersConfig::of_shard(HashRange::ALL, 0, 3 << splits);
+        for found in [&config, &founding.of_descendant(config.hashes)] {
             assert_eq!(found.splits(), splits);
             assert_eq!(
                 (found.candidates, found.sketch_members_max),
@@ -116,7 +121,7 @@ fn windows_keep_their_bounds_and_their_total() {
     let keys: Vec<Vec<u8>> = (0..60).map(key).collect();
     for seed in 0..6 {
         let mut prng = Prng::new(seed);
-        let mut shards = vec![Pair::new(seed, ALL_HASHES)];
+        let mut shards = vec![Pair::new(seed, HashRange::ALL)];
         // By minute and key. Counts only rise.
         let mut rises = [[0i64; 60]; MINUTES as usize];
         for step in 0..MINUTES * 30 {
@@ -126,7 +131,7 @@ fn windows_keep_their_bounds_and_their_total() {
             let among = 1 + prng.below(60);
             let (number, delta) = (prng.below(among) as usize, 1 + prng.below(50) as i64);
             rises[step as usize / 30][number] += delta;
-            let owns = |pair: &&mut Pair| pair.config.hashes.contains(&(pair.route)(0, &keys[number]));
+            let owns = |pair: &&mut Pair| pair.config.hashes.contains((pair.route)(0, &keys[number]));
             let owner = shards.iter_mut().find(owns).expect("each hash has an owner");
             let change = Change::Update(Update::Add, vec![(keys[number].clone(), delta)]);
             owner.apply(Index(1 + step), UnixMillis(3_600_000 + 2_000 * step), &change);
@@ -139,7 +144,7 @@ fn windows_keep_their_bounds_and_their_total() {
                     shard.counters.top_recent(60, UnixSeconds(3_600 + 60 * from)..=UnixSeconds(3_600 + 60 * MINUTES));
                 total += top.total;
                 for (number, key) in keys.iter().enumerate() {
-                    let is_own = shard.config.hashes.contains(&(shard.route)(0, key));
+                    let is_own = shard.config.hashes.contains((shard.route)(0, key));
                     let bounds = match top.keys.iter().position(|listed| listed == key) {
                         Some(at) => top.rises[at]..=top.rises[at] + top.errors[at] as i64,
                         None => 0..=top.unlisted_max as i64,
@@ -158,13 +163,13 @@ fn window_sums_that_are_not_divided_are_noticed() {
 }
 
 fn dividing_takes_little_memory(keys: u64) {
-    let config = CountersConfig::of_shard(ALL_HASHES, 0, 1);
+    let config = CountersConfig::of_shard(HashRange::ALL, 0, 1);
     let mut counters = Counters::new(config.clone());
     for key in (0..keys).map(|number| u128::from(number).to_le_bytes()) {
         counters.apply_batch(&[Increment { hash: KeyHash::of(0, &key), key: &key, delta: 3 }], &mut Vec::new());
     }
     let (bytes, totals, digest) = (counters.memory_bytes(), counters.totals(), counters.digest());
-    let [lower, upper] = counters.divide(&config.of_children(middle(&ALL_HASHES)));
+    let [lower, upper] = counters.divide(&config.of_children(middle(HashRange::ALL)));
     let after = lower.memory_bytes() + upper.memory_bytes();
     println!("{keys} keys: {bytes} bytes before, {after} after");
     assert!(after <= bytes + bytes / 50);

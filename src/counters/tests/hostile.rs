@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::compaction::Compaction;
 use crate::counters::*;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
-
-const ALL: RangeInclusive<KeyHash> = KeyHash(0)..=KeyHash(u64::MAX);
 
 /// 32-byte keys. All keys of a group have the same XXH3-64 hash, because their first word makes a factor of the first
 /// product zero.
@@ -102,7 +101,7 @@ fn every_answer_is_what_a_sort_of_everything_gives() {
             page_keys_max: 1 + prng.below(24) as usize,
             secret: HashSecret([seed, 3]),
             top_slice_members: 1 + prng.below(9) as usize,
-            ..CountersConfig::new(ALL, 9, 1 + prng.below(30) as usize)
+            ..CountersConfig::new(HashRange::ALL, 9, 1 + prng.below(30) as usize)
         };
         let mut compared =
             Compared { counters: Counters::new(setup.clone()), setup, model: BTreeMap::new(), answered: [0; 2] };
@@ -211,7 +210,8 @@ fn add(counters: &mut Counters, key: &[u8], delta: i64) {
 #[test]
 fn members_that_rise_in_the_middle_of_a_compaction_leave_the_set_bounded() {
     let target = 100;
-    let mut counters = Counters::new(CountersConfig { top_slice_members: 16, ..CountersConfig::new(ALL, 0, target) });
+    let mut counters =
+        Counters::new(CountersConfig { top_slice_members: 16, ..CountersConfig::new(HashRange::ALL, 0, target) });
     let (mut level, mut dropping) = (1, false);
     for born in 0..3_000u64 {
         add(&mut counters, &born.to_be_bytes(), level);
@@ -230,7 +230,7 @@ fn members_that_rise_in_the_middle_of_a_compaction_leave_the_set_bounded() {
 #[test]
 fn keys_that_share_a_hash_are_told_apart_by_the_second() {
     let searched = |seed| {
-        let mut counters = Counters::new(CountersConfig::new(ALL, 0, 2_048));
+        let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 2_048));
         (0..10_000u64).for_each(|number| add(&mut counters, &number.to_be_bytes(), 1));
         (0..1_500).for_each(|number| add(&mut counters, &collide(seed, 0, number), 1_000));
         counters.invariants();
@@ -242,7 +242,8 @@ fn keys_that_share_a_hash_are_told_apart_by_the_second() {
 
 #[test]
 fn a_read_is_answered_although_the_highest_counts_keep_falling() {
-    let mut counters = Counters::new(CountersConfig { page_keys_max: 256, ..CountersConfig::new(ALL, 0, 2_048) });
+    let mut counters =
+        Counters::new(CountersConfig { page_keys_max: 256, ..CountersConfig::new(HashRange::ALL, 0, 2_048) });
     (0..100_000u64).for_each(|number| add(&mut counters, &number.to_be_bytes(), 0));
     let own = 20_000u64;
     (0..own).for_each(|number| add(&mut counters, &number.to_be_bytes(), (1 << 40) - number as i64));
@@ -276,7 +277,8 @@ fn copies_from_before_a_rebuild_do_not_spoil_it() {
         |compaction| matches!(compaction, Compaction::Raising(_)),
     ];
     for is_reached in stages {
-        let config = CountersConfig { top_slice_members: 1, page_keys_max: 16, ..CountersConfig::new(ALL, 0, 40) };
+        let config =
+            CountersConfig { top_slice_members: 1, page_keys_max: 16, ..CountersConfig::new(HashRange::ALL, 0, 40) };
         let mut counters = Counters::new(config);
         let mut born = 0u64;
         while born <= 500 || !counters.candidates.compaction.as_ref().is_some_and(is_reached) {
@@ -293,7 +295,7 @@ fn copies_from_before_a_rebuild_do_not_spoil_it() {
 fn no_slice_of_a_compaction_grows_with_the_set() {
     let (target, slice) = (20_000, 128);
     let mut counters =
-        Counters::new(CountersConfig { top_slice_members: slice, ..CountersConfig::new(ALL, 0, target) });
+        Counters::new(CountersConfig { top_slice_members: slice, ..CountersConfig::new(HashRange::ALL, 0, target) });
     (0..2 * target).for_each(|number| add(&mut counters, &number.to_be_bytes(), 1));
     assert!(counters.candidates.compaction.is_some());
 

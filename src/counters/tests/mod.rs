@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use crate::counters::*;
+use crate::types::ids::HashRange;
 use crate::types::limits::{BLOCK_BYTES, PAGE_BLOCKS_MAX};
 use crate::types::prng::Prng;
 
@@ -90,8 +91,10 @@ impl Subject {
     fn new(range: usize, spread: usize, candidates: usize, page_keys_max: usize) -> Subject {
         let (start, last) = RANGES[range];
         let seed = (spread * RANGES.len() + range) as u64;
-        let setup =
-            CountersConfig { page_keys_max, ..CountersConfig::new(KeyHash(start)..=KeyHash(last), seed, candidates) };
+        let setup = CountersConfig {
+            page_keys_max,
+            ..CountersConfig::new(HashRange { first: KeyHash(start), last: KeyHash(last) }, seed, candidates)
+        };
         let setup = CountersConfig { compression: compression_of(candidates as u64), ..setup };
         let counters = Counters::with_hash(setup.clone(), route);
         Subject { counters, model: BTreeMap::new(), seed, setup }
@@ -287,7 +290,7 @@ fn rebuilds_in_slices_between_updates_keep_answers_exact() {
 
 #[test]
 fn a_refused_increment_changes_nothing_and_stops_nothing() {
-    let mut counters = Counters::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 2));
+    let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 2));
     let increment = |key, delta| Increment { hash: KeyHash::of(0, key), key, delta };
     let batch = [
         increment(b"low", i64::MIN),
@@ -320,7 +323,7 @@ fn a_refused_increment_changes_nothing_and_stops_nothing() {
 
 #[test]
 fn an_empty_shard_answers() {
-    let mut counters = Counters::new(CountersConfig::new(KeyHash(5)..=KeyHash(5), 0, 1));
+    let mut counters = Counters::new(CountersConfig::new(HashRange { first: KeyHash(5), last: KeyHash(5) }, 0, 1));
     assert!(counters.is_empty() && !counters.run_maintenance_slice());
     assert_eq!(counters.top(10), Top { exhausted: true, ..Top::default() });
     assert_eq!(counters.count(KeyHash(5), b"nothing"), None);
@@ -333,7 +336,7 @@ fn the_digest_sees_keys_and_counts_and_nothing_else() {
     let mut prng = Prng::new(3);
     let pairs: Vec<(Key, i64)> = (0..500u64).map(|i| (i.to_string().into_bytes(), prng.below(9) as i64 - 4)).collect();
     let filled = |pairs: &mut dyn Iterator<Item = &(Key, i64)>, seed, candidates, page_keys| {
-        let hashes = KeyHash(0)..=KeyHash(u64::MAX);
+        let hashes = HashRange::ALL;
         let mut counters =
             Counters::new(CountersConfig { page_keys_max: page_keys, ..CountersConfig::new(hashes, seed, candidates) });
         for (key, count) in pairs {
@@ -363,7 +366,7 @@ fn the_digest_sees_keys_and_counts_and_nothing_else() {
 #[test]
 fn memory_is_counted_and_in_proportion() {
     let pool = Pool::borrowed();
-    let setup = CountersConfig { pool: pool.clone(), ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100) };
+    let setup = CountersConfig { pool: pool.clone(), ..CountersConfig::new(HashRange::ALL, 0, 100) };
     let mut counters = Counters::new(CountersConfig { compression: None, ..setup });
     let mut outcomes = Vec::new();
     let mut memory_before = counters.memory_bytes();
@@ -383,7 +386,7 @@ fn memory_is_counted_and_in_proportion() {
 
 #[test]
 fn pages_know_their_last_change() {
-    let setup = CountersConfig { page_keys_max: 8, ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 4) };
+    let setup = CountersConfig { page_keys_max: 8, ..CountersConfig::new(HashRange::ALL, 0, 4) };
     let mut counters = Counters::new(setup);
     let mut prng = Prng::new(5);
     let mut changes: BTreeMap<Key, Index> = BTreeMap::new();

@@ -2,6 +2,7 @@
 
 use crate::counters::simple::SimpleCounters;
 use crate::counters::*;
+use crate::types::ids::HashRange;
 use crate::types::prng::Prng;
 
 type Key = [u8; 8];
@@ -18,7 +19,7 @@ struct Stream {
 
 impl Stream {
     fn new(seed: u64, candidates: usize, top_slice_members: usize) -> Stream {
-        let setup = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, candidates);
+        let setup = CountersConfig::new(HashRange::ALL, 0, candidates);
         let setup =
             CountersConfig { page_keys_max: 32, top_slice_members, candidates_if_large: candidates + 2, ..setup };
         Stream {

@@ -7,7 +7,7 @@ use crate::counters::simple::updated;
 use crate::counters::work::{COPIED_KEYS_PER_WORK, SINGLE_UPDATE_WORK};
 use crate::counters::{Counters, CountersConfig, HashSecret, Increment, ScanProgress};
 use crate::mutant;
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 use crate::types::keys::PackedKeys;
 use crate::types::prng::Prng;
 use crate::types::totals::Totals;
@@ -35,7 +35,7 @@ fn compare_with_a_map(seed: u64) {
         secret: HashSecret([seed, 1]),
         page_keys_max: 8,
         top_slice_members: 4,
-        ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 1 + prng.below(8) as usize)
+        ..CountersConfig::new(HashRange::ALL, 0, 1 + prng.below(8) as usize)
     };
     let mut counters = Counters::with_hash(setup, route);
     let mut expected: BTreeMap<Vec<u8>, i64> = BTreeMap::new();
@@ -100,7 +100,7 @@ fn a_deleted_key_that_stays_a_candidate_is_noticed() {
 
 #[test]
 fn deleted_keys_give_their_memory_back() {
-    let mut counters = Counters::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100));
+    let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 100));
     let keys: Vec<[u8; 16]> = (0..100_000u128).map(|key| (key << 64 | key).to_be_bytes()).collect();
     let all: Vec<Increment<'_>> =
         keys.iter().map(|key| Increment { hash: KeyHash::of(0, key), key, delta: 1 }).collect();
@@ -122,7 +122,7 @@ fn deleted_keys_give_their_memory_back() {
 
 #[test]
 fn a_run_of_deletes_copies_about_one_key_for_each() {
-    let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let config = CountersConfig::new(HashRange::ALL, 0, 4);
     let mut counters = Counters::new(CountersConfig { compression: None, ..config });
     let keys: Vec<[u8; 16]> = (0..3_000).map(u128::to_be_bytes).collect();
     let all: Vec<Increment<'_>> =

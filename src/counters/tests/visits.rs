@@ -1,9 +1,9 @@
 //! How many keys top-k reads and the search for due keys visit.
 
-use super::deadlines::ALL_HASHES;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::*;
 use crate::mutant::assert_caught;
+use crate::types::ids::HashRange;
 use crate::types::limits::{TOP_KEYS_MAX, TOP_LARGER_INCREMENTS};
 
 /// Keys that sort by their numbers, and share more than 16 bytes.
@@ -18,7 +18,7 @@ fn update(counters: &mut Counters, update: Update, number: u64, delta: i64) {
 
 /// A table is large from 1,280 keys on.
 fn small_config() -> CountersConfig {
-    CountersConfig { candidates_if_large: 20, page_keys_max: 64, ..CountersConfig::new(ALL_HASHES, 0, 4) }
+    CountersConfig { candidates_if_large: 20, page_keys_max: 64, ..CountersConfig::new(HashRange::ALL, 0, 4) }
 }
 
 /// Keys with equal counts. The best keys come first, so a set that has dropped one never sees it again.
@@ -72,7 +72,7 @@ fn only_a_large_table_certifies_a_large_read() {
 
 #[test]
 fn the_largest_read_of_an_only_shard_needs_no_scan_even_after_a_restore_and_a_split() {
-    let config = CountersConfig { compression: None, ..CountersConfig::of_shard(ALL_HASHES, 0, 1) };
+    let config = CountersConfig { compression: None, ..CountersConfig::of_shard(HashRange::ALL, 0, 1) };
     let mut counters = tied(config.clone(), 900_000);
     assert_top_without_scan(&mut counters, 0..TOP_KEYS_MAX as u64);
     assert_top_without_scan(&mut restored(config.clone(), &counters), 0..TOP_KEYS_MAX as u64);
@@ -85,7 +85,7 @@ fn the_largest_read_of_an_only_shard_needs_no_scan_even_after_a_restore_and_a_sp
 /// A large set in a small table makes increments slow, because many of them replace a candidate.
 #[test]
 fn a_table_of_100000_keys_keeps_the_small_set() {
-    let config = CountersConfig::of_shard(ALL_HASHES, 0, 1);
+    let config = CountersConfig::of_shard(HashRange::ALL, 0, 1);
     assert_eq!(tied(config.clone(), 100_000).candidates.target, config.candidates);
 }
 
@@ -122,7 +122,7 @@ fn work_of_steps(counters: &mut Counters, k: usize, mut between: impl FnMut(&mut
 /// A set of at least 2,000 members, which is read in slices of 64.
 fn with_large_set() -> Counters {
     tied(
-        CountersConfig { top_slice_members: 64, page_keys_max: 64, ..CountersConfig::new(ALL_HASHES, 0, 2_000) },
+        CountersConfig { top_slice_members: 64, page_keys_max: 64, ..CountersConfig::new(HashRange::ALL, 0, 2_000) },
         6_000,
     )
 }
@@ -171,7 +171,7 @@ fn single_increments_share_a_slice_of_the_growth() {
 #[test]
 fn the_search_for_due_keys_visits_at_most_250_keys_for_each() {
     const KEYS: u64 = 20_000;
-    let mut counters = Counters::new(CountersConfig::new(ALL_HASHES, 0, 16));
+    let mut counters = Counters::new(CountersConfig::new(HashRange::ALL, 0, 16));
     let deadline = |number| UnixMillis(mix(number + 1) % 3_600_000);
     for number in 0..KEYS {
         let state = KeyState { count: 1, deadline: Some(deadline(number)) };

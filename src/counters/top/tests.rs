@@ -3,12 +3,12 @@
 use crate::counters::hashing::Hashing;
 use crate::counters::top::*;
 use crate::counters::{HashSecret, Pool};
-use crate::types::ids::KeyHash;
+use crate::types::ids::{HashRange, KeyHash};
 use crate::types::limits::TOP_SLICE_MEMBERS;
 use crate::types::prng::Prng;
 
 fn table(keys_max: usize) -> Table {
-    let hashing = Hashing::new(&(KeyHash(0)..=KeyHash(u64::MAX)), 0, HashSecret::default(), KeyHash::of);
+    let hashing = Hashing::new(HashRange::ALL, 0, HashSecret::default(), KeyHash::of);
     Table::new(hashing, Pool::default(), keys_max, None)
 }
 

@@ -8,7 +8,6 @@
 //! The split itself copies nothing. A child takes its share before it first changes or reads the sketch, and skips the
 //! packed members of its sibling until they are removed in the background.
 
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use hashbrown::HashTable;
@@ -18,12 +17,12 @@ use super::{CLOSED_DIVISOR, Trending};
 use crate::counters::CountersConfig;
 use crate::counters::table::Table;
 use crate::mutant::mutant;
-use crate::types::ids::KeyHash;
+use crate::types::ids::HashRange;
 
 /// What a child owns of its parent's sketch.
 #[derive(Clone)]
 pub(super) struct Division {
-    hashes: RangeInclusive<KeyHash>,
+    hashes: HashRange,
     is_upper: bool,
     /// The sum of the upper child's counts at the split.
     upper_sum: i128,
@@ -52,7 +51,7 @@ impl Trending {
         assert!(self.division.is_none() && !self.is_merging(), "a division is prepared");
         let child = |config: &CountersConfig, is_upper| Trending {
             members_max: config.sketch_members_max.max(CLOSED_DIVISOR),
-            division: self.open.is_some().then(|| Division { hashes: config.hashes.clone(), is_upper, upper_sum }),
+            division: self.open.is_some().then(|| Division { hashes: config.hashes, is_upper, upper_sum }),
             // The children share this memory.
             closed_bytes: self.closed_bytes / 2,
             work: if is_upper { 0 } else { self.work },
@@ -66,7 +65,7 @@ impl Trending {
         let Some(division) = self.division.take() else { return };
         if let Some(open) = &mut self.open {
             let mut members = HashTable::new();
-            for member in open.members.iter().filter(|member| division.hashes.contains(&member.key.hash)) {
+            for member in open.members.iter().filter(|member| division.hashes.contains(member.key.hash)) {
                 members.insert_unique(member.key.second(), *member, |member| member.key.second());
             }
             self.work += open.members.len() / SEQUENTIAL_PER_UNIT;

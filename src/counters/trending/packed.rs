@@ -9,14 +9,13 @@
 //!
 //! That is 3 to 6 bytes with counts below a million. The numbers appear in no file and no answer.
 
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use hashbrown::HashTable;
 
 use super::SliceMember;
 use crate::counters::table::MemberHashes;
-use crate::types::ids::KeyHash;
+use crate::types::ids::HashRange;
 use crate::types::varint::push_signed;
 
 /// The keys of a table's closed slices, by number. A clone is cheap, and does not see later changes.
@@ -25,7 +24,7 @@ pub(super) struct KeyList {
     keys: Rc<Vec<MemberHashes>>,
     /// After a split: the hashes of the shard. Members with other hashes are skipped until [`KeyList::compact`] removes
     /// them.
-    own_hashes: Option<RangeInclusive<KeyHash>>,
+    own_hashes: Option<HashRange>,
 }
 
 /// The members of a closed slice. A clone is cheap.
@@ -116,12 +115,12 @@ impl KeyList {
     }
 
     /// Skips the members with other hashes from now on.
-    pub(super) fn restrict(&mut self, hashes: RangeInclusive<KeyHash>) {
+    pub(super) fn restrict(&mut self, hashes: HashRange) {
         self.own_hashes = Some(hashes);
     }
 
     fn is_own(&self, key: MemberHashes) -> bool {
-        self.own_hashes.as_ref().is_none_or(|hashes| hashes.contains(&key.hash))
+        self.own_hashes.is_none_or(|hashes| hashes.contains(key.hash))
     }
 
     /// Removes the keys that are in no slice or belong to another shard, with their members. `slices` are all that use
@@ -240,6 +239,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use crate::counters::trending::packed::*;
+    use crate::types::ids::{HashRange, KeyHash};
 
     #[test]
     fn any_counts_survive_packing_and_the_removal_of_other_keys() {
@@ -251,7 +251,7 @@ mod tests {
         let snapshot = keys.clone();
         let mut packed_new = keys.pack(std::slice::from_ref(&new)).remove(0);
         assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.len()), (new.clone(), 4));
-        keys.restrict(KeyHash(0)..=KeyHash(4));
+        keys.restrict(HashRange { first: KeyHash(0), last: KeyHash(4) });
         keys.compact(vec![&mut packed_new]);
         assert_eq!((keys.unpack(&packed_new).collect::<Vec<_>>(), keys.len()), (vec![new[0], new[2]], 2));
         assert_eq!(snapshot.unpack(&packed_old).collect::<Vec<_>>(), old);

@@ -1,7 +1,6 @@
 //! The sketch of trending keys, compared with the whole history.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -9,7 +8,7 @@ use crate::archive::EnvelopeContent;
 use crate::counters::checkpoint::CountersRestore;
 use crate::counters::{Counters, CountersConfig, HashSecret, Increment, TrendStep, TrendingTop, take_members_read};
 use crate::mutant;
-use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::ids::{HashRange, Index, KeyHash, UnixSeconds};
 use crate::types::prng::Prng;
 use crate::types::update::Update;
 
@@ -35,7 +34,7 @@ fn setup(candidates: usize) -> CountersConfig {
         secret: HashSecret([5, 6]),
         page_keys_max: 8,
         compression: crate::counters::tests::compression_of(candidates as u64),
-        ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, candidates)
+        ..CountersConfig::new(HashRange::ALL, 0, candidates)
     }
 }
 
@@ -56,11 +55,11 @@ impl World {
     }
 
     fn entry(&mut self) {
-        self.entry_within(&(KeyHash(0)..=KeyHash(u64::MAX)));
+        self.entry_within(HashRange::ALL);
     }
 
     /// An entry of the shard that owns `hashes`.
-    fn entry_within(&mut self, hashes: &RangeInclusive<KeyHash>) {
+    fn entry_within(&mut self, hashes: HashRange) {
         self.second += self.prng.below(2 * self.pace);
         self.index += 1;
         self.counters.begin_entry(Index(self.index), Some(UnixSeconds(self.second)));
@@ -69,7 +68,7 @@ impl World {
         }
         for _ in 0..self.prng.below(8) {
             let key = format!("key {}", self.prng.below(self.keys)).into_bytes();
-            if !hashes.contains(&KeyHash::of(0, &key)) {
+            if !hashes.contains(KeyHash::of(0, &key)) {
                 continue;
             }
             let (old, delta) = (self.counts.get(&key).copied(), self.prng.below(self.spread) as i64);
@@ -224,7 +223,7 @@ fn slices_that_a_restart_loses_are_noticed() {
 #[test]
 fn a_thousand_keys_are_exact_with_the_sizes_of_a_server() {
     for shards in [1, 4, 12, 64] {
-        let setup = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, shards);
+        let setup = CountersConfig::of_shard(HashRange::ALL, 0, shards);
         let mut all: Vec<_> = (0..shards).map(|_| Counters::new(setup.clone())).collect();
         for key in (0..1_000u32).map(u32::to_le_bytes) {
             let hash = KeyHash::of(0, &key);
@@ -280,7 +279,7 @@ fn a_short_time_with_a_wrong_clock_hides_no_increase() {
 /// Increments 250 keys from `first_key(minute)` on in each minute. Returns the sketch's bytes a key after each.
 fn bytes_per_key(minutes: impl Iterator<Item = u64>, first_key: fn(u64) -> u64) -> Vec<usize> {
     const KEYS: usize = 250;
-    let mut counters = Counters::new(CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4));
+    let mut counters = Counters::new(CountersConfig::of_shard(HashRange::ALL, 0, 4));
     let count = |minute| {
         counters.begin_entry(Index(minute + 1), Some(UnixSeconds(60 * minute)));
         for key in (first_key(minute)..).take(KEYS).map(u64::to_le_bytes) {
@@ -321,10 +320,10 @@ fn digest_of_worlds(between: impl Fn(&mut Counters, &mut Prng)) -> u64 {
         let mut schedule = Prng::new(seed);
         let mut config = setup(world.counters.trending.members_max);
         for entry in 1..=300 {
-            world.entry_within(&config.hashes);
+            world.entry_within(config.hashes);
             between(&mut world.counters, &mut schedule);
             if entry % 120 == 0 {
-                let middle = KeyHash(config.hashes.start().0.midpoint(config.hashes.end().0) + 1);
+                let middle = KeyHash(config.hashes.first.0.midpoint(config.hashes.last.0) + 1);
                 let children = config.of_children(middle);
                 let side = world.prng.below(2) as usize;
                 world.counters = world.counters.divide(&children).into_iter().nth(side).expect("there are two");
@@ -381,7 +380,7 @@ fn add_one(counters: &mut Counters, number: u64) {
 
 /// A table of one of 4 shards in the last minute of a day, after an hour with 250 of 5,000 keys in each minute.
 fn after_a_busy_hour() -> (Counters, CountersConfig) {
-    let config = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let config = CountersConfig::of_shard(HashRange::ALL, 0, 4);
     let mut counters = Counters::new(config.clone());
     let mut prng = Prng::new(1);
     for minute in 23 * 60..24 * 60 {

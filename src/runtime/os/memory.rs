@@ -174,7 +174,7 @@ fn read_limit(file: &Path) -> Option<u64> {
 mod tests {
     use crate::counters::{Counters, CountersConfig, Increment};
     use crate::runtime::os::memory::*;
-    use crate::types::ids::KeyHash;
+    use crate::types::ids::{HashRange, KeyHash};
     use crate::types::update::Update;
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn a_pool_holds_little_more_than_its_counters_use() {
         let pool = pool(true);
-        let hashes = KeyHash(0)..=KeyHash(u64::MAX);
+        let hashes = HashRange::ALL;
         let config = CountersConfig { pool: pool.clone(), compression: None, ..CountersConfig::new(hashes, 0, 100) };
         let mut counters = Counters::new(config);
         for number in 0..300_000u64 {
@@ -295,7 +295,7 @@ mod tests {
     fn deletes_do_not_grow_a_pool_and_new_keys_use_what_they_free() {
         const KEYS: u64 = 400_000;
         let pool = pool(false);
-        let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 100);
+        let config = CountersConfig::new(HashRange::ALL, 0, 100);
         let mut counters = Counters::new(CountersConfig { pool: pool.clone(), ..config });
         let mut change = |update, numbers: &mut dyn Iterator<Item = u64>| {
             for key in numbers.map(|number| u128::from(number).to_le_bytes()) {

@@ -12,9 +12,9 @@ use crate::sim::host::MemoryDir;
 use crate::sim::ledger::Ledger;
 use crate::sim::lineage::{is_split_entry, owns};
 use crate::sim::replay::{LoggedChange, Replay, replay_shard};
-use crate::sim::tables::TableKey;
 use crate::store::salvage::{Piece, SalvagedReplica, SalvagedStore};
 use crate::types::ids::{EntryId, Index, KeyHash, Lsn, ShardId, Term};
+use crate::types::namespace::TableKey;
 use crate::types::operation::KeyState;
 use crate::wal::segment::SegmentEnd;
 use crate::wal::tolerant::{Found, TolerantLog};
@@ -193,15 +193,13 @@ fn compare_counts(
         let left = (1..).zip(entries).filter(|(index, entry)| !lost.contains(&Index(*index)) || is_split_entry(entry));
         replay = replay_shard(map, shard, &left.map(|(_, entry)| entry.clone()).collect::<Vec<_>>())?;
     }
-    let found = counts
-        .iter()
-        .map(|((table, key), count)| (((table.scope.namespace, table.scope.period), &key[..]), count.clone()));
+    let found = counts.iter().map(|((table, key), count)| ((table.scope.table_key(), &key[..]), count.clone()));
     let (mut found, mut expected) = (found.collect::<BTreeMap<_, _>>(), counts_of(map, &replay));
     // A checkpoint of a child may have begun before the split entry was durable.
-    expected.retain(|(table, key), _| owns(map, shard, table.0, key));
+    expected.retain(|(table, key), _| owns(map, shard, table.namespace, key));
     for counts in [&mut found, &mut expected] {
         counts.retain(|(table, key), _| {
-            let hash = KeyHash::of(table.0.routing_seed(map.routing_seed), key);
+            let hash = KeyHash::of(table.namespace.routing_seed(map.routing_seed), key);
             !pieces.iter().any(|piece| piece.is_damaged && (piece.first..=piece.last).contains(&hash))
         });
     }
@@ -220,7 +218,7 @@ fn counts_of<'a>(map: &FoundingMap, replay: &'a Replay) -> BTreeMap<(TableKey, &
             }
             LoggedChange::IdsSwept(sweep) => ids.entry(sweep.table).or_default().sweep(map, sweep),
             LoggedChange::WindowsReset(_) => {}
-            LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.0, key)),
+            LoggedChange::Divided(child) => counts.retain(|(table, key), _| owns(map, *child, table.namespace, key)),
             LoggedChange::Applied(item) => {
                 let key = (item.table, &item.key[..]);
                 let before = item.unless_due(counts.remove(&key));

@@ -81,7 +81,7 @@ impl<'a> ModelIds<'a> {
     }
 
     pub(super) fn sweep(&mut self, map: &FoundingMap, sweep: &IdSweep) {
-        let seed = sweep.table.0.routing_seed(map.routing_seed);
+        let seed = sweep.table.namespace.routing_seed(map.routing_seed);
         self.0.retain(|&(key, digest), first| {
             sweep.time.0.min(u32::MAX.into()) <= first.kept_until_seconds
                 || !sweep.range.contains(&IdKey { hash: KeyHash::of(seed, key), digest })
@@ -92,7 +92,7 @@ impl<'a> ModelIds<'a> {
 /// Checks the first two laws for the increment at a position of a request.
 pub(super) fn check_logged(request: &ModelRequest, position: usize, logged: &AppliedIncrement) -> Result<(), String> {
     let asked = match &request.ask {
-        ClientRequest::Events { .. } if request.counters.scope.at.is_none() && logged.table.1 > 0 => {
+        ClientRequest::Events { .. } if request.counters.scope.at.is_none() && logged.table.period > 0 => {
             return Err(format!("an event counts in the period in which it arrives: {logged:?}"));
         }
         ClientRequest::Events { ids, ttl_seconds, .. } => {

@@ -41,7 +41,7 @@ impl<'a> ModelTable<'a> {
         if !item.millis.map_or(!needs_time, |time| clocks.admits(time)) {
             return Err(format!("an entry lacks the cluster's time: {item:?}"));
         }
-        if item.throttle.is_some() && item.table.1 > 0 {
+        if item.throttle.is_some() && item.table.period > 0 {
             return Err(format!("a period has a token bucket: {item:?}"));
         }
 

@@ -1,11 +1,11 @@
 //! Windows of time (`top --last`): what each shard is asked and answers, and a phase that fills the sketches.
 
 use super::World;
-use crate::sim::tables::DEFAULT_TABLE;
 use crate::sim::trending::{ShardWindow, WindowAsked};
 use crate::sim::workload::{CountersAsked, top_recent};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult};
 use crate::types::ids::FormatLevel;
+use crate::types::namespace::TableKey;
 use crate::wire::client::{Part, TopKReply};
 
 /// A sketch of the usual size has room for at least this many keys in every slice.
@@ -15,8 +15,8 @@ impl World {
     /// A store gets a part. Notes it if it is about a window.
     pub(super) fn note_window_asked(&mut self, part: &PartRequest) {
         let (table, body) = match &part.body {
-            PartBody::Scoped(scope, body) => ((scope.namespace, scope.period), &**body),
-            body => (DEFAULT_TABLE, body),
+            PartBody::Scoped(scope, body) => (scope.table_key(), &**body),
+            body => (TableKey::DEFAULT, body),
         };
         if let PartBody::TopRecent { k, from, .. } = *body {
             self.windows_asked.insert((part.ticket, part.shard), WindowAsked { table, k: k as usize, from });

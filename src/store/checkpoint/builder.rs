@@ -25,11 +25,11 @@ use crate::sessions::ended;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, Recording};
-use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey};
+use crate::store::counting::tables::Table;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, Index, KeyHash, Revision};
+use crate::types::ids::{CheckpointNumber, EntryId, FormatLevel, HashRange, Index, Revision};
 use crate::types::limits::{ARCHIVE_PIECE_BYTES, CHECKPOINT_WRITE_BYTES, WAL_BLOCK_BYTES};
-use crate::types::namespace::Periods;
+use crate::types::namespace::{Periods, TableKey};
 use crate::wal::{AlignedBuffer, CheckpointRef};
 
 /// A write has at most this many times [`CHECKPOINT_WRITE_BYTES`].
@@ -111,11 +111,12 @@ fn cluster_pieces(state: &ClusterState) -> Vec<SessionPiece> {
 
 /// The tables, in reverse order.
 fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
-    let piece = |((namespace, period), table): (TableKey, &Table)| {
+    let piece = |(key, table): (TableKey, &Table)| {
+        let TableKey { namespace, period } = key;
         let (period_seconds, periods_kept) = Periods::numbers(table.periods);
         let born = table.born.0;
         let piece = TablePiece { namespace: namespace.0, period, period_seconds, periods_kept, born, is_gone: 0 };
-        ((namespace, period), piece)
+        (key, piece)
     };
     let mut all: Vec<_> = shard.tables.iter().map(piece).collect();
     all.reverse();
@@ -125,7 +126,7 @@ fn tables(shard: &CountingShard) -> Vec<(TableKey, TablePiece)> {
 /// The trends of all tables as they are now. They are copied on write, and unpacked a slice at a time.
 fn slices(shard: &CountingShard) -> impl Iterator<Item = SessionPiece> + use<> {
     let with_trends = shard.tables.iter().filter(|(_, table)| table.periods.is_none());
-    let copies: Vec<_> = with_trends.map(|((namespace, _), table)| (namespace.0, table.counters.slices())).collect();
+    let copies: Vec<_> = with_trends.map(|(key, table)| (key.namespace.0, table.counters.slices())).collect();
     copies
         .into_iter()
         .flat_map(|(namespace, slices)| slices.map(move |slice| SessionPiece::Slice(SlicePiece { namespace, ..slice })))
@@ -149,14 +150,14 @@ impl CheckpointBuilder {
     pub(crate) fn begin(
         preamble: &Preamble,
         machine: &StateMachine,
-        range: (KeyHash, KeyHash),
+        range: HashRange,
         (configured_at, configuration): (Index, &Configuration),
         at: EntryId,
     ) -> CheckpointBuilder {
         let mut head = CheckpointHeader {
             index: at.index.0,
             term: at.term.0,
-            range: [range.0.0, range.1.0],
+            range: [range.first.0, range.last.0],
             configured_at: configured_at.0,
             configuration: configuration.encode(),
             ..CheckpointHeader::default()
@@ -198,7 +199,7 @@ impl CheckpointBuilder {
             pages: 0,
             keys: 0,
             proportion: DirectorySizeCheck::default(),
-            pages_seen: machine.counting().and_then(|shard| shard.tables.get(DEFAULT_TABLE)).map_or(0, page_count),
+            pages_seen: machine.counting().and_then(|shard| shard.tables.get(TableKey::DEFAULT)).map_or(0, page_count),
             page: DeadlinePagePiece::default(),
             image: PageImage::default(),
             images: 0,

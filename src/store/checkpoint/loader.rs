@@ -27,10 +27,10 @@ use crate::sessions::registry::SessionRegistry;
 use crate::sessions::window::DedupTable;
 use crate::store::counting::checks::state::CheckState;
 use crate::store::counting::events::{IdMap, Verdicts};
-use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, TableKey, Tables};
-use crate::types::ids::{EntryId, Index, KeyHash, NamespaceId, SessionId, ShardEpoch, Term};
+use crate::store::counting::tables::{NAMESPACE_TABLES_MAX, SavedList, Table, Tables};
+use crate::types::ids::{EntryId, HashRange, Index, NamespaceId, SessionId, ShardEpoch, Term};
 use crate::types::limits::{CHECKPOINT_READ_BYTES, WAL_BLOCK_BYTES};
-use crate::types::namespace::Periods;
+use crate::types::namespace::{Periods, TableKey};
 use crate::types::operation::KeyState;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 
@@ -111,7 +111,7 @@ impl LoadedCounters {
 #[derive(Clone)]
 pub struct LoadOptions {
     /// First and last hash of the shard's range.
-    pub range: (KeyHash, KeyHash),
+    pub range: HashRange,
     /// Options for the counters; none for the meta shard. The checkpoint's secret replaces the one given here.
     pub setup: Option<CountersConfig>,
 }
@@ -247,7 +247,7 @@ impl Assembly {
     fn begin(&mut self, head: CheckpointHeader) -> Result<(), String> {
         let named = EntryId { index: Index(head.index), term: Term(head.term) };
         let range = self.wanted.range;
-        if named != self.from || head.range != [range.0.0, range.1.0] {
+        if named != self.from || head.range != [range.first.0, range.last.0] {
             return Err("its first index, term or key range contradicts the log or the cluster map".into());
         }
         if let Some(setup) = &mut self.wanted.setup {
@@ -320,8 +320,11 @@ impl Assembly {
                 {
                     return Err("event ids do not follow their table");
                 }
-                let map = self.ids.entry((NamespaceId(namespace), period)).or_insert_with(|| IdMap::new(setup));
-                map.load(&setup.hashes, &ids, ttl_seconds_max)?;
+                let map = self
+                    .ids
+                    .entry(TableKey { namespace: NamespaceId(namespace), period })
+                    .or_insert_with(|| IdMap::new(setup));
+                map.load(setup.hashes, &ids, ttl_seconds_max)?;
             }
 
             // After the tables: the verdicts of the events from A to B, and the time slices of the trending keys.
@@ -408,7 +411,7 @@ impl Assembly {
                         return Err("a page was copied before the checkpoint began or after it ended".into());
                     }
                     let periods = Periods::of_numbers(piece.period_seconds, piece.periods_kept);
-                    let key = (NamespaceId(piece.namespace), piece.period);
+                    let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
                     let ids = self.ids.remove(&key).unwrap_or_else(|| IdMap::new(&setup));
                     tables.insert(key, Table::new(counters, ids, periods, Index(piece.born), Some(applied)));
                 }

@@ -3,6 +3,7 @@
 use super::{COMMAND_FORMAT, CommandError, CommandReader, KIND_CHECK, KIND_DIVERGED, KIND_ID_CHECK, push_varint};
 use crate::types::event::EventDigest;
 use crate::types::ids::{KeyHash, NamespaceId, ReplicaId};
+use crate::types::namespace::TableKey;
 
 /// An entry of replica checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +18,7 @@ pub enum CheckEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckedRange {
     /// Namespace and period.
-    pub table: (NamespaceId, u64),
+    pub table: TableKey,
     /// The first hash.
     pub first: KeyHash,
     /// The last hash.
@@ -32,7 +33,7 @@ impl CheckEntry {
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let (kind, numbers) = match self {
-            CheckEntry::Range(CheckedRange { table: (namespace, period), first, last, ids }) => {
+            CheckEntry::Range(CheckedRange { table: TableKey { namespace, period }, first, last, ids }) => {
                 (ids.map_or(KIND_CHECK, |_| KIND_ID_CHECK), vec![namespace.0.into(), period, first.0, last.0])
             }
             CheckEntry::Diverged(replica) => (KIND_DIVERGED, vec![replica.0]),
@@ -49,7 +50,7 @@ impl CheckEntry {
         let entry = if kind == KIND_DIVERGED {
             CheckEntry::Diverged(ReplicaId(rest.varint()?))
         } else {
-            let table = (NamespaceId(rest.count()?), rest.varint()?);
+            let table = TableKey { namespace: NamespaceId(rest.count()?), period: rest.varint()? };
             let (first, last) = (KeyHash(rest.varint()?), KeyHash(rest.varint()?));
             let ids = if kind == KIND_ID_CHECK { Some([rest.event_digest()?, rest.event_digest()?]) } else { None };
             CheckEntry::Range(CheckedRange { table, first, last, ids })

@@ -13,6 +13,7 @@ use crate::counters::event_ids::IdKey;
 use crate::types::event::EventDigest;
 use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::namespace::TableKey;
 use crate::types::update::Update;
 
 /// The ids of a part's increments.
@@ -72,7 +73,7 @@ pub struct IdSweep {
     /// A time that the leader trusts.
     pub time: UnixSeconds,
     /// Namespace and period.
-    pub table: (NamespaceId, u64),
+    pub table: TableKey,
     /// About one page of the table's ids.
     pub range: RangeInclusive<IdKey>,
 }
@@ -81,7 +82,7 @@ impl IdSweep {
     /// The entry.
     #[must_use]
     pub fn entry(&self) -> Vec<u8> {
-        let (namespace, period) = self.table;
+        let TableKey { namespace, period } = self.table;
         let mut entry = vec![COMMAND_FORMAT, KIND_ID_SWEEP];
         [self.time.0, namespace.0.into(), period].into_iter().for_each(|number| push_varint(&mut entry, number));
         for key in [self.range.start(), self.range.end()] {
@@ -93,7 +94,7 @@ impl IdSweep {
 
     pub(super) fn read(mut rest: CommandReader<'_>) -> Result<IdSweep, CommandError> {
         let time = UnixSeconds(rest.varint()?);
-        let table = (NamespaceId(rest.count()?), rest.varint()?);
+        let table = TableKey { namespace: NamespaceId(rest.count()?), period: rest.varint()? };
         let sweep = IdSweep { time, table, range: rest.id_key()?..=rest.id_key()? };
         if rest.0.is_empty() { Ok(sweep) } else { Err(CommandError("extra bytes after a sweep of event ids")) }
     }

@@ -2,6 +2,7 @@
 
 use super::{COMMAND_FORMAT, CommandError, CommandReader, KIND_PERIODS, push_varint};
 use crate::types::ids::{NamespaceId, Revision, UnixSeconds};
+use crate::types::namespace::TableKey;
 
 /// Periods that a leader has found to be expired. Needs format level 4.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,8 +11,8 @@ pub struct ExpiredPeriods {
     pub time: UnixSeconds,
     /// The list of namespaces whose retention it went by. If the shard has a newer one by now, nothing is deleted.
     pub revision: Revision,
-    /// Namespace and period.
-    pub periods: Vec<(NamespaceId, u64)>,
+    /// Their tables.
+    pub periods: Vec<TableKey>,
 }
 
 impl ExpiredPeriods {
@@ -22,7 +23,7 @@ impl ExpiredPeriods {
     #[must_use]
     pub fn entry(&self) -> Vec<u8> {
         let mut entry = vec![COMMAND_FORMAT, KIND_PERIODS];
-        let periods = self.periods.iter().flat_map(|(namespace, period)| [namespace.0.into(), *period]);
+        let periods = self.periods.iter().flat_map(|table| [table.namespace.0.into(), table.period]);
         [self.time.0, self.revision.0].into_iter().chain(periods).for_each(|number| push_varint(&mut entry, number));
         entry
     }
@@ -35,7 +36,7 @@ impl ExpiredPeriods {
             if periods.len() == Self::PERIODS_MAX {
                 return Err(CommandError("too many periods"));
             }
-            periods.push((NamespaceId(rest.count()?), rest.varint()?));
+            periods.push(TableKey { namespace: NamespaceId(rest.count()?), period: rest.varint()? });
         }
         Ok(ExpiredPeriods { time, revision, periods })
     }

@@ -8,22 +8,23 @@ use crate::store::counting::tables::Tables;
 use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
+use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::{RangePosition, RangeReply, ReadRange, ResetWindows};
 
 /// Reads a table as it is, also a period that has expired and is not deleted yet.
 pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handled<ReadRange> {
     let tables = tables_of_owner(replica, call.from.hash)?;
-    let (_, last_hash) = replica.range();
+    let key = TableKey::from(call.table);
     let mut reply = RangeReply {
         shard: replica.group.shard(),
-        last_hash,
+        last_hash: replica.range().last,
         applied: replica.group.applied_entry_id(),
-        cleared: tables.list.cleared(call.table.0).unwrap_or_default(),
-        next_table: tables.key_after(call.table),
+        cleared: tables.list.cleared(key.namespace).unwrap_or_default(),
+        next_table: tables.key_after(key).map(Into::into),
         ..RangeReply::default()
     };
 
-    let Some(table) = tables.get(call.table) else { return Ok(reply) };
+    let Some(table) = tables.get(key) else { return Ok(reply) };
     let RangeRead { counters, next } = keys_in_range(&table.counters, call);
     for counter in counters {
         counter.key.with(|key| reply.keys.push(key));
@@ -38,9 +39,8 @@ pub(in crate::store) fn read_range(replica: &Replica, call: &ReadRange) -> Handl
 
 /// The tables of a replica, if its shard owns this hash.
 pub(super) fn tables_of_owner(replica: &Replica, hash: KeyHash) -> Result<&Tables, ErrorCode> {
-    let (first, last) = replica.range();
     match replica.machine.counting() {
-        Some(shard) if (first..=last).contains(&hash) => Ok(&shard.tables),
+        Some(shard) if replica.range().contains(hash) => Ok(&shard.tables),
         _ => Err(ErrorCode::WrongShard),
     }
 }
@@ -63,7 +63,7 @@ pub(crate) fn reset_windows(
     _: Option<UnixSeconds>,
     call: &ResetWindows,
 ) -> Handled<ResetWindows> {
-    for key in call.namespaces.iter().map(|namespace| (*namespace, 0)) {
+    for key in call.namespaces.iter().map(|&namespace| TableKey { namespace, period: 0 }) {
         if let Some(table) = shard.tables.get_mut(key) {
             table.counters.reset_windows();
             shard.tables.account(key);

@@ -13,12 +13,12 @@ use crate::sessions::window::{Decision, PackedResults, RequestOutcome};
 use crate::store::command::{Batch, BoundsFrom, CommandError, CommandPart, Stamped};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
-use crate::store::counting::tables::{DEFAULT_TABLE, Table, TableKey, key_of};
+use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::{ApplyError, EntryResults, PartOutcome};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, UnixSeconds};
 use crate::types::limits::APPLY_CHUNK_KEYS;
-use crate::types::namespace::{Limit, NamespaceList, PartScope};
+use crate::types::namespace::{Limit, NamespaceList, PartScope, TableKey};
 use crate::types::session::RequestSeq;
 use crate::types::update::{Bounds, Update};
 
@@ -47,7 +47,7 @@ struct Target {
 
 impl Target {
     /// Plain increments in table 0. Every entry has entered that table already.
-    const DEFAULT: Target = Target { table: DEFAULT_TABLE, update: Update::Add, is_bounded: false };
+    const DEFAULT: Target = Target { table: TableKey::DEFAULT, update: Update::Add, is_bounded: false };
 }
 
 /// Increments that are applied to a table together.
@@ -264,7 +264,7 @@ impl CountingShard {
     fn flush(&mut self, chunk: &mut Chunk<'_>, outcomes: &mut Vec<IncrementOutcome>) {
         // The bounds are those of this place in the log, so all replicas use the same.
         let Target { table: key, update, is_bounded } = chunk.target;
-        let settings = if is_bounded { self.tables.list.settings_of(key.0) } else { None };
+        let settings = if is_bounded { self.tables.list.settings_of(key.namespace) } else { None };
         let bounds = settings.map(|settings| settings.bounds).filter(|bounds| *bounds != Bounds::NONE);
 
         // After a restart, a page of the checkpoint may contain this entry already. The replay skips such pages.

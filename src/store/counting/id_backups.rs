@@ -10,6 +10,7 @@ use crate::store::replica::Replica;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, Micros, UnixSeconds};
+use crate::types::namespace::TableKey;
 use crate::wire::calls::backups::ReadRange;
 use crate::wire::calls::event_ids::{
     CALL_IDS_MAX, EventIdsReply, HashedId, IdsRestored, KeysReply, ReadEventIds, ReadKeys, RestoreEventIds,
@@ -20,7 +21,7 @@ const WARNING_MICROS_MIN: u64 = 60_000_000;
 
 pub(in crate::store) fn read_keys(replica: &Replica, call: &ReadRange) -> Handled<ReadKeys> {
     let range = read_range(replica, call)?;
-    let table = tables_of_owner(replica, call.from.hash)?.get(call.table);
+    let table = tables_of_owner(replica, call.from.hash)?.get(call.table.into());
     let first = table.and_then(|table| table.ids.iter_from(IdKey::first_of(call.from.hash)).next());
     Ok(KeysReply { has_ids: first.is_some_and(|id| id.hash <= range.last_hash_read()), range })
 }
@@ -29,8 +30,8 @@ pub(in crate::store) fn read_keys(replica: &Replica, call: &ReadRange) -> Handle
 /// since the range read does no harm.
 pub(in crate::store) fn read_ids(replica: &Replica, call: &ReadEventIds) -> Handled<ReadEventIds> {
     let (hash, digest) = call.from;
-    let (_, shard_end) = replica.range();
-    let table = tables_of_owner(replica, hash)?.get(call.table);
+    let shard_end = replica.range().last;
+    let table = tables_of_owner(replica, hash)?.get(call.table.into());
 
     let all = table.into_iter().flat_map(|table| table.ids.iter_from(IdKey { hash, digest }));
     let mut rest = all.take_while(|id| id.hash <= call.last_hash).fuse();
@@ -61,9 +62,10 @@ pub(in crate::store) fn restore_ids(
     call: &RestoreEventIds,
 ) -> Handled<RestoreEventIds> {
     let (ids, last_hash) = own_ids(shard, call)?;
-    let is_cleared = shard.tables.list.cleared(call.table.0).is_some_and(|cleared| cleared > call.cleared)
+    let key = TableKey::from(call.table);
+    let is_cleared = shard.tables.list.cleared(key.namespace).is_some_and(|cleared| cleared > call.cleared)
         && !mutant!("ids-restored-after-a-clear");
-    let table = (!is_cleared && shard.tables.get(call.table).is_some()).then_some(call.table);
+    let table = (!is_cleared && shard.tables.get(key).is_some()).then_some(key);
     let own = if mutant!("restored-ids-have-foreign-indexes") { Index(index.0 + 1_000_000) } else { index };
     shard.restore_ids(index, table, ids.iter().map(|(hash, record)| StoredId::new(*hash, *record, own)));
     Ok(IdsRestored { last_hash })
@@ -71,17 +73,17 @@ pub(in crate::store) fn restore_ids(
 
 /// Whether a shard knows all the ids that it would take from a call. Then a repeated call passes at full memory.
 pub(super) fn adds_no_ids(shard: &CountingShard, call: &RestoreEventIds) -> bool {
-    let (Ok((ids, _)), Some(table)) = (own_ids(shard, call), shard.tables.get(call.table)) else { return false };
+    let (Ok((ids, _)), Some(table)) = (own_ids(shard, call), shard.tables.get(call.table.into())) else { return false };
     ids.iter().all(|&(hash, record)| table.ids.get(IdKey { hash, digest: record.digest }).is_some())
 }
 
 /// The ids of a call that are in a shard's range, and the last hash of that range.
 fn own_ids<'a>(shard: &CountingShard, call: &'a RestoreEventIds) -> Result<(&'a [HashedId], KeyHash), ErrorCode> {
     let hashes = shard.tables.hashes();
-    if !hashes.contains(&call.first_hash()) {
+    if !hashes.contains(call.first_hash()) {
         return Err(ErrorCode::WrongShard);
     }
-    Ok((&call.ids[..call.ids.partition_point(|(hash, _)| hash <= hashes.end())], *hashes.end()))
+    Ok((&call.ids[..call.ids.partition_point(|(hash, _)| *hash <= hashes.last)], hashes.last))
 }
 
 /// Notices backups by programs that know nothing of event ids. Newer programs send [`ReadKeys`].
@@ -93,7 +95,7 @@ pub(in crate::store) struct OlderBackups {
 impl OlderBackups {
     /// The warning about a range read, if one is due.
     pub(in crate::store) fn check(&mut self, now: Micros, replica: &Replica, call: &ReadRange) -> Option<ReplicaEvent> {
-        let table = replica.machine.counting()?.tables.get(call.table)?;
+        let table = replica.machine.counting()?.tables.get(call.table.into())?;
         if table.ids.is_empty() || !call.prefix.is_empty() || now < self.quiet_until {
             return None;
         }

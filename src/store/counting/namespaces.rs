@@ -16,7 +16,6 @@ use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
 use crate::store::command::{self, BoundsFrom, ExpiredPeriods};
 use crate::store::counting::CountingShard;
-use crate::store::counting::tables::TableKey;
 use crate::store::machine::StateMachine;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartBody, PartResult};
@@ -25,7 +24,7 @@ use crate::types::cluster::ClusterChange;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, NamespaceId, Revision, ShardId, Term};
-use crate::types::namespace::{PartScope, Periods};
+use crate::types::namespace::{PartScope, Periods, TableKey};
 
 /// A leader's proposals about namespaces. Not part of the replicated state.
 #[derive(Default)]
@@ -242,7 +241,7 @@ impl NamespaceProposals {
                 (clock.now.0 - since.0) / 1_000_000 > periods.start(u64::from(periods.kept) + 1).0
             };
             let mut periods = shard.tables.due(time, |periods| clock.retention_time(periods), has_outlived);
-            periods.retain(|(id, _)| !has_newer_retention(clock.cluster.state.namespaces(), shard, *id));
+            periods.retain(|key| !has_newer_retention(clock.cluster.state.namespaces(), shard, key.namespace));
             if !periods.is_empty() {
                 entry = ExpiredPeriods { time, revision: shard.tables.list.revision, periods }.entry();
             }

@@ -7,7 +7,7 @@ use crate::store::counting::CountingShard;
 use crate::store::counting::tables::key_of;
 use crate::store::part::PartResult;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, KeyHash, UnixMillis, UnixSeconds};
+use crate::types::ids::{HashRange, Index, KeyHash, UnixMillis, UnixSeconds};
 use crate::types::keys::PackedKeys;
 use crate::types::namespace::PartScope;
 use crate::types::totals::{TopWindow, Totals};
@@ -37,7 +37,7 @@ impl CountingShard {
     pub(crate) fn get(
         &self,
         routing_seed: u64,
-        owns: RangeInclusive<KeyHash>,
+        owns: HashRange,
         scope: PartScope,
         keys: &PackedKeys,
         ReadAt { index, age_micros }: ReadAt,
@@ -49,7 +49,7 @@ impl CountingShard {
         // Ownership is checked at the moment of reading, whatever cluster map the client used.
         let seed = scope.namespace.routing_seed(routing_seed);
         let hashed: Vec<_> = keys.iter().map(|key| (KeyHash::of(seed, key), key)).collect();
-        if !hashed.iter().all(|(hash, _)| owns.contains(hash)) {
+        if !hashed.iter().all(|(hash, _)| owns.contains(*hash)) {
             return PartResult::Refused { code: ErrorCode::WrongShard };
         }
 

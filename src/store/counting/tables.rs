@@ -19,7 +19,7 @@ mod trends;
 
 use std::collections::BTreeMap;
 use std::iter;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 use crate::cluster::codec::{DecodeError, Encode, Reader};
 use crate::counters::checkpoint::AppliedUpTo;
@@ -28,9 +28,9 @@ use crate::mutant::mutant;
 use crate::store::command::{BoundsFrom, IdSweep};
 use crate::store::counting::events::{EarliestDeadline, IdMap};
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Index, KeyHash, NamespaceId, UnixMillis, UnixSeconds};
+use crate::types::ids::{HashRange, Index, NamespaceId, UnixMillis, UnixSeconds};
 use crate::types::limits::{NAMESPACE_PERIODS_MAX, NAMESPACES_MAX};
-use crate::types::namespace::{NamespaceList, PartScope, Periods};
+use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::types::prng::mix;
 use division::Division;
 pub(crate) use dropped::DroppedTables;
@@ -41,12 +41,6 @@ pub(crate) use summary::Sizes;
 /// Tables of a shard besides table 0, at most: those within the retention, and twice as many that a wrong clock can
 /// leave outside it.
 pub(crate) const NAMESPACE_TABLES_MAX: usize = 3 * (NAMESPACE_PERIODS_MAX + EXTRA_PERIODS * NAMESPACES_MAX);
-
-/// Namespace and period.
-pub(crate) type TableKey = (NamespaceId, u64);
-
-/// The table of the default namespace.
-pub(crate) const DEFAULT_TABLE: TableKey = (NamespaceId::DEFAULT, 0);
 
 /// The tables of a shard.
 pub(crate) struct Tables {
@@ -119,7 +113,7 @@ impl Table {
 
 /// The table that a part is about.
 pub(crate) fn key_of(scope: PartScope) -> TableKey {
-    if scope.is_default() { DEFAULT_TABLE } else { (scope.namespace, scope.period) }
+    if scope.is_default() { TableKey::DEFAULT } else { scope.table_key() }
 }
 
 /// What a checkpoint has about namespaces besides their tables.
@@ -154,7 +148,7 @@ impl Tables {
     pub(crate) fn restored(setup: CountersConfig, saved: SavedList, mut tables: BTreeMap<TableKey, Table>) -> Tables {
         let empty = || Table::new(Counters::new(setup.clone()), IdMap::new(&setup), None, Index(0), None);
         let mut restored = Tables {
-            default: tables.remove(&DEFAULT_TABLE).unwrap_or_else(empty),
+            default: tables.remove(&TableKey::DEFAULT).unwrap_or_else(empty),
             setup,
             list: saved.list,
             deleted_below: saved.deleted_below.into_iter().collect(),
@@ -273,7 +267,7 @@ impl Tables {
     /// Notes the size and the work of a table after a change, and whether it has deadlines, gaps or deferred work.
     #[inline]
     pub(crate) fn account(&mut self, key: TableKey) {
-        if key != DEFAULT_TABLE
+        if key != TableKey::DEFAULT
             && let Some(table) = self.others.get_mut(&key)
         {
             self.work += table.counters.take_work();
@@ -346,7 +340,7 @@ impl Tables {
         if self.run_division_step() {
             return true;
         }
-        let default = self.default.counters.needs_upkeep().then_some(DEFAULT_TABLE);
+        let default = self.default.counters.needs_upkeep().then_some(TableKey::DEFAULT);
         let Some(key) = default.or_else(|| self.marks.with_upkeep.pop_first()) else { return false };
         if let Some(table) = self.get_mut(key) {
             table.counters.run_upkeep_step();
@@ -362,8 +356,8 @@ impl Tables {
 
     /// The same, among the pages of some namespaces.
     pub(crate) fn repack_page_of(&mut self, is_chosen: impl Fn(NamespaceId) -> bool) -> bool {
-        let mut keys = self.marks.fragmented.iter().copied().chain([DEFAULT_TABLE]);
-        let Some(key) = keys.find(|(namespace, _)| is_chosen(*namespace)) else { return false };
+        let mut keys = self.marks.fragmented.iter().copied().chain([TableKey::DEFAULT]);
+        let Some(key) = keys.find(|key| is_chosen(key.namespace)) else { return false };
         let Some(table) = self.get_mut(key).filter(|table| table.counters.needs_repack()) else { return false };
         table.counters.repack_page();
         self.account(key);
@@ -392,28 +386,28 @@ impl Tables {
         let cleared = |list: &NamespaceList, id| list.cleared(id).unwrap_or_default();
         let is_emptied = |id| self.list.was_dropped(id) || cleared(&self.list, id) > cleared(&before, id);
         self.deleted_below.retain(|id, _| !is_emptied(*id));
-        let emptied: Vec<TableKey> = self.others.keys().copied().filter(|(id, _)| is_emptied(*id)).collect();
+        let emptied: Vec<TableKey> = self.others.keys().copied().filter(|key| is_emptied(key.namespace)).collect();
         emptied.into_iter().for_each(|key| self.remove(key));
     }
 
     #[inline]
     pub(crate) fn get(&self, key: TableKey) -> Option<&Table> {
-        if key == DEFAULT_TABLE { Some(&self.default) } else { self.others.get(&key) }
+        if key == TableKey::DEFAULT { Some(&self.default) } else { self.others.get(&key) }
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, key: TableKey) -> Option<&mut Table> {
-        if key == DEFAULT_TABLE { Some(&mut self.default) } else { self.others.get_mut(&key) }
+        if key == TableKey::DEFAULT { Some(&mut self.default) } else { self.others.get_mut(&key) }
     }
 
     /// All tables, ascending by key. Table 0 is the first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TableKey, &Table)> {
-        iter::once((DEFAULT_TABLE, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
+        iter::once((TableKey::DEFAULT, &self.default)).chain(self.others.iter().map(|(key, table)| (*key, table)))
     }
 
     /// The tables from a key on, ascending.
     pub(crate) fn iter_from(&self, from: TableKey) -> impl Iterator<Item = (TableKey, &Table)> {
-        let default = (from == DEFAULT_TABLE).then_some((DEFAULT_TABLE, &self.default));
+        let default = (from == TableKey::DEFAULT).then_some((TableKey::DEFAULT, &self.default));
         default.into_iter().chain(self.others.range(from..).map(|(key, table)| (*key, table)))
     }
 
@@ -425,7 +419,7 @@ impl Tables {
 
     /// Table 0 and the other tables that have deadlines, ascending by key.
     pub(crate) fn with_deadlines(&self) -> impl Iterator<Item = (TableKey, &Counters)> {
-        let keys = iter::once(DEFAULT_TABLE).chain(self.marks.expiring.iter().copied());
+        let keys = iter::once(TableKey::DEFAULT).chain(self.marks.expiring.iter().copied());
         keys.filter_map(|key| Some((key, &self.get(key)?.counters)))
     }
 
@@ -449,8 +443,8 @@ impl Tables {
     }
 
     /// The hashes that the shard owns.
-    pub(crate) fn hashes(&self) -> &RangeInclusive<KeyHash> {
-        &self.setup.hashes
+    pub(crate) fn hashes(&self) -> HashRange {
+        self.setup.hashes
     }
 
     /// The key of the secret hash, which all tables share.
@@ -466,7 +460,7 @@ impl Tables {
 
     /// Calls `visit` with the namespace and the bytes of each table. During a division some sizes are estimates.
     pub(crate) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
-        self.iter().for_each(|((namespace, _), table)| visit(namespace, table.memory_bytes()));
+        self.iter().for_each(|(key, table)| visit(key.namespace, table.memory_bytes()));
         if let Some(division) = &self.division {
             division.visit_sizes(visit);
         }
@@ -517,7 +511,7 @@ impl Tables {
             return true;
         }
 
-        let default = self.default.counters.needs_maintenance().then_some(DEFAULT_TABLE);
+        let default = self.default.counters.needs_maintenance().then_some(TableKey::DEFAULT);
         let Some(key) = default.or(self.marks.scanning.first().copied()) else { return self.run_trend_step() };
         if let Some(table) = self.get_mut(key) {
             table.counters.run_maintenance_slice();
@@ -529,7 +523,7 @@ impl Tables {
 
     /// A hash of all tables, for comparing replicas.
     pub(crate) fn digest(&self) -> u64 {
-        let table = |((namespace, period), table): (TableKey, &Table)| {
+        let table = |(TableKey { namespace, period }, table): (TableKey, &Table)| {
             mix(table.counters.digest() ^ table.ids.digest() ^ mix(period ^ mix(u64::from(namespace.0))))
         };
         let deleted = self.deleted_below.iter().map(|(namespace, period)| mix(!period ^ mix(namespace.0.into())));

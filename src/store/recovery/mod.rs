@@ -25,7 +25,7 @@ use crate::store::groups::setup;
 use crate::store::machine::{EntryResults as Applied, StateMachine};
 use crate::store::replica::Replica;
 use crate::store::{OpenError, StoreConfig};
-use crate::types::ids::{CheckpointNumber, EntryId, Index, KeyHash, Micros, ReplicaId, ShardId, Term};
+use crate::types::ids::{CheckpointNumber, EntryId, HashRange, Index, Micros, ReplicaId, ShardId, Term};
 use crate::types::limits::{RAFT_ENTRY_OVERHEAD_BYTES, REPLICA_CACHE_BYTES_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair, CheckpointRef, GroupState, LogSummary, Record, Recovered};
 use splits::{Origin, replay_split};
@@ -228,7 +228,7 @@ fn usable(shard: ShardId, kept: CheckpointPair, unreadable: &[CheckpointFile]) -
 #[derive(Clone, Debug)]
 struct Own {
     replica: ReplicaId,
-    range: (KeyHash, KeyHash),
+    range: HashRange,
     /// Its id in the log; 0 for the replica that the store was formatted with.
     logged: ReplicaId,
     /// The members of its group before the first entry, if they are known.
@@ -277,7 +277,7 @@ fn local_replicas(
 }
 
 /// What a checkpoint of a shard must match.
-pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: (KeyHash, KeyHash)) -> LoadOptions {
+pub(super) fn wanted(config: &StoreConfig, pool: &Pool, shard: ShardId, range: HashRange) -> LoadOptions {
     let setup = || {
         let setup = StateMachine::setup(range, &config.founding_map, config.secret, config.page_keys_max, pool);
         let setup = CountersConfig { compression: config.compression, ..setup };
@@ -559,8 +559,7 @@ impl Recovering {
             entries: self.entries,
         };
         let group = Group::new(&setup(config.location(), now, shard, replica), state, now);
-        let (first, last) = self.own.range;
-        Ok((Replica::new(shard, group, self.machine, (first, last), config.session_limits), self.restored))
+        Ok((Replica::new(shard, group, self.machine, self.own.range, config.session_limits), self.restored))
     }
 }
 

@@ -41,7 +41,7 @@ use crate::store::{calls, command};
 use crate::types::cluster::ClusterChange;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    EntryId, FormatLevel, Index, KeyHash, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds,
+    EntryId, FormatLevel, HashRange, Index, Micros, ReplicaId, SessionId, ShardId, UnixMillis, UnixSeconds,
 };
 use crate::types::limits::{
     CAUGHT_UP_MICROS_MAX, ENTRY_KEYS_TARGET, ENTRY_TABLES_MAX, GROUP_MEMBERS_MAX, SHARD_UNCOMMITTED_BYTES_MAX,
@@ -177,8 +177,7 @@ pub(super) struct Replica {
     session_limits: SessionLimits,
     pub(super) group: Group,
     pub(super) machine: StateMachine,
-    first_hash: KeyHash,
-    last_hash: KeyHash,
+    range: HashRange,
     waiting: VecDeque<WaitingPart>,
     proposed: VecDeque<Proposal>,
     /// Of waiting and proposed parts.
@@ -231,7 +230,7 @@ impl Replica {
         shard: ShardId,
         group: Group,
         machine: StateMachine,
-        (first, last): (KeyHash, KeyHash),
+        range: HashRange,
         session_limits: SessionLimits,
     ) -> Replica {
         Replica {
@@ -240,8 +239,7 @@ impl Replica {
             checks: ReplicaChecks::new(&group, &machine),
             group,
             machine,
-            first_hash: first,
-            last_hash: last,
+            range,
             waiting: VecDeque::new(),
             proposed: VecDeque::new(),
             accepted: AcceptedBytes::default(),
@@ -398,9 +396,9 @@ impl Replica {
         self.sweeper.run_at.into_iter().chain(self.id_sweeper.run_at).min()
     }
 
-    /// First and last hash of the shard's range.
-    pub(super) fn range(&self) -> (KeyHash, KeyHash) {
-        (self.first_hash, self.last_hash)
+    /// The hashes that the shard owns.
+    pub(super) fn range(&self) -> HashRange {
+        self.range
     }
 
     /// Memory that it uses at present.
@@ -729,8 +727,8 @@ impl Replica {
             commit_index: self.group.commit(),
             in_step: self.group.caught_up_at(now).is_some_and(|at| now <= at.plus(CAUGHT_UP_MICROS_MAX)),
             applied_index: self.group.applied(),
-            range_start: self.first_hash,
-            range_end: self.last_hash,
+            range_start: self.range.first,
+            range_end: self.range.last,
             keys,
             memory_bytes: self.machine.memory_bytes(),
             sessions: sessions as u64,
@@ -781,7 +779,7 @@ fn answer(
 mod tests {
     use crate::raft::{GroupSetup, RecoveredReplica, Timing};
     use crate::store::replica::*;
-    use crate::types::ids::OpeningId;
+    use crate::types::ids::{HashRange, OpeningId};
 
     #[test]
     fn log_time_goes_on_when_an_entry_is_refused() {
@@ -789,7 +787,7 @@ mod tests {
         let replica = ReplicaId(1);
         let setup = GroupSetup { shard, replica, timing: Timing::default(), batch_entries_max: 1, seed: 0 };
         let group = Group::new(&setup, RecoveredReplica::default(), Micros(0));
-        let range = (KeyHash(0), KeyHash(u64::MAX));
+        let range = HashRange::ALL;
         let mut replica = Replica::new(shard, group, StateMachine::new(shard, None), range, SessionLimits::default());
         let body = PartBody::OpenSession { name: Vec::new(), opening: OpeningId(0), tracks_input: false };
         let ticket = Ticket { origin: StoreLocation::default(), slot: 0, generation: 0, part: 0 };

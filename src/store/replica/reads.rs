@@ -37,7 +37,7 @@ impl Replica {
     pub(crate) fn get(&self, routing_seed: u64, scope: PartScope, keys: &PackedKeys, age_micros: u64) -> PartResult {
         let Some(shard) = self.machine.counting() else { return WRONG_SHARD };
         let at = ReadAt { index: self.group.applied(), age_micros };
-        shard.get(routing_seed, self.first_hash..=self.last_hash, scope, keys, at)
+        shard.get(routing_seed, self.range, scope, keys, at)
     }
 
     /// The highest counts. `None` if the read continues in a later step.

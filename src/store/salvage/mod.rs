@@ -36,10 +36,10 @@ use crate::store::checkpoint::{CheckpointDir, StoreDir};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::IdKey;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, Index, KeyHash, Lsn, ReplicaId, ShardId};
+use crate::types::ids::{EntryId, HashRange, Index, KeyHash, Lsn, ReplicaId, ShardId};
 use crate::types::limits::{PAGE_KEYS_MAX, WAL_BLOCK_BYTES};
 use crate::types::location::StoreLocation;
-use crate::types::namespace::PartScope;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::types::operation::KeyState;
 use crate::wal::tolerant::{Found, LogDamage, TolerantLog};
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointPair, CheckpointRef, Record, WalConfig, WalIdentity};
@@ -205,7 +205,7 @@ impl<W: Write> Salvage<W> {
         })?;
 
         let mut keys = 0;
-        for ((namespace, period), table) in state.tables.iter() {
+        for (TableKey { namespace, period }, table) in state.tables.iter() {
             let scope = PartScope { namespace, periods: table.periods, period };
             let name = Table { scope, cleared: namespaces.cleared(namespace).unwrap_or_default() };
             let ids_in =
@@ -218,12 +218,12 @@ impl<W: Write> Salvage<W> {
             if !owners.is_empty() {
                 table
                     .counters
-                    .counters_in(first..=last)
+                    .counters_in(HashRange { first, last })
                     .for_each(|one| _ = owners.entry(one.hash).and_modify(|keys| *keys += 1));
             }
             ids_in(first, last).for_each(|id| _ = self.ids_left_out.note(owners[&id.hash]));
 
-            for counter in table.counters.counters_in(first..=last) {
+            for counter in table.counters.counters_in(HashRange { first, last }) {
                 let state = KeyState { count: counter.count, deadline: counter.deadline };
                 counter.key.with(|key| self.writer.add(name, key, state))?;
                 if owners.get(&counter.hash).is_some_and(|keys| *keys <= HASH_KEYS_MAX) {

@@ -4,7 +4,7 @@
 
 use crate::backup::Freshness;
 use crate::mutant::mutant;
-use crate::types::ids::{Index, KeyHash};
+use crate::types::ids::{HashRange, Index, KeyHash};
 
 /// With more pieces, the last one has all the rest, and counts as damaged. A file has a limited number of ranges.
 const PIECES_MAX: usize = 64;
@@ -29,14 +29,14 @@ impl Piece {
 }
 
 /// The pieces of a range, ascending. The `lost` ranges may overlap, and reach beyond it.
-pub(super) fn divide((first, last): (KeyHash, KeyHash), mut lost: Vec<(KeyHash, KeyHash)>) -> Vec<Piece> {
-    lost.retain(|range| range.0 <= last && first <= range.1 && !mutant!("lost-pages-not-reported"));
+pub(super) fn divide(HashRange { first, last }: HashRange, mut lost: Vec<HashRange>) -> Vec<Piece> {
+    lost.retain(|range| range.first <= last && first <= range.last && !mutant!("lost-pages-not-reported"));
     lost.sort_unstable();
 
     let mut pieces = Vec::<Piece>::new();
     // The first hash that is in no piece yet.
     let mut next = Some(first);
-    for (start, end) in lost {
+    for HashRange { first: start, last: end } in lost {
         let end = if pieces.len() + 3 >= PIECES_MAX { last } else { end.min(last) };
         let Some(first) = next.filter(|next| *next <= end) else { continue };
         if first < start {
@@ -56,8 +56,12 @@ mod tests {
     use super::*;
 
     fn pieces(lost: impl IntoIterator<Item = (u64, u64)>) -> Vec<(u64, u64, bool)> {
-        let lost = lost.into_iter().map(|(first, last)| (KeyHash(first), KeyHash(last))).collect();
-        divide((KeyHash(10), KeyHash(999)), lost).iter().map(|one| (one.first.0, one.last.0, one.is_damaged)).collect()
+        let lost =
+            lost.into_iter().map(|(first, last)| HashRange { first: KeyHash(first), last: KeyHash(last) }).collect();
+        divide(HashRange { first: KeyHash(10), last: KeyHash(999) }, lost)
+            .iter()
+            .map(|one| (one.first.0, one.last.0, one.is_damaged))
+            .collect()
     }
 
     #[test]

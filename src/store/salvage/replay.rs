@@ -20,7 +20,7 @@ use crate::raft::Entry;
 use crate::raft::configuration::SPLIT;
 use crate::store::command::{self, Batch, BoundsFrom, Command, CommandError, CommandPart};
 use crate::store::machine::{EntryResults, StateMachine};
-use crate::types::ids::{EntryId, Index, KeyHash, Lsn, Revision, ShardId, Term};
+use crate::types::ids::{EntryId, HashRange, Index, Lsn, Revision, ShardId, Term};
 use crate::types::namespace::{NamespaceList, NamespaceSettings};
 use crate::types::update::Bounds;
 use crate::wal::{CheckpointRef, GroupState, Record};
@@ -28,7 +28,7 @@ use crate::wal::{CheckpointRef, GroupState, Record};
 /// A replica while its log is replayed.
 pub(super) struct Replay {
     machine: StateMachine,
-    range: (KeyHash, KeyHash),
+    range: HashRange,
     routing_seed: u64,
     /// Earlier records belong to earlier replicas of the shard.
     since: Lsn,
@@ -36,7 +36,7 @@ pub(super) struct Replay {
     may_replace_entries: bool,
     checkpoint: Option<CheckpointRef>,
     /// The hashes whose pages that checkpoint has lost.
-    lost_hashes: Vec<(KeyHash, KeyHash)>,
+    lost_hashes: Vec<HashRange>,
     /// The last entry that the state has, or has lost.
     applied: EntryId,
     /// Entries that are not known to be committed, ascending. A later record may remove them.
@@ -55,8 +55,8 @@ pub(super) struct Replay {
 pub(super) struct Replayed {
     pub(super) machine: StateMachine,
     pub(super) checkpoint: Option<CheckpointRef>,
-    pub(super) lost_hashes: Vec<(KeyHash, KeyHash)>,
-    pub(super) range: (KeyHash, KeyHash),
+    pub(super) lost_hashes: Vec<HashRange>,
+    pub(super) range: HashRange,
     pub(super) freshness: Freshness,
     /// For the meta shard, if entries after a lost one were applied.
     pub(super) meta_before_loss: Option<MetaBeforeLoss>,
@@ -67,7 +67,7 @@ impl Replay {
     pub(super) fn new(
         machine: StateMachine,
         checkpoint: Option<CheckpointRef>,
-        range: (KeyHash, KeyHash),
+        range: HashRange,
         routing_seed: u64,
         since: Lsn,
         has_peers: bool,
@@ -91,7 +91,7 @@ impl Replay {
     }
 
     /// Its checkpoint has lost the pages of these hashes, and perhaps more than pages.
-    pub(super) fn with_losses(self, lost_hashes: Vec<(KeyHash, KeyHash)>, may_lack_more: bool) -> Replay {
+    pub(super) fn with_losses(self, lost_hashes: Vec<HashRange>, may_lack_more: bool) -> Replay {
         Replay { lost_hashes, freshness: Freshness { may_lack_more, ..self.freshness }, ..self }
     }
 

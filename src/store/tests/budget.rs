@@ -183,8 +183,8 @@ fn a_shard_that_a_read_waits_for_is_applied_first_and_starves_no_other() {
     let (mut cluster, _) = start_shards(4, 1, |config| config);
     let map = std::sync::Arc::clone(&cluster.hosts[0].config.founding_map);
     let key_of = |shard| {
-        let (first, last) = map.range_of(shard).expect("it was founded");
-        let is_owned = |key: &char| (first..=last).contains(&KeyHash::of(map.routing_seed, &[*key as u8]));
+        let range = map.range_of(shard).expect("it was founded");
+        let is_owned = |key: &char| range.contains(KeyHash::of(map.routing_seed, &[*key as u8]));
         ('0'..='z').find(is_owned).expect("each shard has some").to_string()
     };
     for shard in (1..=4).cycle().take(40).map(ShardId) {

@@ -262,8 +262,8 @@ fn a_shard_without_a_quorum_holds_back_no_other() {
     cluster.advance(50_000);
 
     let map = std::sync::Arc::clone(&cluster.hosts[0].config.founding_map);
-    let (first, last) = map.range_of(other).expect("it was founded");
-    let is_owned = |key: &char| (first..=last).contains(&KeyHash::of(map.routing_seed, &[*key as u8]));
+    let range = map.range_of(other).expect("it was founded");
+    let is_owned = |key: &char| range.contains(KeyHash::of(map.routing_seed, &[*key as u8]));
     let key = ('0'..='z').find(is_owned).expect("each shard has some").to_string();
     (0..200).for_each(|_| cluster.ask_shard(leader, other, increments(&vec![(&key[..], 1); PART_KEYS], None)));
     cluster.settle();

@@ -16,8 +16,8 @@ use crate::types::cluster::NodeDescription;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{
-    FormatLevel, Index, KeyHash, Micros, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardEpoch, ShardId,
-    StoreId, Term,
+    FormatLevel, HashRange, Index, KeyHash, Micros, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardEpoch,
+    ShardId, StoreId, Term,
 };
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{PAGE_KEYS_MAX, SESSION_SLACK_DIVISOR};
@@ -260,7 +260,7 @@ fn memory_of_a_replaced_state_is_available_for_new_keys() {
     let config = StoreConfig { memory_bytes_max: MOST, compression: None, ..config() };
     let mut subject = Subject::open_in(pool.clone(), NOW, MemoryDir::default(), config);
     let name = |number: u64| format!("{number:0100}");
-    let setup = CountersConfig { pool, compression: None, ..CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 1) };
+    let setup = CountersConfig { pool, compression: None, ..CountersConfig::new(HashRange::ALL, 0, 1) };
     let mut other = Counters::new(setup);
     for number in 0..50_000 {
         let key = name(number);
@@ -491,7 +491,7 @@ fn a_new_holder_of_a_named_session_continues_where_the_last_one_stopped() {
 fn an_entry_of_another_epoch_uses_no_sequence_number() {
     use crate::raft::Entry;
     use crate::store::machine::{EntryResults, PartOutcome, StateMachine};
-    let range = (KeyHash(0), KeyHash(u64::MAX));
+    let range = HashRange::ALL;
     let map = FoundingMap::even(config().founding_map.routing_seed, NodeId(1), 1, 1);
     let setup = StateMachine::setup(range, &map, HashSecret::default(), PAGE_KEYS_MAX, &Pool::borrowed());
     let mut machine = StateMachine::new(SHARD, Some(setup));

@@ -151,6 +151,35 @@ pub struct Scope {
     pub at: Option<UnixSeconds>,
 }
 
+/// Names a table of a shard: the counters of one namespace in one period. Tables sort by namespace, and then by period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TableKey {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The number of the period; 0 without periods.
+    pub period: u64,
+}
+
+impl TableKey {
+    /// The table of the default namespace.
+    pub const DEFAULT: TableKey = TableKey { namespace: NamespaceId::DEFAULT, period: 0 };
+}
+
+// The calls in `wire::calls` were released with pairs.
+impl From<(NamespaceId, u64)> for TableKey {
+    #[inline]
+    fn from((namespace, period): (NamespaceId, u64)) -> TableKey {
+        TableKey { namespace, period }
+    }
+}
+
+impl From<TableKey> for (NamespaceId, u64) {
+    #[inline]
+    fn from(table: TableKey) -> (NamespaceId, u64) {
+        (table.namespace, table.period)
+    }
+}
+
 /// Which counters of a shard a part of a request is about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartScope {
@@ -165,6 +194,13 @@ pub struct PartScope {
 impl PartScope {
     /// The counters that every shard has.
     pub const DEFAULT: PartScope = PartScope { namespace: NamespaceId::DEFAULT, periods: None, period: 0 };
+
+    /// The table of its namespace and period.
+    #[inline]
+    #[must_use]
+    pub fn table_key(self) -> TableKey {
+        TableKey { namespace: self.namespace, period: self.period }
+    }
 
     /// The same namespace in a period that never begins. A shard counts nothing there, but it repeats the answer to a
     /// request that it has applied before.

@@ -18,9 +18,9 @@ use dkc::client::{ClientError, DescribeNamespace, Namespace, Scope};
 use dkc::output_file::{Existing, OutputFile};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::SESSION_NAMES_MAX;
-use dkc::types::namespace::PartScope;
+use dkc::types::namespace::{PartScope, TableKey};
 use dkc::wire::calls::backups::{CatalogReply, ReadCatalog, ReadFullCatalog};
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
@@ -188,7 +188,7 @@ fn write_keys(
 }
 
 /// The periods that cannot be read any more. Shards may have deleted them during the backup.
-fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow::Result<Vec<(NamespaceId, u64)>> {
+fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow::Result<Vec<TableKey>> {
     let mut expired = Vec::new();
     let tables = Vec::from_iter(tables);
     for tables in tables.chunk_by(|one, next| one.namespace == next.namespace) {
@@ -196,7 +196,7 @@ fn expired_periods(client: &mut Client, tables: &BTreeSet<PartScope>) -> anyhow:
         // Periods expire in order.
         for period in tables.iter().map(|table| table.period).collect::<BTreeSet<_>>() {
             match has_expired(client, &namespace, period) {
-                Ok(true) => expired.push((namespace.id, period)),
+                Ok(true) => expired.push(TableKey { namespace: namespace.id, period }),
                 Ok(false) => break,
                 Err(error) if error.code() == Some(ErrorCode::NoNamespace) => break,
                 Err(error) => return Err(error.into()),

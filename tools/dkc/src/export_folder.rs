@@ -18,6 +18,7 @@ use dkc::client::blocking::Client;
 use dkc::client::{ClientError, Namespace, Scope};
 use dkc::output_file::{AtomicFile, sync_name};
 use dkc::types::error::ErrorCode;
+use dkc::types::namespace::TableKey;
 use manifest::{Summary, Table};
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
@@ -73,7 +74,8 @@ fn warn_of_event_ids<'a>(client: &mut Client, tables: impl Iterator<Item = &'a T
     const HARM: &str = "so copies of their events would count again after an import; `dkc backup` keeps them";
     let key = |table: &Table| {
         let namespace = table.namespace.clone().unwrap_or_default();
-        (namespace.id, namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start)))
+        let period = namespace.periods.zip(table.period).map_or(0, |(periods, start)| periods.number(start));
+        TableKey { namespace: namespace.id, period }
     };
     let exported: BTreeSet<_> = tables.map(key).collect();
     match event_ids::exist(client, Walk::everything(), |table| exported.contains(&table)) {

@@ -36,8 +36,8 @@ use dkc::store::checkpoint::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeCursor, En
 use dkc::store::checkpoint::inspection::Manifest;
 use dkc::store::checkpoint::loader::{LoadOptions, LoadedCheckpoint, LoadedCounters, LoadedMeta, LoadedState, load};
 use dkc::types::ids::{
-    CheckpointNumber, ClusterId, Index, KeyHash, NodeId, OpeningId, Sequence, SessionEpoch, SessionId, ShardId,
-    StoreId, UnixMillis,
+    CheckpointNumber, ClusterId, HashRange, Index, KeyHash, NodeId, OpeningId, Sequence, SessionEpoch, SessionId,
+    ShardId, StoreId, UnixMillis,
 };
 use dkc::types::limits::{ARCHIVE_BYTES_MAX, ARCHIVE_PIECE_BYTES, WAL_BLOCK_BYTES};
 use dkc::types::location::StoreLocation;
@@ -58,7 +58,7 @@ const LZ4: u8 = 1;
 const SHARD: ShardId = ShardId(1);
 const TERM: u64 = 3;
 const ROUTING_SEED: u64 = 7;
-const RANGE: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+const RANGE: HashRange = HashRange::ALL;
 /// Pages are small, so that a few keys already split them.
 const PAGE_KEYS: usize = 3;
 const STEPS_MAX: usize = 2_048;
@@ -148,7 +148,7 @@ impl CheckpointDir for OneFile {
 
 fn restored(dir: &mut OneFile, preamble: &Preamble, reference: &CheckpointRef) -> Result<LoadedCheckpoint, String> {
     let wanted = if preamble.file.shard == ShardId::META {
-        LoadOptions { range: (KeyHash(0), KeyHash(0)), setup: None }
+        LoadOptions { range: HashRange { first: KeyHash(0), last: KeyHash(0) }, setup: None }
     } else {
         LoadOptions { range: RANGE, setup: Some(setup()) }
     };
@@ -156,11 +156,7 @@ fn restored(dir: &mut OneFile, preamble: &Preamble, reference: &CheckpointRef) -
 }
 
 fn setup() -> CountersConfig {
-    CountersConfig {
-        page_keys_max: PAGE_KEYS,
-        pool: Pool::borrowed(),
-        ..CountersConfig::new(RANGE.0..=RANGE.1, ROUTING_SEED, 4)
-    }
+    CountersConfig { page_keys_max: PAGE_KEYS, pool: Pool::borrowed(), ..CountersConfig::new(RANGE, ROUTING_SEED, 4) }
 }
 
 /// Checks the first two rules of the module documentation.
@@ -238,7 +234,7 @@ impl CheckpointWriter {
         let preamble = preamble_of(SHARD).encode();
         let (file, position) = (preamble.to_vec(), EnvelopeCursor::first(&preamble));
         let mut writer = CheckpointWriter { file, position, from: index, pages: 0, keys: 0 };
-        let range = [RANGE.0.0, RANGE.1.0];
+        let range = [RANGE.first.0, RANGE.last.0];
         writer.seal(
             EnvelopeKind::CheckpointHeader,
             &CheckpointHeader { index, term: TERM, range, epoch: 1, mark: windows.expired_up_to().0, ..blank_head() },
@@ -437,7 +433,7 @@ pub(crate) fn seeds() -> Vec<(String, Vec<u8>)> {
     registry.put_into(&mut head);
     let page =
         PagePiece { key_lengths: vec![2, 1], keys: b"abc".to_vec(), counts: vec![5, -5], ..PagePiece::default() };
-    let own = CheckpointHeader { index: 4, term: TERM, range: [RANGE.0.0, RANGE.1.0], epoch: 1, ..blank_head() };
+    let own = CheckpointHeader { index: 4, term: TERM, range: [RANGE.first.0, RANGE.last.0], epoch: 1, ..blank_head() };
     let whole = PagePiece { applied: 4, ..page.clone() };
     let foot = CheckpointFooter { index: 4, term: TERM, mark: 0, pages: 1, keys: 2 };
     let envelope = |kind: EnvelopeKind, content: &[u8]| {

@@ -9,7 +9,7 @@
 use dkc::archive::{self, EnvelopeContent, PageImage};
 use dkc::counters::checkpoint::CountersRestore;
 use dkc::counters::{Compression, Counters, CountersConfig, Pool};
-use dkc::types::ids::{Index, KeyHash, UnixMillis};
+use dkc::types::ids::{HashRange, Index, KeyHash, UnixMillis};
 use dkc::types::operation::KeyState;
 
 use crate::script::Script;
@@ -39,7 +39,7 @@ pub fn page_image(input: &[u8], fault: Fault) {
 }
 
 fn load(image: &PageImage, compression: Option<Compression>) -> Option<Counters> {
-    let config = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 0, 4);
+    let config = CountersConfig::new(HashRange::ALL, 0, 4);
     let mut restore = CountersRestore::new(CountersConfig { compression, pool: Pool::borrowed(), ..config });
     restore.image(archive::page_image(&image.archive()).expect("it was just made")).ok()?;
     let (mut counters, _) = restore.finish().expect("one page covers all hashes");

@@ -25,7 +25,7 @@ use dkc::types::ids::{
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::FRAME_HEADER_BYTES;
 use dkc::types::location::{ShardRange, StoreAddress, StoreLocation};
-use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods};
+use dkc::types::namespace::{NamespaceChange, NamespaceList, NamespaceSettings, PartScope, Periods, TableKey};
 use dkc::types::operation::{Operation, Operations};
 use dkc::types::operator::{ClusterPlan, Invitation, PlannedNode};
 use dkc::types::session::{Credentials, Opened};
@@ -439,7 +439,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
     seed("throttles", ENTRY, &throttle_batch());
     seed("namespace-batch", ENTRY, &namespace_batch());
     crate::wal_record::event_entries().iter().for_each(|(name, entry)| seed(name, ENTRY, entry));
-    let periods = vec![(NamespaceId(1), 300)];
+    let periods = vec![TableKey { namespace: NamespaceId(1), period: 300 }];
     seed("periods", ENTRY, &ExpiredPeriods { time: UnixSeconds(86_400), revision: Revision(3), periods }.entry());
     let mut meta = Vec::new();
     command::begin_meta(&mut meta, 1_000);

@@ -19,7 +19,7 @@ use dkc::store::command::{
 };
 use dkc::types::event::EventDigest;
 use dkc::types::ids::{NamespaceId, SegmentEpoch, ShardEpoch, ShardId, StoreId, UnixMillis, UnixSeconds};
-use dkc::types::namespace::{NamespaceList, PartScope};
+use dkc::types::namespace::{NamespaceList, PartScope, TableKey};
 use dkc::types::operation::Operation;
 use dkc::types::session::RequestSeq;
 use dkc::types::update::{Bounds, Update};
@@ -147,7 +147,8 @@ pub(crate) fn event_entries() -> [(&'static str, Vec<u8>); 3] {
     command::push_events(&mut batch, 60, [digest].into_iter());
     command::begin_part(&mut batch, Update::Add, 1, None);
     command::push_increment(&mut batch, b"key", 5);
-    let (table, first, last) = ((NamespaceId(1), 300), IdKey::FIRST, IdKey::LAST);
+    let table = TableKey { namespace: NamespaceId(1), period: 300 };
+    let (first, last) = (IdKey::FIRST, IdKey::LAST);
     let sweep = command::IdSweep { time, table, range: first..=last };
     let check = command::CheckedRange { table, first: first.hash, last: last.hash, ids: Some([digest; 2]) };
     [("events", batch), ("id-sweep", sweep.entry()), ("id-check", command::CheckEntry::Range(check).encode())]

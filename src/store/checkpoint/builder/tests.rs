@@ -4,12 +4,12 @@ use crate::counters::{CountersConfig, Increment, take_members_read};
 use crate::store::checkpoint::builder::*;
 use crate::store::checkpoint::decoder::CheckpointDecoder;
 use crate::store::checkpoint::loader::LoadOptions;
-use crate::types::ids::{ClusterId, NamespaceId, NodeId, ShardId, StoreId, Term, UnixSeconds};
+use crate::types::ids::{ClusterId, HashRange, KeyHash, NamespaceId, NodeId, ShardId, StoreId, Term, UnixSeconds};
 use crate::types::location::StoreLocation;
-use crate::types::namespace::PartScope;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::wal::{CheckpointFile, WalIdentity};
 
-const RANGE: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+const RANGE: HashRange = HashRange::ALL;
 const AT: EntryId = EntryId { index: Index(1), term: Term(1) };
 const PREAMBLE: Preamble = Preamble {
     store: WalIdentity { cluster: ClusterId(1), node: NodeId(1), store: StoreId(0) },
@@ -18,7 +18,7 @@ const PREAMBLE: Preamble = Preamble {
 const NAMESPACES: u32 = 30;
 
 fn config() -> CountersConfig {
-    CountersConfig::of_shard(RANGE.0..=RANGE.1, 0, 4)
+    CountersConfig::of_shard(RANGE, 0, 4)
 }
 
 fn shard(machine: &mut StateMachine) -> &mut CountingShard {
@@ -34,7 +34,7 @@ fn count(machine: &mut StateMachine, namespace: u32, minute: u64, keys: u64) {
         let hash = KeyHash::of(scope.namespace.routing_seed(0), &key);
         table.counters.apply_batch(&[Increment { hash, key: &key, delta: 1 }], &mut Vec::new());
     }
-    tables.account((scope.namespace, 0));
+    tables.account(TableKey { namespace: scope.namespace, period: 0 });
 }
 
 /// A shard whose namespaces have just passed the full hour.

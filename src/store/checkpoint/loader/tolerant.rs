@@ -18,9 +18,9 @@ use crate::store::checkpoint::envelope::{
 };
 use crate::store::checkpoint::files::CheckpointDir;
 use crate::store::counting::events::IdKey;
-use crate::store::counting::tables::TableKey;
-use crate::types::ids::{KeyHash, NamespaceId, UnixSeconds};
+use crate::types::ids::{HashRange, NamespaceId, UnixSeconds};
 use crate::types::limits::WAL_BLOCK_BYTES;
+use crate::types::namespace::TableKey;
 use crate::wal::{AlignedBuffer, CheckpointFile, CheckpointRef, DiskError};
 
 /// The search for the next envelope gives up after this many bytes of the file,
@@ -43,7 +43,7 @@ pub(in crate::store) enum Tolerance {
 pub(in crate::store) struct Remains {
     pub(in crate::store) state: LoadedState,
     /// The first and the last hash of each range that may lack keys. They may overlap.
-    pub(in crate::store) lost: Vec<(KeyHash, KeyHash)>,
+    pub(in crate::store) lost: Vec<HashRange>,
 }
 
 /// Reads a damaged checkpoint. `None` if no page is left, if more is lost than `tolerance` allows, or if the file is
@@ -65,7 +65,8 @@ pub(in crate::store) fn load_remains(
     let mut lost = Vec::new();
     let mut fill_gap = |piece: &TablePiece, table: &mut CountersRestore, until| {
         let ranges = table.fill_gap(until, reference.from.index, wanted.range).ok()?;
-        lost.extend(ranges.into_iter().map(|range| ((NamespaceId(piece.namespace), piece.period), range)));
+        let key = TableKey { namespace: NamespaceId(piece.namespace), period: piece.period };
+        lost.extend(ranges.into_iter().map(|range| (key, range)));
         Some(())
     };
 
@@ -141,13 +142,13 @@ pub(in crate::store) fn load_remains(
 }
 
 /// Removes the event ids of lost pages. Their counts are gone, so copies of these events must count.
-fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, (KeyHash, KeyHash))]) {
+fn forget_ids(assembly: &mut Assembly, lost: &[(TableKey, HashRange)]) {
     if mutant!("ids-of-lost-pages-salvaged") {
         return;
     }
-    for (table, (first, last)) in lost {
+    for (table, range) in lost {
         if let Some(ids) = assembly.ids.get_mut(table) {
-            ids.sweep(&(IdKey::first_of(*first)..=IdKey::last_of(*last)), UnixSeconds(u64::MAX));
+            ids.sweep(&(IdKey::first_of(range.first)..=IdKey::last_of(range.last)), UnixSeconds(u64::MAX));
         }
     }
 }
@@ -157,7 +158,7 @@ fn substitute_header(reference: &CheckpointRef, wanted: &LoadOptions) -> Option<
     Some(CheckpointHeader {
         index: reference.from.index.0,
         term: reference.from.term.0,
-        range: [wanted.range.0.0, wanted.range.1.0],
+        range: [wanted.range.first.0, wanted.range.last.0],
         // No entry changes the epoch of a shard.
         epoch: 1,
         secret: wanted.setup.as_ref()?.secret.0,

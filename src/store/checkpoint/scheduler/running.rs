@@ -6,7 +6,7 @@ use crate::raft::configuration::Configuration;
 use crate::store::checkpoint::builder::CheckpointBuilder;
 use crate::store::checkpoint::envelope::Preamble;
 use crate::store::machine::StateMachine;
-use crate::types::ids::{EntryId, FormatLevel, Index, KeyHash, Lsn, Micros, ShardId};
+use crate::types::ids::{EntryId, FormatLevel, HashRange, Index, Lsn, Micros, ShardId};
 use crate::types::limits::{CHECKPOINT_RETRY_MICROS_MAX, CHECKPOINT_RETRY_MICROS_MIN};
 use crate::wal::{CheckpointFile, CheckpointPair};
 
@@ -21,7 +21,7 @@ impl CheckpointScheduler {
         &mut self,
         shard: ShardId,
         machine: &StateMachine,
-        range: (KeyHash, KeyHash),
+        range: HashRange,
         configuration: (Index, &Configuration),
         at: EntryId,
         total_disk_bytes: u64,

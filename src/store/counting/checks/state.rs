@@ -8,8 +8,8 @@ use crate::mutant::mutant;
 use crate::store::command::{CheckEntry, CheckedRange};
 use crate::store::counting::CountingShard;
 use crate::store::counting::events::{IdKey, StoredId};
-use crate::store::counting::tables::DEFAULT_TABLE;
-use crate::types::ids::{KeyHash, NamespaceId, ReplicaId};
+use crate::types::ids::{HashRange, KeyHash, NamespaceId, ReplicaId};
+use crate::types::namespace::TableKey;
 use crate::types::prng::mix;
 
 /// What the entries of replica checks have left in a shard.
@@ -44,7 +44,7 @@ impl CheckState {
 
     /// Its part of a checkpoint. There is none before the first check, and so none below format level 5.
     pub(crate) fn piece(&self) -> Option<ChecksPiece> {
-        let CheckedRange { table: (namespace, period), first, last, ids } = self.last?;
+        let CheckedRange { table: TableKey { namespace, period }, first, last, ids } = self.last?;
         // The piece has no digests. It says that the counters are done, until the next check tells the position again.
         let last = ids.map_or(last, |_| KeyHash(u64::MAX));
         let diverged = if mutant!("divergence-not-in-checkpoints") {
@@ -59,7 +59,12 @@ impl CheckState {
     pub(crate) fn of_piece(piece: ChecksPiece) -> CheckState {
         let [first, last] = piece.range.map(KeyHash);
         CheckState {
-            last: Some(CheckedRange { table: (NamespaceId(piece.namespace), piece.period), first, last, ids: None }),
+            last: Some(CheckedRange {
+                table: TableKey { namespace: NamespaceId(piece.namespace), period: piece.period },
+                first,
+                last,
+                ids: None,
+            }),
             diverged: piece.diverged.into_iter().map(ReplicaId).collect(),
         }
     }
@@ -67,21 +72,21 @@ impl CheckState {
 
 impl CountingShard {
     /// The next range to check, of about `keys_max` keys, and whether a pass has ended before it. The shard owns the
-    /// hashes from `start` to `end`.
-    pub(crate) fn next_check(&self, (start, end): (KeyHash, KeyHash), keys_max: usize) -> (CheckedRange, bool) {
-        if let Some(range) = self.next_id_check(end, keys_max) {
+    /// hashes in `own`.
+    pub(crate) fn next_check(&self, own: HashRange, keys_max: usize) -> (CheckedRange, bool) {
+        if let Some(range) = self.next_id_check(own.last, keys_max) {
             return (range, false);
         }
 
         // `None` before the first check, and `Some(None)` after the last table. Then a pass begins with table 0.
         let next = self.checks.last.map(|CheckedRange { table, last, ids, .. }| match self.tables.get(table) {
             // The last check may have been one of the parent, before the shard's first hash.
-            Some(_) if last < end && ids.is_none() => Some((table, KeyHash(last.0 + 1).max(start))),
+            Some(_) if last < own.last && ids.is_none() => Some((table, KeyHash(last.0 + 1).max(own.first))),
             // The table is finished, or has ended during the pass.
-            _ => self.tables.key_after(table).map(|table| (table, start)),
+            _ => self.tables.key_after(table).map(|table| (table, own.first)),
         });
-        let (table, first) = next.flatten().unwrap_or((DEFAULT_TABLE, start));
-        let last = self.tables.get(table).map_or(end, |table| table.counters.range_end(first, keys_max));
+        let (table, first) = next.flatten().unwrap_or((TableKey::DEFAULT, own.first));
+        let last = self.tables.get(table).map_or(own.last, |table| table.counters.range_end(first, keys_max));
         (CheckedRange { table, first, last, ids: None }, next == Some(None))
     }
 
@@ -100,7 +105,7 @@ impl CountingShard {
 
     /// Sums the counters or the event ids in a range. Replicas of different versions compare the result, so it must
     /// never change.
-    pub(crate) fn sum_range(&self, range: CheckedRange, (start, end): (KeyHash, KeyHash)) -> RangeSum {
+    pub(crate) fn sum_range(&self, range: CheckedRange, own: HashRange) -> RangeSum {
         let ids = self.tables.get(range.table).map(|table| &table.ids);
         if let Some([first, last]) = range.ids {
             let first = IdKey { hash: range.first, digest: first };
@@ -110,9 +115,9 @@ impl CountingShard {
             return RangeSum { checksum, weight };
         }
 
-        let hashes = range.first.max(start)..=range.last.min(end);
+        let hashes = HashRange { first: range.first.max(own.first), last: range.last.min(own.last) };
         let table = if hashes.is_empty() { None } else { self.tables.get(range.table) };
-        let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes.clone()));
+        let counters = table.into_iter().flat_map(|table| table.counters.counters_in(hashes));
         let (sum, keys) =
             counters.fold((0u64, 0), |(sum, keys), counter| (sum.wrapping_add(counter.digest()), keys + 1));
 
@@ -120,8 +125,8 @@ impl CountingShard {
         let sum = sum.wrapping_add(ids.map_or(0, |ids| ids.len()));
         // The leader walks its own tables. One that only the leader lacks shows here, in the table before it.
         let following = if mutant!("missing-tables-not-noticed") { None } else { self.tables.key_after(range.table) };
-        let following = following.map_or(0, |(namespace, period)| mix(period ^ mix(namespace.0.into())));
-        RangeSum { checksum: sum.wrapping_add(following), weight: keys + u64::from(range.first == start) }
+        let following = following.map_or(0, |TableKey { namespace, period }| mix(period ^ mix(namespace.0.into())));
+        RangeSum { checksum: sum.wrapping_add(following), weight: keys + u64::from(range.first == own.first) }
     }
 
     /// The work of a whole pass: one for each key, event id and table.

@@ -10,11 +10,11 @@ use crate::store::checkpoint::envelope::Preamble;
 use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::command::{self, CheckEntry, CheckedRange, Original};
 use crate::store::counting::CountingShard;
-use crate::store::counting::tables::DEFAULT_TABLE;
 use crate::store::machine::{EntryResults, PartOutcome, StateMachine};
+use crate::types::ids::HashRange;
 use crate::types::ids::*;
 use crate::types::location::StoreLocation;
-use crate::types::namespace::{NamespaceList, PartScope, Periods};
+use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 use crate::types::session::RequestSeq;
 use crate::types::update::Update;
 use crate::wal::{CheckpointFile, WalIdentity};
@@ -34,13 +34,13 @@ struct Shard {
 
 impl Shard {
     fn new() -> Shard {
-        let config = CountersConfig::of_shard(KeyHash(0)..=KeyHash(u64::MAX), SEED, 1);
+        let config = CountersConfig::of_shard(HashRange::ALL, SEED, 1);
         let config = CountersConfig { page_keys_max: 4, ..config };
         Shard { state: CountingShard::new(config.clone()), config, last: Index(0) }
     }
 
-    fn range(&self) -> (KeyHash, KeyHash) {
-        self.config.hashes.clone().into_inner()
+    fn range(&self) -> HashRange {
+        self.config.hashes
     }
 
     /// Applies an entry with one part.
@@ -56,7 +56,7 @@ impl Shard {
     /// The numbers of the keys that the shard owns in a namespace.
     fn own_keys(&self, scope: PartScope) -> Vec<u32> {
         let hash = |key: u32| KeyHash::of(scope.namespace.routing_seed(SEED), &key.to_le_bytes());
-        (0..KEYS).filter(|key| self.config.hashes.contains(&hash(*key))).collect()
+        (0..KEYS).filter(|key| self.config.hashes.contains(hash(*key))).collect()
     }
 
     /// Applies the shard's part of a request that adds its number to each key.
@@ -81,7 +81,8 @@ impl Shard {
 
     /// Both children, as they are after a restart.
     fn split(self) -> [Shard; 2] {
-        let ((first, last), split) = (self.range(), EntryId { index: self.last.next(), term: Term(1) });
+        let HashRange { first, last } = self.range();
+        let split = EntryId { index: self.last.next(), term: Term(1) };
         let cut = KeyHash(first.0.midpoint(last.0) + 1);
         let ([lower, upper], [below, above]) = (self.state.divide(split, cut), self.config.of_children(cut));
         [(lower, below), (upper, above)].map(|(state, config)| Shard { state, config, last: split.index }.restarted())
@@ -177,7 +178,7 @@ fn each_table_is_cut_by_its_own_seed_and_an_old_clear_deletes_nothing() {
 fn descendants_keep_verdicts_and_check_the_rest_of_their_own_hashes() {
     let mut parent = Shard::new();
     parent.count(PartScope::default(), None);
-    let checked = CheckedRange { table: DEFAULT_TABLE, first: KeyHash(0), last: KeyHash(0), ids: None };
+    let checked = CheckedRange { table: TableKey::DEFAULT, first: KeyHash(0), last: KeyHash(0), ids: None };
     parent.state.checks.apply(CheckEntry::Range(checked));
     parent.state.checks.apply(CheckEntry::Diverged(ReplicaId(2)));
     let mut hashes = 1;

@@ -24,12 +24,13 @@ use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandError, PartEvents};
 use crate::store::counting::CountingShard;
 use crate::store::counting::operations::PartHead;
-use crate::store::counting::tables::{Table, TableKey, key_of};
+use crate::store::counting::tables::{Table, key_of};
 use crate::store::machine::PartOutcome;
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, UnixSeconds};
 use crate::types::limits::EVENT_TTL_SECONDS_MAX;
+use crate::types::namespace::TableKey;
 use crate::types::update::{Bounds, Update};
 use verdicts::Effect;
 

@@ -10,9 +10,10 @@ use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
 use crate::store::command::IdSweep;
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
-use crate::store::counting::tables::{DEFAULT_TABLE, TableKey, Tables};
+use crate::store::counting::tables::Tables;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::types::ids::{Index, Micros, NamespaceId, UnixSeconds};
+use crate::types::namespace::TableKey;
 use crate::wal::record::RECORD_HEADER_BYTES;
 
 /// Sweeps under way. With only one, a slow disk could take ids faster than it forgets them.
@@ -56,7 +57,7 @@ impl IdSweeper {
         }
         if self.next.is_none() && time.id_sweep_time(0).is_some_and(|now| self.earliest.0 <= now) {
             self.earliest = EarliestDeadline::NO_IDS;
-            self.next = first_ids(tables, Some(DEFAULT_TABLE));
+            self.next = first_ids(tables, Some(TableKey::DEFAULT));
         }
         self.run_at = self.next.map(|_| time.now);
     }
@@ -72,7 +73,7 @@ impl IdSweeper {
 
     /// The namespace in which the present pass continues.
     pub(crate) fn next_namespace(&self) -> Option<NamespaceId> {
-        self.next.map(|((namespace, _), _)| namespace)
+        self.next.map(|(table, _)| table.namespace)
     }
 
     /// The replica no longer leads.

@@ -11,12 +11,12 @@ use crate::store::checkpoint::loader::LoadOptions;
 use crate::store::command::{self, CheckEntry, IdSweep, Original};
 use crate::store::counting::expiry::{SweepConditions, SweepTotals};
 use crate::store::counting::memory_use::SessionRoom;
-use crate::store::counting::tables::DEFAULT_TABLE;
 use crate::store::machine::{EntryResults, StateMachine};
 use crate::store::replica::Replica;
 use crate::store::tests::fixtures::{NOW, TestGroup, clock_of, node_at, view_of};
+use crate::types::ids::HashRange;
 use crate::types::ids::*;
-use crate::types::namespace::{NamespaceList, PartScope};
+use crate::types::namespace::{NamespaceList, PartScope, TableKey};
 use crate::types::prng::Prng;
 use crate::types::session::RequestSeq;
 use crate::wal::{CheckpointFile, WalIdentity};
@@ -24,7 +24,7 @@ use crate::wire::calls::event_ids::RestoreEventIds;
 use crate::wire::calls::{AnyControl, Payload};
 
 const SEED: u64 = 9;
-const RANGE: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
+const RANGE: HashRange = HashRange::ALL;
 const TTL: u32 = 10;
 const QUOTA: Update = Update::AddWithin(Bounds { minimum: 0, maximum: 7 });
 const OTHER: PartScope = PartScope { namespace: NamespaceId(1), periods: None, period: 0 };
@@ -66,11 +66,11 @@ fn batch(seconds: Option<u64>, parts: &[u8]) -> Vec<u8> {
 }
 
 fn sweep(seconds: u64) -> Vec<u8> {
-    IdSweep { time: UnixSeconds(seconds), table: DEFAULT_TABLE, range: IdKey::FIRST..=IdKey::LAST }.entry()
+    IdSweep { time: UnixSeconds(seconds), table: TableKey::DEFAULT, range: IdKey::FIRST..=IdKey::LAST }.entry()
 }
 
 fn config() -> CountersConfig {
-    CountersConfig { page_keys_max: 3, ..CountersConfig::of_shard(RANGE.0..=RANGE.1, SEED, 1) }
+    CountersConfig { page_keys_max: 3, ..CountersConfig::of_shard(RANGE, SEED, 1) }
 }
 
 struct Shard {
@@ -168,7 +168,7 @@ fn restore(scope: PartScope, (key, id, delta): Event, deadline: u64) -> Vec<u8> 
     let digest = EventDigest::of(&[key], &id.to_le_bytes());
     let record = EventRecord::new(digest, delta, EventVerdict::Counted, UnixSeconds(deadline));
     let ids = vec![(KeyHash::of(scope.namespace.routing_seed(SEED), &[key]), record)];
-    let call = RestoreEventIds { table: key_of(scope), cleared: Revision(20), ids };
+    let call = RestoreEventIds { table: key_of(scope).into(), cleared: Revision(20), ids };
     command::call_part(&AnyControl::RestoreEventIds(call).encode())
 }
 
@@ -237,7 +237,7 @@ fn replica_checks_find_any_wrong_id_of_a_hot_key_in_bounded_ranges() {
             replica.send(100, &plain(Update::Add, &hot_key(20)));
         }
         let [leader, follower] = replicas.each_mut().map(Shard::state);
-        let ids = &mut leader.tables.get_mut(DEFAULT_TABLE).unwrap().ids;
+        let ids = &mut leader.tables.get_mut(TableKey::DEFAULT).unwrap().ids;
         let found = ids.iter_from(IdKey::FIRST).nth(wrong);
         match found {
             Some(id) => ids.entry(id.key()).set(StoredId::new(id.hash, id.record, Index(7)), TTL),
@@ -314,7 +314,7 @@ fn the_sweep_waits_for_the_earliest_deadline_of_old_new_and_restored_ids() {
 
     let record = EventRecord::new(EventDigest::default(), 1, EventVerdict::Counted, UnixSeconds(300));
     let restored = [StoredId::new(KeyHash(1), record, Index(9))].into_iter();
-    all.replicas[0].machine.counting_mut().unwrap().restore_ids(Index(9), Some(DEFAULT_TABLE), restored);
+    all.replicas[0].machine.counting_mut().unwrap().restore_ids(Index(9), Some(TableKey::DEFAULT), restored);
     assert_eq!([2_000, 2_001, 4_911].map(|held| pass(&mut all, 100, held)), [(true, 20), (true, 20), (true, 0)]);
 }
 

@@ -37,7 +37,7 @@ use crate::counters::Counters;
 use crate::mutant::mutant;
 use crate::store::counting::CountingShard;
 use crate::store::counting::backups::keys_in_range;
-use crate::store::counting::tables::{TableKey, key_of};
+use crate::store::counting::tables::key_of;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::part::{PartBody, PartReply, PartResult, Ticket};
 use crate::store::replica::Replica;
@@ -45,7 +45,7 @@ use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{KeyHash, UnixMillis};
 use crate::types::keys::PackedKeys;
-use crate::types::namespace::PartScope;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::wire::calls::AnyControl;
 use crate::wire::calls::event_ids::ReadKeys;
 
@@ -94,7 +94,7 @@ impl ConfirmedRead {
             PartBody::Call(call)
                 if let AnyControl::ReadRange(range) | AnyControl::ReadKeys(ReadKeys(range)) = &**call =>
             {
-                Some(range.table)
+                Some(range.table.into())
             }
             PartBody::Call(_) => None,
             _ => Some(key_of(self.scope)),
@@ -115,7 +115,7 @@ impl ConfirmedRead {
     fn find_due(&mut self, shard: &CountingShard, routing_seed: u64, now: Option<UnixMillis>) -> Option<Due> {
         let table = self.table()?;
         let counters = &shard.tables.get(table).filter(|table| table.counters.deadline_count() > 0)?.counters;
-        let seed = table.0.routing_seed(routing_seed);
+        let seed = table.namespace.routing_seed(routing_seed);
         let Some(now) = now else {
             // Any deadline may have passed.
             if matches!(self.body, PartBody::TopK { floor: Some(_), .. }) {

@@ -12,7 +12,7 @@ use crate::mutant::mutant;
 use crate::raft::{Effects, Group};
 use crate::store::command::{self, CaseListsWriter};
 use crate::store::counting::CountingShard;
-use crate::store::counting::tables::{TableKey, Tables};
+use crate::store::counting::tables::Tables;
 use crate::store::health::disks::DiskHealth;
 use crate::store::meta::cluster_clock::ClusterTime;
 use crate::store::replica::Replica;
@@ -20,7 +20,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{Index, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{ENTRY_BYTES_TARGET, MAINTENANCE_MICROS, REQUEST_WAIT_MICROS_MAX};
-use crate::types::namespace::PartScope;
+use crate::types::namespace::{PartScope, TableKey};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard};
 use crate::types::update::Update;
 use crate::wal::Wal;
@@ -178,7 +178,7 @@ impl SweepEntry {
 
     /// Adds a part with the keys from position `first` on, as far as they fit. Returns the position of the first key
     /// left.
-    fn add(&mut self, (namespace, period): TableKey, keys: &PackedKeys, first: usize) -> usize {
+    fn add(&mut self, TableKey { namespace, period }: TableKey, keys: &PackedKeys, first: usize) -> usize {
         // An operation without cases only deletes its key if that is due.
         let mut lists = CaseListsWriter::default();
         let deletion = [Case::new(Guard::Always, CountEffect::Delete, DeadlineEffect::Keep)];

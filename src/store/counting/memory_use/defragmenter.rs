@@ -7,10 +7,10 @@
 
 use super::RECLAIM_BYTES_USUAL;
 use crate::counters::{FRAME_BYTES, Pool};
-use crate::store::counting::tables::{DEFAULT_TABLE, TableKey};
 use crate::store::replica::Replica;
 use crate::types::ids::ShardId;
 use crate::types::limits::BLOCK_BYTES;
+use crate::types::namespace::TableKey;
 
 /// Free memory may pass the limit by this fraction of it.
 const SLACK_DIVISOR: u64 = 32;
@@ -113,7 +113,7 @@ impl Defragmenter {
 
         let pass = self.pass.get_or_insert_with(|| {
             self.stuck = Some(Stuck { free_bytes: usage.free_bytes(), held_bytes: usage.held_bytes() });
-            Pass { shard: ShardId(0), table: DEFAULT_TABLE, page: 0, moved_before: usage.pool.moved_bytes() }
+            Pass { shard: ShardId(0), table: TableKey::DEFAULT, page: 0, moved_before: usage.pool.moved_bytes() }
         });
         if let Some(bytes) = pass.step(replicas) {
             return bytes;
@@ -150,7 +150,7 @@ impl Pass {
         }
 
         self.shard = replicas.get(position)?.shard;
-        self.table = DEFAULT_TABLE;
+        self.table = TableKey::DEFAULT;
         self.page = 0;
         Some(0)
     }

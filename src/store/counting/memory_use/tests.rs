@@ -10,7 +10,7 @@ use crate::store::StoreConfig;
 use crate::store::counting::memory_use::*;
 use crate::store::counting::tables::{Tables, key_of};
 use crate::store::input::Input;
-use crate::types::ids::{Index, KeyHash, NamespaceId, NodeId, Revision, StoreId};
+use crate::types::ids::{HashRange, Index, KeyHash, NamespaceId, NodeId, Revision, StoreId};
 use crate::types::namespace::{NamespaceList, PartScope};
 
 const LIMIT: u64 = 4 << 20;
@@ -35,7 +35,7 @@ impl Subject {
         let mut subject =
             Subject(StoreHost::start(pool.clone(), config, MemoryDir::default(), Micros(0)).expect("empty"));
         // A candidate set of the usual size would take much of so small a limit.
-        let setup = CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), ROUTING_SEED, 16);
+        let setup = CountersConfig::new(HashRange::ALL, ROUTING_SEED, 16);
         subject.turn(|tables| *tables = Tables::new(CountersConfig { pool, compression: None, ..setup }));
         subject
     }

@@ -8,11 +8,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use super::{DEFAULT_TABLE, DroppedTables, SavedList, Sizes, Table, TableKey, Tables};
+use super::{DroppedTables, SavedList, Sizes, Table, Tables};
 use crate::counters::CountersConfig;
 use crate::mutant::mutant;
 use crate::store::counting::events::EarliestDeadline;
 use crate::types::ids::{KeyHash, NamespaceId};
+use crate::types::namespace::TableKey;
 
 /// The work of making the two halves of a table, besides its pages.
 const TABLE_WORK: usize = 48;
@@ -36,7 +37,7 @@ struct Parent {
 impl Table {
     fn divide(self, children: &[CountersConfig; 2]) -> [Table; 2] {
         let Table { counters, ids, periods, born, .. } = self;
-        let upper_first = if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { *children[1].hashes.start() };
+        let upper_first = if mutant!("ids-go-to-one-child") { KeyHash(u64::MAX) } else { children[1].hashes.first };
         let [lower_ids, upper_ids] = ids.divide(upper_first);
         let [lower, upper] = counters.divide(children);
         [Table::new(lower, lower_ids, periods, born, None), Table::new(upper, upper_ids, periods, born, None)]
@@ -72,8 +73,8 @@ impl Division {
     /// undivided one.
     pub(super) fn visit_sizes(&self, mut visit: impl FnMut(NamespaceId, u64)) {
         let parent = self.parent.borrow();
-        parent.undivided.iter().for_each(|((namespace, _), table)| visit(*namespace, table.sizes.bytes / 2));
-        parent.halves[self.side].iter().for_each(|((namespace, _), half)| visit(*namespace, half.sizes.bytes));
+        parent.undivided.iter().for_each(|(key, table)| visit(key.namespace, table.sizes.bytes / 2));
+        parent.halves[self.side].iter().for_each(|(key, half)| visit(key.namespace, half.sizes.bytes));
     }
 
     /// Leaves the parent. The second child that does so frees what the first one has not taken.
@@ -104,7 +105,7 @@ impl Tables {
         let left = self.others_sizes.zip(Sizes::default(), |all, _| all / 2);
         let child = |side: usize, list, default| {
             let division = Division { parent: Rc::clone(&parent), side, left };
-            let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(DEFAULT_TABLE, default)]));
+            let tables = Tables::restored(children[side].clone(), list, BTreeMap::from([(TableKey::DEFAULT, default)]));
             Tables { division: has_others.then_some(division), ..tables }
         };
         let lower = Tables { dropped: self.dropped, work, ..child(0, lower_list, lower_default) };

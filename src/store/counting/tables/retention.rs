@@ -14,11 +14,13 @@
 //! Until a shard has learned a list of format level 4, the time of any entry deletes periods. Old logs need those
 //! rules.
 
-use super::{TableKey, Tables, key_of};
+use std::ops::RangeInclusive;
+
+use super::{Tables, key_of};
 use crate::mutant::mutant;
 use crate::store::command::ExpiredPeriods;
 use crate::types::ids::{NamespaceId, UnixSeconds};
-use crate::types::namespace::{NamespaceList, PartScope, Periods};
+use crate::types::namespace::{NamespaceList, PartScope, Periods, TableKey};
 
 /// Largest clock skew allowed between gateway and leader.
 pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
@@ -51,6 +53,11 @@ fn has_expired(periods: Periods, period: u64, time: UnixSeconds) -> bool {
     unreadable_seconds(periods, period, time).is_some_and(|over| over >= grace)
 }
 
+/// The keys of all tables that a namespace can have.
+fn all_periods(namespace: NamespaceId) -> RangeInclusive<TableKey> {
+    TableKey { namespace, period: 0 }..=TableKey { namespace, period: u64::MAX }
+}
+
 impl Tables {
     /// Whether the period of a part is outside the retention `periods`, or was deleted. A gateway has checked the
     /// retention that is in its part, so only a higher one is checked again: the period may have ended on the way.
@@ -78,9 +85,9 @@ impl Tables {
         for (namespace, periods) in all.filter_map(|settings| Some((settings.id, settings.periods?))) {
             let trusted = trusted(periods);
             let mut waiting = Vec::new();
-            for (&key, table) in self.others.range((namespace, 0)..=(namespace, u64::MAX)) {
-                let is_ahead = key.1 > newest_period(periods, time);
-                let is_expired = |time| has_expired(periods, key.1, time);
+            for (&key, table) in self.others.range(all_periods(namespace)) {
+                let is_ahead = key.period > newest_period(periods, time);
+                let is_expired = |time| has_expired(periods, key.period, time);
                 if trusted.is_some_and(is_expired) || (is_ahead && has_outlived(key, periods)) {
                     due.push(key);
                 } else if is_ahead || is_expired(time) {
@@ -101,9 +108,10 @@ impl Tables {
         if expired.revision != self.list.revision && !mutant!("expiry-by-an-older-retention") {
             return;
         }
-        for &(namespace, period) in &expired.periods {
-            let Some(periods) = self.get((namespace, period)).and_then(|table| table.periods) else { continue };
-            self.remove((namespace, period));
+        for &key in &expired.periods {
+            let TableKey { namespace, period } = key;
+            let Some(periods) = self.get(key).and_then(|table| table.periods) else { continue };
+            self.remove(key);
             let present = periods.number(expired.time);
             if period < present {
                 let mark = self.deleted_below.entry(namespace).or_default();
@@ -140,7 +148,7 @@ impl Tables {
             over.is_some_and(|over| (PERIOD_GRACE_SECONDS..periods.seconds.into()).contains(&over))
         };
         let all = self.iter().filter_map(|(key, table)| Some((key, table.periods?)));
-        all.filter(move |(key, periods)| is_expired(*periods, key.1))
+        all.filter(move |(key, periods)| is_expired(*periods, key.period))
     }
 
     /// Level 3: deletes the periods that have expired by the time of an entry.
@@ -153,12 +161,12 @@ impl Tables {
 
     /// Level 3: removes the periods that are farthest from the present one, if there are too many. The new one stays.
     pub(super) fn limit_periods(&mut self, namespace: NamespaceId, periods: Periods, present: u64, new: TableKey) {
-        let all = (namespace, 0)..=(namespace, u64::MAX);
+        let all = all_periods(namespace);
         let kept = periods.kept as usize + 2;
         let present = if mutant!("oldest-period-goes") { u64::MAX } else { present };
         while self.others.range(all.clone()).count() > kept {
             let others = self.others.range(all.clone()).map(|(key, _)| *key).filter(|key| *key != new);
-            let Some(farthest) = others.max_by_key(|(_, period)| period.abs_diff(present)) else { return };
+            let Some(farthest) = others.max_by_key(|key| key.period.abs_diff(present)) else { return };
             self.remove(farthest);
         }
     }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::TableKey;
 use crate::counters::Counters;
 use crate::store::counting::events::IdMap;
+use crate::types::namespace::TableKey;
 
 /// The size of a table, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,14 +5,14 @@ use crate::mutant;
 use crate::store::command::ExpiredPeriods;
 use crate::store::counting::tables::retention::{CLOCK_SKEW_SECONDS, LATE_INCREMENT_SECONDS, PERIOD_GRACE_SECONDS};
 use crate::store::counting::tables::*;
-use crate::types::ids::{KeyHash, Revision};
-use crate::types::namespace::NamespaceSettings;
+use crate::types::ids::{HashRange, KeyHash, Revision};
+use crate::types::namespace::{NamespaceSettings, TableKey};
 use crate::types::update::{Bounds, Update};
 
 const DAILY: Periods = Periods { seconds: 86_400, kept: 2 };
 
 fn tables() -> Tables {
-    Tables::new(CountersConfig::new(KeyHash(0)..=KeyHash(u64::MAX), 7, 16))
+    Tables::new(CountersConfig::new(HashRange::ALL, 7, 16))
 }
 
 fn scope(namespace: u32, period: Option<u64>) -> PartScope {
@@ -35,7 +35,7 @@ fn count(tables: &mut Tables, scope: PartScope, time: Option<UnixSeconds>) {
 }
 
 fn periods(tables: &Tables) -> Vec<u64> {
-    tables.others.keys().map(|(_, period)| *period).collect()
+    tables.others.keys().map(|key| key.period).collect()
 }
 
 fn list(revision: u64, last: u32, existing: &[(u32, u64)]) -> NamespaceList {
@@ -100,11 +100,17 @@ fn what_was_dropped_stays_away() {
     count(&mut tables, scope(1, None), noon(1));
     count(&mut tables, scope(2, Some(1)), noon(1));
     count(&mut tables, scope(3, None), noon(1));
-    let (empty, all) = (tables.others[&(NamespaceId(1), 0)].counters.memory_bytes(), tables.memory_bytes());
+    let (empty, all) = (
+        tables.others[&TableKey { namespace: NamespaceId(1), period: 0 }].counters.memory_bytes(),
+        tables.memory_bytes(),
+    );
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!((tables.others.len(), tables.memory_bytes()), (3, all), "3 is newer than the list");
     tables.learn(list(6, 3, &[(1, 6), (3, 0)]), None);
-    assert_eq!(tables.iter().map(|(key, _)| key).collect::<Vec<_>>(), [DEFAULT_TABLE, (NamespaceId(3), 0)]);
+    assert_eq!(
+        tables.iter().map(|(key, _)| key).collect::<Vec<_>>(),
+        [TableKey::DEFAULT, TableKey { namespace: NamespaceId(3), period: 0 }]
+    );
     assert_eq!(tables.others_sizes.bytes, empty);
     tables.learn(list(5, 2, &[(1, 0), (2, 0)]), None);
     assert_eq!(
@@ -163,7 +169,10 @@ fn periods_of_every_length_expire_however_late_that_is_noticed() {
         count(&mut tables, PartScope { periods: Some(every), ..scope(1, Some(100)) }, Some(every.start(100)));
         let after = |seconds| Some(UnixSeconds(every.start(103).0 + seconds));
         assert_eq!(due(&tables, after(late_seconds(every)), true).periods, []);
-        assert_eq!(due(&tables, after(PERIOD_GRACE_SECONDS), true).periods, [(NamespaceId(1), 100)]);
+        assert_eq!(
+            due(&tables, after(PERIOD_GRACE_SECONDS), true).periods,
+            [TableKey { namespace: NamespaceId(1), period: 100 }]
+        );
         tables.expire(&due(&tables, after(1_000_000), true));
         assert_eq!(tables.memory_bytes(), tables.default.counters.memory_bytes());
     }
@@ -183,7 +192,7 @@ fn a_wrong_clock_that_is_not_trusted_deletes_no_true_period() {
         assert!((98..=100).all(|day| periods(&tables).contains(&day)), "{:?}", periods(&tables));
         assert_eq!([refusal_on(&tables, 100, 100), refusal_on(&tables, 101, 101)], [None, None]);
         let outlived = tables.due(UnixSeconds(100 * 86_400), |_| None, |_, _| true);
-        let ahead: Vec<TableKey> = tables.iter().map(|(key, _)| key).filter(|(_, day)| *day > 100).collect();
+        let ahead: Vec<TableKey> = tables.iter().map(|(key, _)| key).filter(|key| key.period > 100).collect();
         assert_eq!(outlived, ahead);
     }
 }

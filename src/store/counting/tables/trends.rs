@@ -1,6 +1,7 @@
 //! Runs the work that the trends of a shard's tables have deferred. No result depends on when it runs.
 
-use super::{DEFAULT_TABLE, TableKey, Tables};
+use super::Tables;
+use crate::types::namespace::TableKey;
 
 impl Tables {
     /// Whether the trends of a table have deferred work. [`Tables::run_maintenance_slice`] does it.
@@ -11,7 +12,7 @@ impl Tables {
 
     /// Does one step of the deferred work. Returns false if there was none.
     pub(super) fn run_trend_step(&mut self) -> bool {
-        let default = self.default.counters.has_trend_work().then_some(DEFAULT_TABLE);
+        let default = self.default.counters.has_trend_work().then_some(TableKey::DEFAULT);
         let Some(key) = default.or(self.marks.with_trend_work.first().copied()) else { return false };
         let work = self.run_trend_step_of(key);
         self.charge(work);
@@ -31,7 +32,7 @@ impl Tables {
     }
 
     fn merging_table(&self) -> Option<TableKey> {
-        let default = self.default.counters.is_merging_trends().then_some(DEFAULT_TABLE);
+        let default = self.default.counters.is_merging_trends().then_some(TableKey::DEFAULT);
         default.or(self.marks.merging.first().copied())
     }
 

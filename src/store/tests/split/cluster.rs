@@ -78,9 +78,8 @@ impl ClusterHost {
     }
 
     fn keys_of(&self, shard: ShardId) -> Vec<String> {
-        let (first, last) = self.map.founding().range_of(shard).expect("it exists");
-        let is_own =
-            |key: &String| (first..=last).contains(&KeyHash::of(self.map.founding().routing_seed, key.as_bytes()));
+        let range = self.map.founding().range_of(shard).expect("it exists");
+        let is_own = |key: &String| range.contains(KeyHash::of(self.map.founding().routing_seed, key.as_bytes()));
         (0..KEYS).map(|key| key.to_string()).filter(is_own).collect()
     }
 

@@ -52,7 +52,7 @@ fn tables<'a>(summary: &Summary, selection: &'a Selection<'_>) -> Vec<TableSize<
     for (table, keys) in summary.tables.iter().filter(|(table, _)| selection.includes(0, **table)) {
         let name = selection.namespaces.get(&table.scope.namespace).map(|namespace| namespace.name.as_str());
         let empty = TableSize { name, scope: table.scope, keys: 0 };
-        tables.entry((table.scope.namespace, table.scope.period)).or_insert(empty).keys += keys;
+        tables.entry(table.scope.table_key()).or_insert(empty).keys += keys;
     }
     tables.into_values().collect()
 }

@@ -7,6 +7,7 @@ use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
 use dkc::store::command::{self, Batch, CheckEntry, CheckedRange, Command, CommandError, CommandPart, MetaBatch};
 use dkc::types::ids::{Index, ShardId, StoreId, Term};
+use dkc::types::namespace::TableKey;
 use dkc::types::update::Update;
 use dkc::wal::inspection::{Beginning, LogView, SegmentView, beginning, read_headers, read_segment};
 use dkc::wal::recovery::RecoveryCase;
@@ -551,13 +552,18 @@ impl<'a> RecordContent<'a> {
                 Command::Expire(mark) => says(format!("sessions up to {mark} expire")),
                 Command::Ended(ranges) => says(format!("sessions in {} ranges have ended", ranges.len())),
                 Command::Periods(expired) => {
-                    let one = |(namespace, period): &(_, u64)| format!("{period} of namespace {namespace}");
+                    let one = |TableKey { namespace, period }: &TableKey| format!("{period} of namespace {namespace}");
                     says(format!("periods expire: {}", expired.periods.iter().map(one).collect::<Vec<_>>().join(", ")))
                 }
-                Command::IdSweep(command::IdSweep { time, table: (namespace, period), .. }) => {
+                Command::IdSweep(command::IdSweep { time, table: TableKey { namespace, period }, .. }) => {
                     says(format!("event ids in period {period} of namespace {namespace} expire before {}", time.0))
                 }
-                Command::Check(CheckEntry::Range(CheckedRange { table: (namespace, period), first, last, ids })) => {
+                Command::Check(CheckEntry::Range(CheckedRange {
+                    table: TableKey { namespace, period },
+                    first,
+                    last,
+                    ids,
+                })) => {
                     let ids = ids.map_or("", |_| "event ids in ");
                     says(format!(
                         "check {ids}period {period} of namespace {namespace}, hashes {:016x} to {:016x}",

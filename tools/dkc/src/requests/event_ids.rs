@@ -6,12 +6,10 @@ use dkc::backup::{BadReply, Piece, ReadAhead, Walk, Wanted};
 use dkc::client::blocking::Client;
 use dkc::types::error::ErrorCode;
 use dkc::types::event::EventVerdict;
-use dkc::types::ids::{Index, NamespaceId};
+use dkc::types::ids::Index;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
+use dkc::types::namespace::TableKey;
 use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds};
-
-/// Namespace and period.
-pub(crate) type TableKey = (NamespaceId, u64);
 
 /// A log index that is far ahead of every shard. Servers compare 40 bits of it, so `u64::MAX` would hide all ids.
 const ALL_ENTRIES: Index = Index(1 << 39);
@@ -26,7 +24,7 @@ pub(crate) fn exist(client: &mut Client, walk: Walk, is_wanted: impl Fn(TableKey
     let mut walk = ReadAhead::new(walk, Wanted::AnyId);
     while let Some(piece) = ranges::next(client, &mut walk)? {
         if let Piece::KeysWithIds(step) = piece
-            && is_wanted((step.block.table.scope.namespace, step.block.table.scope.period))
+            && is_wanted(step.block.table.scope.table_key())
         {
             return Ok(true);
         }
@@ -45,7 +43,7 @@ pub(crate) fn count_known(client: &mut Client, mut ids: Vec<(TableKey, IdPositio
         let round = waiting.split_off(waiting.len().saturating_sub(ROUND_REQUESTS_MAX));
         let reads = round.iter().map(|wanted| {
             let (table, from) = wanted[0];
-            (scope, ReadEventIds { table, from, last_hash: from.0, up_to: ALL_ENTRIES }.into())
+            (scope, ReadEventIds { table: table.into(), from, last_hash: from.0, up_to: ALL_ENTRIES }.into())
         });
         for (wanted, result) in round.iter().zip(call_all(client, reads)) {
             let reply = result?.into_reply::<ReadEventIds>()?;

@@ -6,7 +6,7 @@
 
 use crate::output::backups::counted;
 use crate::requests::call_all;
-use crate::requests::event_ids::{TableKey, count_known};
+use crate::requests::event_ids::count_known;
 use crate::warn;
 use anyhow::{Context, bail};
 use dkc::backup::{IdBlock, IdQueue};
@@ -18,6 +18,7 @@ use dkc::types::event::EventVerdict;
 use dkc::types::ids::{KeyHash, UnixSeconds};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
+use dkc::types::namespace::TableKey;
 use dkc::wire::calls::backups::ReadFullCatalog;
 use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds, RestoreEventIds};
 use std::collections::BTreeSet;
@@ -72,7 +73,7 @@ impl IdSender {
         for (key, ids) in rows().filter(|(key, _)| existing.contains(*key)) {
             let hash = KeyHash::of(namespace.id.routing_seed(self.routing_seed), key);
             let counted = ids.iter().filter(|id| id.verdict == EventVerdict::Counted);
-            self.summed.extend(counted.map(|id| ((namespace.id, period), (hash, id.digest))));
+            self.summed.extend(counted.map(|id| (TableKey { namespace: namespace.id, period }, (hash, id.digest))));
         }
 
         // Expired ids are sent, too. The clock of a new cluster may be wrong, and its sweeps wait until they can trust

@@ -16,13 +16,10 @@ use dkc::client::{Calendar, ClientError, Namespace, Periods, Scope};
 use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
-use dkc::types::namespace::PartScope;
+use dkc::types::namespace::{PartScope, TableKey};
 use dkc::types::prng::mix;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-
-/// Namespace and period, as the backup numbers them.
-type TableKey = (NamespaceId, u64);
 
 /// Where a restore writes.
 #[derive(Clone)]
@@ -117,10 +114,12 @@ impl Target {
     }
 
     /// The cluster's tables in the part that is restored.
-    pub(super) fn tables(&self, part: &Part) -> RangeInclusive<(NamespaceId, u64)> {
+    pub(super) fn tables(&self, part: &Part) -> RangeInclusive<TableKey> {
         let first = self.only_namespace().map_or(NamespaceId::DEFAULT, |namespace| namespace.id);
         let last = if part.is_everything() { NamespaceId(u32::MAX) } else { first };
-        (first, self.period.unwrap_or(0))..=(last, self.period.unwrap_or(u64::MAX))
+        let start = TableKey { namespace: first, period: self.period.unwrap_or(0) };
+        let end = TableKey { namespace: last, period: self.period.unwrap_or(u64::MAX) };
+        start..=end
     }
 
     /// Whether the cluster has keys in the part that is restored.
@@ -225,7 +224,7 @@ impl Target {
                  `dkc -n={name} --at DATE import FILE` here; that adds its counts, but no event ids"
             )));
         }
-        self.left_out.insert((table.namespace, table.period), (reason, 0));
+        self.left_out.insert(table.table_key(), (reason, 0));
         Ok(())
     }
 
@@ -267,12 +266,12 @@ impl Target {
     }
 
     pub(super) fn is_left_out(&self, table: PartScope) -> bool {
-        self.left_out.contains_key(&(table.namespace, table.period))
+        self.left_out.contains_key(&table.table_key())
     }
 
     /// Notes keys of a period that is left out.
     pub(super) fn note_left_out(&mut self, table: PartScope, keys: u64) {
-        self.left_out.entry((table.namespace, table.period)).and_modify(|(_, sum)| *sum += keys);
+        self.left_out.entry(table.table_key()).and_modify(|(_, sum)| *sum += keys);
     }
 
     pub(super) fn report_left_out(&self) {
@@ -282,7 +281,7 @@ impl Target {
     }
 
     fn leave_out(&mut self, table: PartScope, reason: &str) {
-        self.left_out.insert((table.namespace, table.period), (format!("{}, {reason}", self.describe(table)), 0));
+        self.left_out.insert(table.table_key(), (format!("{}, {reason}", self.describe(table)), 0));
     }
 
     /// Describes a table, unless the restore has no other.

@@ -8,14 +8,16 @@ use crate::counters::{Compression, Counters, CountersConfig, Increment};
 use crate::sim::host::MemoryDir;
 use crate::store::counting::events::StoredId;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
-use crate::types::ids::{CheckpointNumber, ClusterId, EntryId, Index, NamespaceId, NodeId, ShardId, StoreId, Term};
+use crate::types::ids::{
+    CheckpointNumber, ClusterId, EntryId, HashRange, Index, KeyHash, NamespaceId, NodeId, ShardId, StoreId, Term,
+};
+use crate::types::namespace::TableKey;
 use crate::wal::WalIdentity;
 
 const PREAMBLE: Preamble = Preamble {
     store: WalIdentity { cluster: ClusterId(7), node: NodeId(1), store: StoreId(0) },
     file: CheckpointFile { shard: ShardId(1), number: CheckpointNumber(1) },
 };
-const ALL: (KeyHash, KeyHash) = (KeyHash(0), KeyHash(u64::MAX));
 /// Namespace and period. All counts of a table are its period plus 1.
 const TABLES: [(u32, u64); 3] = [(0, 0), (1, 1), (1, 2)];
 const KEYS: u8 = 12;
@@ -25,7 +27,7 @@ fn setup(namespace: u32) -> CountersConfig {
     CountersConfig {
         page_keys_max: 4,
         compression,
-        ..CountersConfig::new(ALL.0..=ALL.1, NamespaceId(namespace).routing_seed(9), 4)
+        ..CountersConfig::new(HashRange::ALL, NamespaceId(namespace).routing_seed(9), 4)
     }
 }
 
@@ -34,7 +36,7 @@ fn hash(namespace: u32, key: u8) -> KeyHash {
 }
 
 fn options() -> LoadOptions {
-    LoadOptions { range: ALL, setup: Some(setup(0)) }
+    LoadOptions { range: HashRange::ALL, setup: Some(setup(0)) }
 }
 
 /// The file, its reference, and for each envelope its offset and whether it is a page. Every second page is an image.
@@ -98,18 +100,18 @@ fn no_key_changes_its_table_and_every_lost_key_is_reported() {
         let Remains { state, lost } = exact.or_else(|| load(&file, &reference, Tolerance::Anything)).unwrap();
         let LoadedState::Counters(state) = state else { panic!("it has counters") };
         let mut found = BTreeSet::new();
-        for ((_, period), table) in state.tables.iter() {
-            let counted: BTreeSet<_> = table.counters.counters_in(ALL.0..=ALL.1).map(|counter| counter.hash).collect();
+        for (TableKey { period, .. }, table) in state.tables.iter() {
+            let counted: BTreeSet<_> = table.counters.counters_in(HashRange::ALL).map(|counter| counter.hash).collect();
             let with_ids: BTreeSet<_> = table.ids.iter_from(IdKey::FIRST).map(|id| id.hash).collect();
             assert!(with_ids == counted || (with_ids.is_empty() && run.iter().any(|(_, is_page)| !is_page)), "{run:?}");
-            for counter in table.counters.counters_in(ALL.0..=ALL.1) {
+            for counter in table.counters.counters_in(HashRange::ALL) {
                 assert_eq!(counter.count, period as i64 + 1, "{run:?}");
                 found.insert((period, counter.key.with(|key| key[0])));
             }
         }
         assert!(run.len() > 1 || found.len() >= 2 * usize::from(KEYS), "{run:?}");
         for ((namespace, period), key) in TABLES.into_iter().flat_map(|table| (0..KEYS).map(move |key| (table, key))) {
-            let is_reported = lost.iter().any(|range| (range.0..=range.1).contains(&hash(namespace, key)));
+            let is_reported = lost.iter().any(|range| range.contains(hash(namespace, key)));
             assert!(is_reported || found.contains(&(period, key)), "{run:?}");
         }
     }
