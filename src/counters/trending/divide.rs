@@ -51,7 +51,7 @@ impl Trending {
         assert!(self.division.is_none() && !self.is_merging(), "a division is prepared");
         let child = |config: &CountersConfig, is_upper| Trending {
             members_max: config.sketch_members_max.max(CLOSED_DIVISOR),
-            division: self.open.is_some().then(|| Division { hashes: config.hashes, is_upper, upper_sum }),
+            division: self.open.is_some().then_some(Division { hashes: config.hashes, is_upper, upper_sum }),
             // The children share this memory.
             closed_bytes: self.closed_bytes / 2,
             work: if is_upper { 0 } else { self.work },
