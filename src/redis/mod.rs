@@ -395,16 +395,19 @@ impl Session {
     fn add(&mut self, command: Command<'_>, batch: &mut Batch, node: &mut impl Node, out: &mut Vec<u8>) {
         let version = self.connection.version;
         match command {
+            // These never arrive: the caller skips `Nothing`, and prepares the other two.
             Command::Nothing | Command::Unprepared(..) | Command::Queued(_) => {}
             Command::Add { key, delta } => batch.push(None, [key].into_iter(), work::Work::Add(delta), version),
             Command::Task { set, keys, work } => {
+                // `keys` is an `Option`. With a sorted `set` they are members, and the step skips the scores of `ZADD`.
                 let keys = keys.into_iter().flatten().step_by(work.words_per_key());
                 batch.push(set, keys, work, version);
             }
             Command::Plan(plan) => batch.push_plan(plan, version),
             Command::Reply(returned) => batch.reply(out, |out| returned.write(&mut Replies { out, version })),
 
-            // The queued commands become one plan, so that a shard applies them in one log entry.
+            // The queued commands become one plan, so that a shard applies them in one log entry. They are all on one
+            // key: `prepare` refuses a second one.
             Command::Local(Local::Exec) if let Some(transaction) = self.connection.transaction.take() => {
                 match transaction.end() {
                     Ok(plan) if mutant!("transactions-sent-in-pieces") => {
@@ -413,6 +416,7 @@ impl Session {
                         pieces.for_each(|piece| batch.push_plan(piece, version));
                     }
                     Ok(plan) => {
+                        // The caller has not set this, because `needs_cluster` is false for `EXEC`.
                         self.is_refusing = node.is_cut_off();
                         batch.push_plan(plan, version);
                     }

@@ -525,8 +525,9 @@ impl<'a> LogReader<'a> {
         Ok(recovered)
     }
 
-    /// Reads one segment up to its fixed end, or to the end of the log if no later segment fixes one. The fixed end
-    /// is the one that the next segment's header names. Passes the records to `visit`, and advances `recovered`.
+    /// Reads one segment up to its fixed end, or without one to the end of the log. The next segment's header names the
+    /// fixed end. For the newest segment it is the end that [`LogSummary::read`] found. Writes after a fixed end are
+    /// not replayed. Passes the records to `visit`, and advances `recovered`.
     pub(super) fn replay_segment(
         &mut self,
         segment: &SegmentWithHeader,
@@ -555,6 +556,7 @@ impl<'a> LogReader<'a> {
             };
             match found {
                 FoundWrite::Whole(next) => {
+                    // `classify_write` has moved `chain` past the `WriteStart`. This moves it past the other records.
                     self.replay_write(epoch, offset, &mut chain, recovered, visit)?;
                     offset = next;
                 }

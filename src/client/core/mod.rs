@@ -21,6 +21,7 @@
 //! | `operation` | how an operation is sent, and how long to wait for its answer |
 //! | `flow` | when to send; timers; broken connections |
 //! | `answers` | what to do with replies |
+//! | `periods` | whether to retry a request for a period that has not begun |
 //! | `rejection` | when a wrong token or certificate ends operations before their deadline |
 //! | `cluster` | how to ask about the cluster as a whole, and to change it |
 //! | `outcome` | nothing: these are the types of results |
@@ -300,9 +301,11 @@ pub struct Client {
     links: Links,
     hedging: HedgePolicy,
     pacer: Pacer,
+    /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
     operations: BTreeMap<OpId, Pending>,
     last_operation: u64,
+    /// Estimated memory of all `operations`.
     bytes: usize,
     /// When to look at each operation again, earliest first.
     timers: BTreeSet<(Micros, OpId)>,
@@ -325,17 +328,20 @@ pub struct Client {
     /// Until when increments wait for a new session.
     session_wait_until: Option<Micros>,
     output: Output,
+    /// When to try to connect again. `None` while there are no operations.
     dial_at: Option<Micros>,
 }
 
 impl Client {
-    /// Creates a client without connections. `seed` determines all jitter.
+    /// Creates a client without connections. `seed` determines all jitter, and the ids by which servers recognize a
+    /// retry, such as that of opening a named session. So each client needs a different seed.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Client {
         Client::with_options(config.into(), seed)
     }
 
-    /// Like [`Client::new`], with all options. Their timeout is not used: each operation has a deadline of its own.
+    /// Like [`Client::new`], with all options, such as the token and the CA. Their timeout is not used: each operation
+    /// has a deadline of its own.
     #[must_use]
     pub fn with_options(options: Options, seed: u64) -> Client {
         let mut prng = Prng::new(seed);

@@ -80,6 +80,7 @@ pub(super) enum Request {
         opening: OpeningId,
         tracks_input: bool,
     },
+    /// Follows `OpenNamed` if the session existed: shards then refuse earlier holders, and tell how far those got.
     Attach {
         opened: Opened,
         rotate_at: Micros,
@@ -365,9 +366,11 @@ impl Pending {
 
     /// Queues an attempt on a connection. Returns its request id.
     pub(super) fn write(&self, pipeline: &mut Pipeline, stamp: Option<&SessionStamp>) -> u64 {
+        // This sends nothing. It sets the scope that is encoded in the request.
         pipeline.within(self.scope);
 
-        // A batch with conditional operations is a request of another kind, whatever its delivery is.
+        // A batch with conditional operations is a request of another kind, whatever its delivery is. For other
+        // batches `operate` returns `None`. The digest 0 means that the input is not tracked.
         if let Request::Increment { batch, delivery, .. } = &self.request {
             let input_digest = if let Delivery::Tracked { input_digest, .. } = delivery { *input_digest } else { 0 };
             if let Some(id) = pipeline.operate(batch, stamp, input_digest) {
@@ -380,6 +383,7 @@ impl Pending {
                 if let Some(stamp) = stamp =>
             {
                 let expected = Expected::Increments { count: batch.len(), values: false };
+                // The flag is `unbounded`: counts may leave the bounds of the namespace.
                 let tracking = (*input_digest, batch.update() != Update::Add);
                 pipeline.request(expected, |encoder, out, id| {
                     encoder.tracked_increment(out, id, (batch.keys(), batch.deltas()), stamp, tracking);
@@ -396,8 +400,10 @@ impl Pending {
             Request::Scan { scan, prefix } => {
                 pipeline.request(Expected::Piece(*scan), |encoder, out, id| encoder.scan(out, id, scan, prefix))
             }
+            // `Connect` never gets here: `flow` ends it once it has a link.
             Request::Status | Request::Connect => pipeline.status(),
             Request::Resolve { id: RequestId { credentials, sequence, .. }, keys } => {
+                // This acknowledges nothing: a shard does not apply the `acked_up_to` of a resolve.
                 let acked_up_to = Sequence(sequence.0.saturating_sub(1));
                 let stamp = SessionStamp { credentials: *credentials, sequence: *sequence, acked_up_to };
                 pipeline

@@ -5,8 +5,9 @@
 //! admits one node with each invitation. It recognizes an invitation by its code, and stores nothing about it until it
 //! is used.
 //!
-//! From format level 5 on the file has the certificate of the cluster's CA, and the admission brings the secret. Below
-//! that level the file has the secret itself. During a rotation it has the secrets in encrypted form, and no code.
+//! From format level 5 (`CALLS`) on the file has the certificate of the cluster's CA, and the admission brings the
+//! secret. Below that level the file has the secret itself. During a rotation it has the secrets in encrypted form, and
+//! no code.
 
 use std::fs;
 use std::path::Path;
@@ -181,7 +182,8 @@ impl InvitationFile {
             .ok_or_else(|| NodeError::Impossible(what.into()))
     }
 
-    /// A node that is not admitted yet. Its identity follows from `proof`; `own` gives it its stores and addresses.
+    /// A node that is not admitted yet. Its id and incarnation follow from `proof`, a secret random number. `own` gives
+    /// it its stores and addresses. The caller checks [`InvitationFile::is_expired`].
     ///
     /// # Errors
     /// If the addresses are invalid, or the invitation needs the `new` secret of a rotation.
@@ -199,8 +201,10 @@ impl InvitationFile {
         let join = JoinRecord {
             invitation: self.invitation,
             replaces: self.replaces,
+            // During a rotation this is 0. The node then computes a code from the secrets that it has decrypted.
             mac: self.mac,
             contacts: self.contacts.clone(),
+            // The admission assigns the number.
             number: 0,
             pending: self.ca.clone().map(|ca| PendingAdmission { expires_unix_seconds, proof: proof.0, ca }),
         };
@@ -217,6 +221,7 @@ impl InvitationFile {
             own: Some(ClusterMember { node, ..own }),
             join: Some(join),
             removed: false,
+            // The logs of its stores do not exist yet.
             opened: false,
             level: self.level(),
             founding_level: self.cluster.level(),

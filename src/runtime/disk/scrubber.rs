@@ -35,7 +35,8 @@ const REPLY_MICROS_MAX: u64 = 60_000_000;
 /// A small file that is longer than this is damaged.
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// A text file with a checksum, which the main thread can write again.
+/// A text file with a checksum, which the main thread can write again: the node file, its copy, the list of nodes,
+/// and the lists of starts.
 #[derive(Clone, Debug)]
 pub struct SmallFile {
     /// Its path in the data directory.
@@ -107,7 +108,7 @@ impl Scrubber {
         mailbox.request_scrub_list(reply_to);
         let Some(ScrubList { targets, direct_io }) = tasks::timeout(REPLY_MICROS_MAX, reply).await else { return };
 
-        // Only the first file that cannot be checked is logged.
+        // Only the first file that cannot be checked is logged: `take` clears the flag.
         let mut is_complete = true;
         let mut report = |file: ScrubFile, failure| match failure {
             Failure::Damaged(what) => mailbox.report_scrub(ScrubReport::Damaged(file, what)),
@@ -123,6 +124,8 @@ impl Scrubber {
             }
         };
 
+        // A file that was removed since the listing is reported as missing. The store ignores files that it no longer
+        // needs. It also sees by itself when these files are repaired, so only small files are reported as intact.
         for target in from_random_start(targets) {
             let directory = match target {
                 ScrubTarget::Segment { .. } => log_path(&self.data_dir, store),
@@ -149,6 +152,7 @@ impl Scrubber {
             mailbox.report_scrub(ScrubReport::Intact(file));
         }
 
+        // The store counts the pass. After a pass without damage it forgets the earlier repairs.
         if is_complete {
             mailbox.report_scrub(ScrubReport::PassEnded);
         }

@@ -118,7 +118,10 @@ pub(crate) fn add_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
     }
 }
 
-/// Prints the outcome of a request: a sentence as text, one line per shard as CSV.
+/// Prints the outcome of a request: a sentence as text, one object as JSON, one line per shard as CSV.
+///
+/// A *fenced* part was not applied, and never will be. A part's index is that of the log entry that applied or fenced
+/// it, or 0 if it is forgotten. `first_position` is the position of an applied part's first increment in that entry.
 pub(crate) fn write_resolved(
     out: &mut impl Write,
     format: Format,
@@ -147,6 +150,8 @@ pub(crate) fn write_resolved(
             Fate::Forgotten => writeln!(out, "forgotten: the client already had the answer"),
         },
         Format::Json => {
+            // `applied` is printed as `decided`, and includes the increments that overflowed. For a forgotten request
+            // the numbers are not known, and printed as 0.
             let (fate, applied, overflowed) = match resolved.fate {
                 Fate::Applied { overflowed } => ("applied", of, overflowed),
                 Fate::NotApplied => ("not applied", 0, 0),

@@ -1,5 +1,8 @@
 //! Chooses the next file operation, and handles its completion. The operations serve the marker of a purge, the running
 //! checkpoint, files that are no longer needed, and the *reserve*: the file that keeps disk space for a checkpoint.
+//!
+//! A *purge* removes deleted keys from the store's files (`purge.rs`). Its *marker* is a file that makes a start repeat
+//! an unfinished purge.
 
 use super::{CHECKPOINT_RESERVE_BYTES_MIN, CheckpointNotice, CheckpointPhase, CheckpointScheduler, FileTask, Reserve};
 use crate::store::checkpoint::files::{FileAction, FileDone, FileOp, FileOpId};
@@ -51,9 +54,11 @@ impl CheckpointScheduler {
         out.push(FileOp { id, action });
     }
 
-    /// The most important file operation that is possible now, and what it is for.
+    /// The most important file operation that is possible now, and what it is for. The caller must submit it: its
+    /// file, buffer or reserved space has been taken from the scheduler.
     fn next_action(&mut self, now: Micros) -> Option<(FileTask, FileAction)> {
-        // The marker comes first: after the next checkpoint, a start may no longer see that the state has shrunk.
+        // The marker comes first. A purge is due because the state has shrunk, and a start that loads the next,
+        // smaller checkpoint may no longer see that.
         if let Some(action) = self.purge.and_then(Purge::marker_action) {
             return Some((FileTask::MarkingPurge, action));
         }
@@ -78,12 +83,14 @@ impl CheckpointScheduler {
                     FileAction::Sync { file, bytes }
                 }
                 CheckpointPhase::SyncDirectory => FileAction::SyncDirectory,
+                // These phases record the checkpoint in the log, and need no file operation.
                 CheckpointPhase::Name | CheckpointPhase::Naming(_) => return None,
             };
             return Some((FileTask::RunningCheckpoint, action));
         }
 
         // A file that is no longer needed becomes the reserve if it is at least as large. Otherwise it is removed.
+        // Leftovers and retries are given the size 0, so they are always removed.
         let retry = || self.failed_removals.pop_front_if(|(at, _)| *at <= now).map(|(_, file)| (file, 0));
         if let Some((file, bytes)) = self.obsolete.pop_front().or_else(retry) {
             return Some(match bytes >= self.reserve.bytes && bytes > 0 {

@@ -194,11 +194,13 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
         if same_name.is_some_and(|info| settings_of(&info.namespace, info.calendar.as_ref()) != settings) {
             let name = escape(exported.name.as_bytes());
             let text = format!("namespace {name} exists with other settings; the export has {settings}");
+            // This type of error gives the exit code of a refusal.
             return Err(ClientError::Refused { code: ErrorCode::Refused, text }.into());
         }
     }
     for (exported, table) in tables() {
         if !created.contains_key(&exported.name) {
+            // If the namespace exists with the same settings, this returns it.
             created.insert(exported.name.clone(), create_saved(client, exported, table.calendar.as_ref())?);
         }
     }
@@ -207,6 +209,7 @@ fn create_namespaces(client: &mut Client, files: &[CheckedFile]) -> anyhow::Resu
     for (number, CheckedFile { table, summary, .. }) in files.iter().enumerate() {
         let Some(exported) = &table.namespace else { continue };
         let retention = Retention::of(client, &created[&exported.name])?;
+        // A namespace without periods has no retention, and nothing to check.
         let Some((kept, start)) = retention.zip(table.period) else { continue };
         if let Some(calendar) = &table.calendar
             && summary.rows > 0

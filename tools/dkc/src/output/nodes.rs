@@ -24,7 +24,7 @@ const UNREACHABLE_MICROS: u64 = DEAD_AFTER_MICROS_MIN;
 /// The columns of the table, without the rates.
 const TITLES: [&str; 8] = ["node", "address", "zone", "state", "replicas", "leaders", "memory", "last seen"];
 
-/// What one reply of the controller does not show.
+/// What one reply of the controller does not show: the progress of moves, the rates, and the health.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// How the replicas that move have moved since they were first seen.
@@ -147,7 +147,8 @@ fn describe_repair(node: &NodeStatus, status: &ClusterStatus, moving: impl Fn(&s
     })
 }
 
-/// Prints the nodes, and as text also what the cluster lacks. Removed nodes are left out unless `all` is true.
+/// Prints the nodes, and except in CSV also what the cluster lacks. Removed nodes are left out unless `all` is true.
+/// [`ClusterStatus`] explains the fields of the JSON.
 pub(crate) fn write(
     out: &mut impl Write,
     format: Format,
@@ -163,6 +164,7 @@ pub(crate) fn write(
             write_total_rate(out, progress)?;
             write_shards(out, status, progress.health.as_ref())?;
             write_splits(out, status)?;
+            // These lines went through `printable` when the report was made.
             for warning in progress.health.iter().flat_map(|health| &health.replica_warnings) {
                 writeln!(out, "{warning}")?;
             }
