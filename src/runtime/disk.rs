@@ -71,7 +71,7 @@ use self::back_end::BackEnd;
 use self::checkpoint_ops::CheckpointStep;
 use self::fill_pace::FillPace;
 use self::freeing::{FreeStep, Freeing};
-use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, answer};
+use self::log_ops::{Append, LogDirHandle, LogProgress, LogStep, Refusal, answer};
 use self::open_file::OpenFile;
 use self::sync_method::{SyncMethod, SyncMethodChooser};
 use self::syscall::{Completion, FileStatus, Submission, Syscall};
@@ -185,13 +185,6 @@ enum Operation {
         then: Box<Operation>,
     },
     Free(FreeStep),
-}
-
-/// Why an action cannot be started.
-struct Refusal {
-    error: DiskError,
-    /// The buffer that the action brought, which goes back to the caller.
-    buffer: Option<AlignedBuffer>,
 }
 
 impl Disk {

@@ -22,9 +22,8 @@ use std::rc::Rc;
 use rustix::fs::{FallocateFlags, OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
-use super::Refusal;
 use super::freeing::Freeing;
-use super::log_ops::{answer, is_gone};
+use super::log_ops::{Refusal, answer, is_gone};
 use super::open_file::OpenFile;
 use super::syscall::Syscall;
 use crate::runtime::disk::segment_dir::disk_error;

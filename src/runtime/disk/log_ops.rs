@@ -34,6 +34,13 @@ use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_name};
 
+/// Why an action cannot be started.
+pub(super) struct Refusal {
+    pub(super) error: DiskError,
+    /// The buffer that the action brought, which goes back to the caller.
+    pub(super) buffer: Option<AlignedBuffer>,
+}
+
 /// What all operations on the log directory share.
 pub(super) struct LogDirHandle {
     /// The directory.
