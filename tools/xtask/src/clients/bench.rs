@@ -152,7 +152,7 @@ fn sum_of_counts(server: SocketAddr) -> Result<u64> {
     counts.map(|line| line?.parse::<u64>().context("the server has not replied with a count")).sum()
 }
 
-/// Prints the table of benches/README.md.
+/// Prints the CPU times as a Markdown table.
 fn print_table(contestants: &[Contestant]) {
     println!("| client | one increment | ratio to Rust | a key of a batch | ratio to Rust |\n|---|---|---|---|---|");
     for contestant in contestants {
