@@ -1,7 +1,7 @@
 //! Decides what a restore takes from one or more files of a cluster.
 //!
 //! Each hash has one source: the newest range that contains it, by term and index. An older one wins only if the newest
-//! has lost so much to damage that it certainly has less. Two sources are never added. Ranges are compared by their
+//! is damaged, and certainly has less data for that reason. Two sources are never added. Ranges are compared by their
 //! hashes and not by their shards, so files may divide the hashes differently. The child of a split is newer than its
 //! parent, whatever their terms: a replica of the parent may have entries of a later term that were never committed.
 //!

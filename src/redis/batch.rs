@@ -384,7 +384,7 @@ impl Batch {
             _ => None,
         };
 
-        // The next wave begins only when no command of this one continues.
+        // The next wave begins only when no command of the current wave continues.
         if round.is_empty() {
             self.wave = self.planned.last().map(|(wave, _)| *wave).into_iter().chain(long).min().unwrap_or(self.wave);
             let later = self.planned.partition_point(|(wave, _)| *wave > self.wave);

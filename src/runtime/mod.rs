@@ -37,8 +37,8 @@
 //! Absent on purpose: a thread pool for requests, and a second source of the time that the engine sees.
 //!
 //! If a store's log fails, the whole process ends at once ([`config::logs::fatal`]); a panic aborts it, too. The next
-//! start recovers what was acknowledged. There is no other way to recover from a failure, so this one is tested by
-//! every start.
+//! start recovers what was acknowledged. There is no other way to recover from a failure, so every start tests
+//! the recovery.
 
 #![allow(
     clippy::disallowed_methods,

@@ -136,7 +136,7 @@ impl Restore<'_> {
         }
         let ids = if self.sources.has_ids(&self.part) { IdSender::new(client, self.args.partial)? } else { None };
 
-        // Find the name of the session, and make sure that no earlier restore conflicts with this one.
+        // Find the name of the session, and make sure that no earlier restore conflicts with the new restore.
         let earlier = Earlier::list(client)?;
         if self.mode == Mode::Missing && ids.is_none() {
             earlier.check_none_is_adding()?;

@@ -77,7 +77,7 @@ pub(in crate::store) fn load_remains(
     while !assembly.is_whole()
         && let Some((kind, gap)) = envelopes.next()
     {
-        // `gap` envelopes are lost before this one. At the beginning of the file, the header is among them.
+        // `gap` counts the lost envelopes before this envelope. At the start of the file, they include the header.
         if assembly.head.is_none() && gap > 0 {
             assembly.begin(substitute.clone()).ok()?;
         }

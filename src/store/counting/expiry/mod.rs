@@ -189,7 +189,7 @@ impl ConfirmedRead {
         let seed = time.cluster.map().routing_seed;
         let mut body = replica.get(seed, self.scope, &keys, replica.age_micros(time.now, reading));
 
-        // Hide the keys that are due at the noted time. A linearizable get has waited until there are none.
+        // Hide the keys that are due at the noted time. A linearizable get has waited until no key is due.
         if let PartResult::Counts { counts, deadlines, time: read_at, .. } = &mut body {
             for (count, deadline) in counts.iter_mut().zip(deadlines.iter_mut()) {
                 if deadline.zip(noted).is_some_and(|(deadline, noted)| deadline <= noted) {

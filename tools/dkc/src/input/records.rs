@@ -123,7 +123,7 @@ impl Findings {
     }
 }
 
-/// How the first release read the file, compared with this one.
+/// How the first release read the file, compared with the current version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum LegacyResult {
     #[default]

@@ -57,7 +57,7 @@ const LOADS: [Load; 16] = [
     Load { commands: OTHERS, connections: 50, pipeline: 4, rounds: 20 },
 ];
 
-/// Many keys that expire within seconds. With few, the compiler takes the sweep for rare code, and it gets slower.
+/// Many keys that expire within seconds. They put the sweep of expired keys into the profile as common code.
 const MASS_EXPIRY: Load =
     Load { commands: &[&["SET", "mass:@", "1", "EX", "5"]], connections: 1, pipeline: 1_000, rounds: 400 };
 
