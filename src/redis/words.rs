@@ -1,6 +1,7 @@
 //! Single words of a command: names, keys and session tokens, and the errors about them.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use crate::types::ids::{SessionEpoch, SessionId, SessionToken, UnixSeconds};
 use crate::types::limits::KEY_BYTES_MAX;
@@ -59,12 +60,18 @@ pub(super) fn unix_time(word: &[u8]) -> Result<UnixSeconds, Refusal> {
 }
 
 /// Whether a list of members or keys ends with the option `AT`. That is also a name, such as Austria's, so it is the
-/// option only before a number that looks like a time.
+/// option only before a word that looks like a time.
 pub(super) fn ends_with_time(list: &WordsOf<'_>) -> bool {
     let Some(before) = list.len().checked_sub(2) else { return false };
     let mut last = list.clone().skip(before);
-    last.next().is_some_and(|word| is(word, "AT"))
-        && last.next().is_some_and(|time| time.len() >= TIME_DIGITS_MIN && time.iter().all(u8::is_ascii_digit))
+    last.next().is_some_and(|word| is(word, "AT")) && last.next().is_some_and(looks_like_time)
+}
+
+/// Whether a word begins like a Unix time, or with `YYYY-MM`. `AT` takes neither fractions nor dates. But as members
+/// they would make the command read or delete the present period.
+fn looks_like_time(word: &[u8]) -> bool {
+    let has_digits = |range: Range<usize>| word.get(range).is_some_and(|part| part.iter().all(u8::is_ascii_digit));
+    has_digits(0..TIME_DIGITS_MIN) || (has_digits(0..4) && has_digits(5..7) && word[4] == b'-')
 }
 
 /// The token of a session.

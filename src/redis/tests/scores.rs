@@ -151,9 +151,28 @@ fn a_time_behind_a_list_is_never_taken_for_members() {
 }
 
 #[test]
+fn a_time_with_a_fraction_or_a_date_never_means_the_present_period() {
+    let mut subject = subject_with_periods();
+    let writes = subject.writes;
+    for time in ["1794268800.0", "1800000001x", "2026-11", "2026-11-10", "2026-11-10T00:00:00Z"] {
+        for (command, error) in [
+            ("zmscore hourly a", "AT takes whole seconds"),
+            ("zrem hourly a", "AT is only for reads"),
+            ("zadd hourly 1 a", "AT is only for reads"),
+            ("mget a", "this command has no option AT"),
+            ("del a", "this command has no option AT"),
+        ] {
+            let said = subject.say(format!("{command} AT {time}\n"));
+            assert!(said.starts_with(&format!("-ERR {error}")), "{command} AT {time}: {said}");
+        }
+    }
+    assert_eq!(subject.writes, writes);
+}
+
+#[test]
 fn a_member_may_be_named_at() {
     let mut subject = subject_with_periods();
-    for last in ["FR", "999999999", "1800000001x", "1800000001 FR"] {
+    for last in ["FR", "1010", "999999999", "999999999.5", "2026-1", "1800000001 FR"] {
         assert!(subject.say(format!("zmscore plain DE AT {last}\n")).contains(" $-1 $1 1 $-1 "), "{last}");
     }
     assert_eq!(
