@@ -194,7 +194,10 @@ impl Quotas {
         if high.len() > NAMED_QUOTAS_MAX {
             lines.push(format!("{} more are at seven eighths or above", high.len() - NAMED_QUOTAS_MAX));
         }
-        let text = format!("{}: delete keys, or raise it with `dkc cluster set --memory-quota`", lines.join("; "));
+        let text = format!(
+            "{}: delete keys, clear a namespace, or raise it with `dkc cluster set --memory-quota`",
+            lines.join("; ")
+        );
         Some(Warning { kind: WarningKind::MemoryQuota, text })
     }
 }

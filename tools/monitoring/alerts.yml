@@ -273,7 +273,7 @@ groups:
         annotations:
           summary: 'The memory quota of {{ or $labels.quota "the default namespace" }} is reached'
           description: >-
-            Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, or raise it with
+            Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, clear a namespace, or raise it with
             `dkc cluster set --memory-quota`.
 
       - alert: DkcQuotaAlmostReached
@@ -284,7 +284,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'The memory quota of {{ or $labels.quota "the default namespace" }} is {{ $value | humanizePercentage }} used'
-          description: '`dkc status` shows its use. Delete keys, or raise it with `dkc cluster set --memory-quota`.'
+          description: '`dkc status` shows its use. Delete keys, clear a namespace, or raise it with `dkc cluster set --memory-quota`.'
 
       - alert: DkcConnectionsRefused
         expr: sum without (store) (increase(dkc_connections_refused_total[5m])) > 0

@@ -257,7 +257,7 @@ tests:
             exp_annotations:
               summary: The memory quota of the default namespace is reached
               description: >-
-                Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, or raise it with
+                Its new keys and event ids are refused. `dkc status` shows its use. Delete keys, clear a namespace, or raise it with
                 `dkc cluster set --memory-quota`.
   - interval: 1m
     input_series:

@@ -15,7 +15,8 @@ use crate::wire::client::Status;
 const NODES_NAMED_MAX: usize = 5;
 
 /// What to do about a memory quota that is reached, or almost.
-pub const QUOTA_REMEDY: &str = "Delete keys, or raise it as an admin: `dkc cluster set --memory-quota PATTERN=SIZE`";
+pub const QUOTA_REMEDY: &str =
+    "Delete keys, clear a namespace, or raise it as an admin: `dkc cluster set --memory-quota PATTERN=SIZE`";
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -113,7 +113,10 @@ fn the_status_shows_each_quota_and_fails_only_when_one_is_reached() {
 
     set(1);
     let (text, _) = site.run(1, "status");
-    assert!(text.contains("QUOTA REACHED: new keys and event ids are refused. Delete keys, or raise it"), "{text}");
+    assert!(
+        text.contains("QUOTA REACHED: new keys and event ids are refused. Delete keys, clear a namespace"),
+        "{text}"
+    );
     assert!(!text.contains('\u{202e}'), "{text}");
     let expected = json!([{
         "pattern": "ads\u{202e}*", "size": "1B", "node_number": 1, "store": 0, "used_bytes": used, "max_bytes": 1, "reached": true,
