@@ -101,7 +101,7 @@ use crate::mutant::mutant;
 use crate::raft::Effects;
 #[cfg(any(test, feature = "sim"))]
 use crate::raft::Entry;
-use crate::store::checkpoint::purge::PurgeTimer;
+use crate::store::checkpoint::purge::{PurgeDelay, PurgeTimer};
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
 use crate::store::output::Output;
@@ -180,9 +180,8 @@ pub struct StoreConfig {
     pub checkpoints: CheckpointConfig,
     /// The rate of snapshot transfers in bytes per second, if it is not that of checkpoints.
     pub transfer_rate: Option<u64>,
-    /// How long a state that has shrunk keeps its size before new checkpoints follow:
-    /// [`PURGE_WAIT_MICROS`](crate::types::limits::PURGE_WAIT_MICROS) except in simulations.
-    pub purge_wait_micros: u64,
+    /// When deleted keys are purged from the disk: [`PurgeDelay::of_store`] except in simulations.
+    pub purge_delay: PurgeDelay,
     /// Interval of scrubbing and of replica checks; 0 if they are off.
     pub scrub_every_micros: u64,
     /// The election timeout. `None` if it follows the measured round trips.
@@ -369,7 +368,7 @@ impl Store {
             checkpoints: Checkpoints::new(
                 scheduler,
                 Transfers::new(identity, config.transfer_rate.unwrap_or(config.checkpoints.bytes_per_second), now),
-                PurgeTimer::new(config.checkpoints, config.purge_wait_micros, peak_bytes),
+                PurgeTimer::new(config.checkpoints, config.purge_delay, peak_bytes),
             ),
             memory: MemoryUse::new(pool, &mut replicas),
             quotas: Quotas::default(),

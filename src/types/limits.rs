@@ -516,6 +516,10 @@ pub const CHECKPOINTS_PER_LOG: u64 = 2;
 /// After most keys of a store were deleted, new checkpoints remove them from the disk once the state has kept its size
 /// for this time.
 pub const PURGE_WAIT_MICROS: u64 = 60_000_000;
+/// The time between the purges of two stores of a node. A disk that writes 30 MB/s fills a store's two segments in it.
+pub const PURGE_TURN_MICROS: u64 = 5_000_000;
+/// All stores of a node have had their turn after this time. With many stores, the turns are closer together.
+pub const PURGE_TURNS_MICROS_MAX: u64 = 300_000_000;
 /// First pause before a failed checkpoint is tried again. It doubles with each failure.
 pub const CHECKPOINT_RETRY_MICROS_MIN: u64 = 1_000_000;
 /// Longest pause before a failed checkpoint is tried again.

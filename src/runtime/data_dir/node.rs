@@ -35,11 +35,12 @@ use crate::runtime::data_dir::checksummed_file::{FileError, replace, sync};
 use crate::runtime::data_dir::lock::LOCK_FILE;
 use crate::sessions::secrets::Secrets;
 use crate::sessions::token::SessionSecret;
+use crate::store::checkpoint::PurgeDelay;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::tls::Authority;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
-use crate::types::limits::{CHECKPOINT_RATE_DEFAULT, PAGE_KEYS_MAX, PURGE_WAIT_MICROS, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::{CHECKPOINT_RATE_DEFAULT, PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::operator::JoinProof;
 use crate::wal::WalConfig;
@@ -220,7 +221,7 @@ impl Node {
             checkpoints: config.checkpoints_for(shape.stores),
             // Transfers are seldom due in all stores together, and a repair must not be slow on an idle disk.
             transfer_rate: Some(config.checkpoint_rate.unwrap_or(CHECKPOINT_RATE_DEFAULT)),
-            purge_wait_micros: PURGE_WAIT_MICROS,
+            purge_delay: PurgeDelay::of_store(store, shape.stores),
             scrub_every_micros: config.scrub_every_micros,
             election_micros: config.election_micros,
             page_keys_max: PAGE_KEYS_MAX,

@@ -6,6 +6,7 @@ use super::MemoryDir;
 use crate::cluster::FoundingMap;
 use crate::counters::{Compression, HashSecret, Pool};
 use crate::store::CONTROLLER_POLL_MICROS;
+use crate::store::checkpoint::PurgeDelay;
 use crate::store::checkpoint::{CheckpointConfig, FileDone, FileOp};
 use crate::store::input::Input;
 use crate::store::output::{Broadcast, Output};
@@ -14,7 +15,7 @@ use crate::store::peer::PeerMessage;
 use crate::store::{OpenError, RecoveryReport, SessionLimits, Store, StoreConfig};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, ShardId};
-use crate::types::limits::{PAGE_KEYS_MAX, PURGE_WAIT_MICROS, SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX};
+use crate::types::limits::{PAGE_KEYS_MAX, SESSION_AGE_MICROS_DEFAULT, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
 use crate::wal::{DiskDone, DiskOp, WalConfig};
 
@@ -34,7 +35,7 @@ pub fn store_config(map: Arc<FoundingMap>, location: StoreLocation) -> StoreConf
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         memory_bytes_max: u64::MAX,
         checkpoints: CheckpointConfig { log_bytes: u64::MAX, bytes_per_second: u64::MAX },
-        purge_wait_micros: PURGE_WAIT_MICROS,
+        purge_delay: PurgeDelay::of_store(location.store, 1),
         scrub_every_micros: 0,
         election_micros: None,
         page_keys_max: PAGE_KEYS_MAX,

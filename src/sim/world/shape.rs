@@ -10,6 +10,7 @@ use crate::counters::HashSecret;
 use crate::sim::disk::Faults;
 use crate::sim::physics::{Hardware, LinkSpeed};
 use crate::store::checkpoint::CheckpointConfig;
+use crate::store::checkpoint::PurgeDelay;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, NodeId, StoreId};
@@ -109,7 +110,7 @@ pub(super) fn store_config(
         wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
         checkpoints: checkpoints(prng),
         transfer_rate: None,
-        purge_wait_micros: 200_000,
+        purge_delay: PurgeDelay { steady_micros: 200_000, turn_micros: 0 },
         scrub_every_micros: 0,
         election_micros: None,
         page_keys_max: if prng.chance(1, 4) { PAGE_KEYS_MAX } else { 1 + prng.below(5) as usize },

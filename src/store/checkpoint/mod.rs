@@ -123,6 +123,7 @@ pub mod scrub;
 mod transfers;
 
 pub use files::{CheckpointDir, FileAction, FileDone, FileOp, FileOpId, OpenProgress, RESERVE_FILE_NAME, StoreDir};
+pub use purge::PurgeDelay;
 pub use scheduler::{CheckpointNotice, CheckpointScheduler};
 pub(crate) use transfers::{ChunkResult, ReceivedChunk, Transfers};
 

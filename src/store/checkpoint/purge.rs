@@ -4,8 +4,11 @@
 //! quiet cluster the keys would stay on disk, and each start would load them.
 //!
 //! So a purge is due when the state has shrunk to half of its peak, and has then kept its size for a while. A state
-//! that grows again, as after the end of a short period, needs no purge. A purge writes about twice the state that is
-//! left.
+//! that grows again, as after the end of a short period, needs no purge.
+//!
+//! A purge writes about twice the state that is left, and fills two new log segments with zeros. The stores of a node
+//! share a disk, and a clear shrinks all of them at once. So they take turns: each waits a fixed time longer than the
+//! store before it.
 //!
 //! ```text
 //! 1. a marker file is created                           a start that finds it begins again at step 2
@@ -17,7 +20,8 @@
 
 use super::CheckpointConfig;
 use super::files::FileAction;
-use crate::types::ids::Micros;
+use crate::types::ids::{Micros, StoreId};
+use crate::types::limits::{PURGE_TURN_MICROS, PURGE_TURNS_MICROS_MAX, PURGE_WAIT_MICROS};
 use crate::wal::CheckpointFile;
 
 /// A state has shrunk if it was this many times as large.
@@ -27,20 +31,41 @@ const SHRINK_MIN_DIVISOR: u64 = 256;
 /// A state keeps its size if it changes by less than this fraction of its peak.
 const STEADY_DIVISOR: u64 = 16;
 
+/// When a store purges, after its state has shrunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PurgeDelay {
+    /// How long the state has to keep its size. Then the purge is due.
+    pub steady_micros: u64,
+    /// How long a due purge waits for the store's turn, whatever happens to the size.
+    pub turn_micros: u64,
+}
+
+impl PurgeDelay {
+    /// The delay of a store in a node with this many stores.
+    #[must_use]
+    pub fn of_store(store: StoreId, stores: u16) -> PurgeDelay {
+        let spacing_micros = PURGE_TURN_MICROS.min(PURGE_TURNS_MICROS_MAX / u64::from(stores.max(1)));
+        PurgeDelay { steady_micros: PURGE_WAIT_MICROS, turn_micros: u64::from(store.0) * spacing_micros }
+    }
+}
+
 /// Watches the size of a store's state.
 pub(crate) struct PurgeTimer {
     shrink_bytes_min: u64,
-    wait_micros: u64,
+    delay: PurgeDelay,
     /// The largest size since the last purge. The files may hold that much.
     peak_bytes: u64,
     /// While the state is small: when the purge is due, and the size that the state has to keep until then.
     due: Option<(Micros, u64)>,
+    /// Once a purge is due: when it begins.
+    turn_at: Option<Micros>,
 }
 
 impl PurgeTimer {
     /// `peak_bytes` is the largest state that the start has found in the files.
-    pub(crate) fn new(config: CheckpointConfig, wait_micros: u64, peak_bytes: u64) -> PurgeTimer {
-        PurgeTimer { shrink_bytes_min: config.log_bytes / SHRINK_MIN_DIVISOR, wait_micros, peak_bytes, due: None }
+    pub(crate) fn new(config: CheckpointConfig, delay: PurgeDelay, peak_bytes: u64) -> PurgeTimer {
+        let shrink_bytes_min = config.log_bytes / SHRINK_MIN_DIVISOR;
+        PurgeTimer { shrink_bytes_min, delay, peak_bytes, due: None, turn_at: None }
     }
 
     /// Whether most of `earlier_bytes` was deleted, if `bytes` are left.
@@ -50,6 +75,18 @@ impl PurgeTimer {
 
     /// Notes the size of the state. Returns whether a purge has to begin now.
     pub(crate) fn observe(&mut self, now: Micros, bytes: u64) -> bool {
+        if self.turn_at.is_none() && self.becomes_due(now, bytes) {
+            self.turn_at = Some(now.plus(self.delay.turn_micros));
+        }
+        let begins = self.turn_at.take_if(|at| *at <= now).is_some();
+        if begins {
+            self.peak_bytes = bytes;
+        }
+        begins
+    }
+
+    /// Whether the state has shrunk, and has kept its size for long enough.
+    fn becomes_due(&mut self, now: Micros, bytes: u64) -> bool {
         self.peak_bytes = self.peak_bytes.max(bytes);
         if !self.has_shrunk(self.peak_bytes, bytes) {
             self.due = None;
@@ -58,17 +95,13 @@ impl PurgeTimer {
 
         // The wait begins again while keys are still being deleted, or come back.
         let steady = self.due.filter(|(_, before)| bytes.abs_diff(*before) <= self.peak_bytes / STEADY_DIVISOR);
-        self.due = steady.or(Some((now.plus(self.wait_micros), bytes)));
-        let is_due = self.due.take_if(|(at, _)| *at <= now).is_some();
-        if is_due {
-            self.peak_bytes = bytes;
-        }
-        is_due
+        self.due = steady.or(Some((now.plus(self.delay.steady_micros), bytes)));
+        self.due.take_if(|(at, _)| *at <= now).is_some()
     }
 
-    /// When a purge begins, if nothing changes.
+    /// When a purge becomes due or begins, if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Micros> {
-        self.due.map(|(at, _)| at)
+        self.turn_at.or(self.due.map(|(at, _)| at))
     }
 }
 
@@ -113,14 +146,17 @@ impl Purge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::limits::PURGE_WAIT_MICROS;
 
     const MIB: u64 = 1 << 20;
     const NEVER: [u64; 0] = [];
 
     /// The seconds of an hour at which purges begin, if the state has this size in each second.
     fn purges(bytes_at: impl Fn(u64) -> u64) -> Vec<u64> {
-        let mut timer = PurgeTimer::new(CheckpointConfig::default(), PURGE_WAIT_MICROS, 0);
+        purges_of(PurgeDelay::of_store(StoreId(0), 16), bytes_at)
+    }
+
+    fn purges_of(delay: PurgeDelay, bytes_at: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut timer = PurgeTimer::new(CheckpointConfig::default(), delay, 0);
         (0..3_600).filter(|second| timer.observe(Micros(second * 1_000_000), bytes_at(*second))).collect()
     }
 
@@ -130,6 +166,31 @@ mod tests {
         assert_eq!(falls(100 * MIB, 49 * MIB), [160]);
         assert_eq!(falls(100 * MIB, 51 * MIB), NEVER);
         assert_eq!(falls(MIB, 0), NEVER, "that is not worth a checkpoint");
+    }
+
+    #[test]
+    fn the_stores_of_a_node_take_turns_within_five_minutes() {
+        let cleared = |second| if second < 100 { 100 * MIB } else { 0 };
+        let starts =
+            |stores| (0..stores).flat_map(move |at| purges_of(PurgeDelay::of_store(StoreId(at), stores), cleared));
+        assert!(starts(16).eq((160..).step_by(5).take(16)));
+        let many: Vec<u64> = starts(256).collect();
+        assert!(many.is_sorted_by(|one, next| one < next) && many[255] <= 160 + 300, "{many:?}");
+    }
+
+    #[test]
+    fn changes_of_size_restart_the_minute_but_not_the_wait_for_the_turn() {
+        let last = PurgeDelay::of_store(StoreId(15), 16);
+        let swings_from = |start| {
+            purges_of(last, |second| match second {
+                0..100 => 100 * MIB,
+                _ if second < start => 0,
+                _ => second / 10 % 2 * 20 * MIB,
+            })
+        };
+        assert_eq!(swings_from(170), [160 + 75]);
+        assert_eq!(swings_from(150), NEVER);
+        assert_eq!(purges_of(last, |second| second % 300 * MIB), NEVER, "short periods still cause none");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::ops::Range;
 use crate::sim::host::{ClusterHost, MemoryDir};
 use crate::store::StoreConfig;
 use crate::store::checkpoint::CheckpointConfig;
+use crate::store::checkpoint::PurgeDelay;
 use crate::store::command;
 use crate::store::part::{PartBody, PartResult};
 use crate::store::tests::store::{SHARD, increments};
@@ -150,7 +151,10 @@ impl Searched {
         let tune = |config| StoreConfig {
             wal: WalConfig { segment_bytes: 64 << 10, write_bytes_max: 8 << 10, keeps_all: false },
             checkpoints: CheckpointConfig { log_bytes, bytes_per_second: u64::MAX },
-            purge_wait_micros: Searched::WAIT_MICROS,
+            purge_delay: PurgeDelay {
+                steady_micros: Searched::WAIT_MICROS / 2,
+                turn_micros: Searched::WAIT_MICROS / 2,
+            },
             // Trending keys remember deleted keys.
             sketch_members_max: Some(4),
             page_keys_max: 1_024,
