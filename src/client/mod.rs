@@ -68,6 +68,7 @@ pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Sc
 pub use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize, QuotaUse};
 pub use crate::types::throttle::{Throttle, ThrottleError};
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
+pub use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 pub use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
@@ -310,9 +311,11 @@ fn single(update: Update, key: &[u8], delta: i64) -> Result<Batch, ClientError> 
 
 /// Finds a namespace by its name.
 fn find_namespace(all: Vec<Namespace>, name: &str) -> Result<Namespace, ClientError> {
-    let code = ErrorCode::NoNamespace;
-    let missing = || ClientError::Refused { code, text: format!("there is no namespace {name:?}") };
-    all.into_iter().find(|namespace| namespace.name == name).ok_or_else(missing)
+    all.into_iter().find(|namespace| namespace.name == name).ok_or_else(|| missing_namespace(name))
+}
+
+fn missing_namespace(name: &str) -> ClientError {
+    ClientError::Refused { code: ErrorCode::NoNamespace, text: format!("there is no namespace {name:?}") }
 }
 
 fn find_compatible(all: Vec<NamespaceInfo>, wanted: &Namespace) -> Option<Namespace> {

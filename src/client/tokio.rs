@@ -1,5 +1,5 @@
 //! An async client for tokio (feature `tokio`). A [`Client`] is a handle that can be cloned and shared; one task owns
-//! the sockets and drives [`core`](super::core).
+//! the sockets and drives [`core`].
 //!
 //! Dropping a future does not cancel its operation once that was accepted: it continues, and only its result is lost.
 //! The task ends when the last handle is dropped and all operations have ended.

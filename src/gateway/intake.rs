@@ -21,6 +21,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros};
 use crate::types::session::Credentials;
 use crate::types::user::Token;
+use crate::wire::calls::AnyControl;
 use crate::wire::client::{
     Hello, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, Request, Welcome, decode_request,
 };
@@ -102,6 +103,9 @@ impl Gateway {
         let reply_bytes = match request {
             Ok(Request::Hello(hello)) => self.hello(&context, &hello, None),
             Ok(Request::Login(hello, token)) => self.hello(&context, &hello, Some(token)),
+            Ok(request @ Request::Call(AnyControl::ReadLocalState(_))) => {
+                self.answer_local_call(&mut context, &request)
+            }
             Ok(request) => self.dispatch(&mut context, payload, request),
             Err(PayloadError { code, text }) => {
                 let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
@@ -179,7 +183,7 @@ impl Gateway {
     /// Checks the login, the session, the format level and the limits for a request that would hold `bytes`. Returns
     /// false if it has refused the request.
     #[inline]
-    fn check_admission(
+    pub(super) fn check_admission(
         &mut self,
         context: &ReplyContext,
         request: &Request<'_>,

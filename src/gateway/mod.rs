@@ -36,6 +36,7 @@ mod connections;
 mod fair_shares;
 mod in_flight;
 mod intake;
+mod local_calls;
 mod namespaces;
 mod neighbours;
 mod output;

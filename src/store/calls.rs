@@ -66,8 +66,8 @@ fn handler(call: &AnyControl) -> Handler<'_> {
             Handler::Local(Box::new(|store| Ok(QuotaUseList { quotas: store.quota_uses() }.encode())))
         }
 
-        // A new node.
-        AnyControl::Admit(_) => Handler::Gateway,
+        // A new node, and what a gateway knows by itself.
+        AnyControl::Admit(_) | AnyControl::ReadLocalState(_) => Handler::Gateway,
     }
 }
 

@@ -19878,6 +19878,223 @@ impl ::core::fmt::Debug for QuotaUseList<'_> {
       ds.finish()
   }
 }
+pub enum ReadLocalStateOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 70. Reads the node's own copy of the cluster state. It needs no majority, and the copy may be out of date.
+pub struct ReadLocalState<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for ReadLocalState<'a> {
+  type Inner = ReadLocalState<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> ReadLocalState<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    ReadLocalState { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args ReadLocalStateArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<ReadLocalState<'bldr>> {
+    let mut builder = ReadLocalStateBuilder::new(_fbb);
+    if let Some(x) = args.namespace { builder.add_namespace(x); }
+    builder.finish()
+  }
+
+
+  /// The name of the namespace to find, if any.
+  #[inline]
+  pub fn namespace(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ReadLocalState::VT_NAMESPACE, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for ReadLocalState<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("namespace", Self::VT_NAMESPACE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct ReadLocalStateArgs<'a> {
+    pub namespace: Option<::flatbuffers::WIPOffset<&'a str>>,
+}
+impl<'a> Default for ReadLocalStateArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    ReadLocalStateArgs {
+      namespace: None,
+    }
+  }
+}
+
+pub struct ReadLocalStateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReadLocalStateBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ReadLocalState::VT_NAMESPACE, namespace);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReadLocalStateBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    ReadLocalStateBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReadLocalState<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for ReadLocalState<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("ReadLocalState");
+      ds.field("namespace", &self.namespace());
+      ds.finish()
+  }
+}
+pub enum LocalStateOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to call 70.
+pub struct LocalState<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for LocalState<'a> {
+  type Inner = LocalState<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> LocalState<'a> {
+  pub const VT_NODES: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    LocalState { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args LocalStateArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<LocalState<'bldr>> {
+    let mut builder = LocalStateBuilder::new(_fbb);
+    if let Some(x) = args.namespace { builder.add_namespace(x); }
+    if let Some(x) = args.nodes { builder.add_nodes(x); }
+    builder.finish()
+  }
+
+
+  /// Without a name in the request: the id of node 1, 2 and so on. Empty if the node has no cluster state.
+  #[inline]
+  pub fn nodes(&self) -> ::flatbuffers::Vector<'a, u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(LocalState::VT_NODES, None).unwrap()}
+  }
+  /// Missing if the node does not know the name, or the user may not read the namespace. That is not final.
+  #[inline]
+  pub fn namespace(&self) -> Option<NamespaceInfo<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<NamespaceInfo>>(LocalState::VT_NAMESPACE, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for LocalState<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("nodes", Self::VT_NODES, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<NamespaceInfo>>("namespace", Self::VT_NAMESPACE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct LocalStateArgs<'a> {
+    pub nodes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub namespace: Option<::flatbuffers::WIPOffset<NamespaceInfo<'a>>>,
+}
+impl<'a> Default for LocalStateArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    LocalStateArgs {
+      nodes: None, // required field
+      namespace: None,
+    }
+  }
+}
+
+pub struct LocalStateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LocalStateBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_nodes(&mut self, nodes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LocalState::VT_NODES, nodes);
+  }
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: ::flatbuffers::WIPOffset<NamespaceInfo<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<NamespaceInfo>>(LocalState::VT_NAMESPACE, namespace);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LocalStateBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    LocalStateBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<LocalState<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, LocalState::VT_NODES,"nodes");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for LocalState<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("LocalState");
+      ds.field("nodes", &self.nodes());
+      ds.field("namespace", &self.namespace());
+      ds.finish()
+  }
+}
 }  // pub mod wire
 }  // pub mod dkc
 

@@ -21,6 +21,7 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
+use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
@@ -189,6 +190,11 @@ impl<'a> CallRef<'a> {
             // The reply has only the quotas that the user may see.
             CallRef::ReadQuotaUse(_) => {
                 Spec::read(Access::AnyUser, Route::OwnStores, FormatLevel::QUOTAS).reply_bytes(quotas::REPLY_BYTES_MAX)
+            }
+
+            // What the node knows by itself. The reply has only a namespace that the user may read.
+            CallRef::ReadLocalState(_) => {
+                Spec::read(Access::AnyUser, Route::Gateway, FormatLevel::FIRST).reply_bytes(LocalState::BYTES_MAX)
             }
         }
     }

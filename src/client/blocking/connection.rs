@@ -238,11 +238,16 @@ impl Connection {
     /// # Errors
     /// See [`ClientError`].
     pub fn quota_use(&mut self) -> Result<QuotaUseList, ClientError> {
+        self.read_call(ReadQuotaUse)
+    }
+
+    /// Sends a call that changes nothing, and waits for its reply.
+    pub(super) fn read_call<C: Control>(&mut self, call: C) -> Result<C::Reply, ClientError> {
         self.ready_to_send()?;
-        let call = ReadQuotaUse.into();
+        let call = call.into();
         let request_id = self.pipeline.request(Expected::Call, |encoder, out, id| encoder.control(out, id, &call));
         match self.receive_until(Some(request_id), self.deadline())?.1 {
-            Reply::Call(reply) => QuotaUseList::decode(&reply).map_err(|_| unexpected_reply()),
+            Reply::Call(reply) => C::Reply::decode(&reply).map_err(|_| unexpected_reply()),
             Reply::Error { code, text } => Err(ClientError::from_code(code, text, 0)),
             _ => Err(unexpected_reply()),
         }

@@ -8,8 +8,9 @@ use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId};
 use crate::types::quota::QuotaUse;
 use crate::types::warning::WarningKind;
 use crate::wire::calls::Control;
+use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
-use crate::wire::client::{STATUS_CLIENT_NAME, Status};
+use crate::wire::client::{STATUS_CLIENT_NAME, Status, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
@@ -58,7 +59,7 @@ impl QuotaReport {
 }
 
 /// Asks one of `endpoints` which nodes there are, and then reads the status of all of them in parallel. Takes at most
-/// about three times `timeout`.
+/// about five times `timeout`.
 ///
 /// # Errors
 /// None of the endpoints answered.
@@ -166,10 +167,15 @@ impl Surveyor {
             self.connections.remove(node);
         }
 
-        // Without the controller's view, a node's number is its position in the welcome.
+        // Without the controller's view, the numbers come from the first node's copy of the cluster state. If that node
+        // has none or is too old, a number is the position in the welcome, as in a cluster that has never lost a node.
         let numbered = status.as_ref().map_or(&[][..], |status| &status.nodes);
+        let reported = |node| numbered.iter().find(|known| known.description.node == node).map(|known| known.number);
+        let lacks_numbers = nodes.iter().any(|(node, _)| reported(*node).is_none());
+        let has_replied = replies.first().is_some_and(|(.., status)| status.is_ok());
+        let copy = if lacks_numbers && has_replied { read_numbers(options, &first) } else { None };
         let number_of = |node: NodeId| {
-            let known = numbered.iter().find(|known| known.description.node == node).map(|known| known.number);
+            let known = reported(node).or_else(|| copy.as_ref()?.number_of(node));
             let position = nodes.iter().position(|(other, _)| *other == node).map_or(0, |position| position as u32 + 1);
             known.unwrap_or(NodeNumber(position))
         };
@@ -198,6 +204,14 @@ fn read_node(connection: &mut Connection) -> Result<(Status, QuotaUseList), Clie
         Err(ClientError::Refused { .. }) => Ok((status, QuotaUseList::default())),
         Err(error) => Err(error),
     }
+}
+
+/// Reads the numbers of all nodes from the node of a connection. It connects again, because a request that has timed
+/// out ends its connection.
+fn read_numbers(options: &Options, earlier: &Connection) -> Option<LocalState> {
+    let Welcome { cluster_id, node, .. } = *earlier.welcome();
+    let mut connection = connect(options, cluster_id, node, earlier.endpoint().to_owned()).ok()?;
+    connection.read_call(ReadLocalState::Nodes).ok()
 }
 
 /// Finds the fullest store of each quota, in the replies of all nodes.

@@ -240,6 +240,7 @@ impl Pending {
             Request::Get { reading, .. } | Request::TopK { reading, .. } | Request::TopRecent { reading, .. } => {
                 reading == ReadConsistency::Local
             }
+            Request::Call(ref call) => matches!(**call, AnyControl::ReadLocalState(_)),
             Request::Status | Request::Connect => true,
             _ => false,
         }

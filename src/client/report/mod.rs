@@ -7,9 +7,10 @@
 //! | `rank` | a key's position among the highest counts | `rank` |
 //! | `items` | all keys with a prefix | `items`, `scan` |
 //! | `describe_namespaces` | all namespaces with their calendars | `namespaces` |
+//! | `namespace_local` | a namespace as one node knows it | `namespaces` |
 //!
-//! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each request is
-//! linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its
+//! Each report is a state machine without I/O, so all clients share it. It sends one request at a time. Each read of
+//! counts is linearizable and has the client's whole timeout, but a report is no snapshot: counts can change between its
 //! requests.
 
 mod items;
@@ -27,7 +28,9 @@ mod tests;
 pub(super) use items::Listing;
 #[doc(hidden)]
 pub use items::{Cursor, Page, PageReport};
-pub(super) use namespaces::described;
+#[doc(hidden)]
+pub use namespaces::found_locally;
+pub(super) use namespaces::{LocalNamespaceReport, described};
 pub use rank::Rank;
 pub use series::{PeriodCount, Series};
 pub use top::TopOfPeriods;

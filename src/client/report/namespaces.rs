@@ -2,9 +2,10 @@
 
 use super::{Report, ShardStarts};
 use crate::client::core::{Answer, AnyOp, Op};
-use crate::client::{ClientError, Namespace, NamespaceInfo, Scope};
+use crate::client::{ClientError, Namespace, NamespaceInfo, Scope, missing_namespace};
 use crate::types::error::ErrorCode;
 use crate::wire::calls::calendars::DescribeNamespace;
+use crate::wire::calls::local_state::ReadLocalState;
 use crate::wire::client::NamespacesRequest;
 
 /// Reads the calendars of namespaces. It leaves out a namespace that it finds dropped.
@@ -61,6 +62,50 @@ impl Report for NamespacesReport {
             info => self.namespaces[at] = info?,
         }
         Ok(self.unread.is_empty().then(|| std::mem::take(&mut self.namespaces)))
+    }
+}
+
+/// Finds a namespace for local reads: in the copy of one node, and only if that lacks it in the meta shard.
+#[derive(Debug)]
+pub(in crate::client) struct LocalNamespaceReport {
+    name: String,
+    lookup: Option<NamespacesReport>,
+}
+
+impl LocalNamespaceReport {
+    pub(in crate::client) fn new(name: &str) -> LocalNamespaceReport {
+        LocalNamespaceReport { name: name.to_owned(), lookup: None }
+    }
+}
+
+impl Report for LocalNamespaceReport {
+    type Output = NamespaceInfo;
+
+    fn request(&self) -> (Scope, AnyOp) {
+        let local = || (Scope::default(), ReadLocalState::Namespace(self.name.clone()).into());
+        self.lookup.as_ref().map_or_else(local, Report::request)
+    }
+
+    fn step(
+        &mut self,
+        result: Result<Answer, ClientError>,
+        shards: &ShardStarts,
+    ) -> Result<Option<NamespaceInfo>, ClientError> {
+        let Some(lookup) = &mut self.lookup else {
+            self.lookup = Some(NamespacesReport::named(&self.name));
+            return found_locally(result);
+        };
+        let found = lookup.step(result, shards)?;
+        found.map(|mut found| found.pop().ok_or_else(|| missing_namespace(&self.name))).transpose()
+    }
+}
+
+/// Interprets the result of [`ReadLocalState::Namespace`]. `None` if the meta shard has to be asked: the node may not
+/// have learned of the namespace yet, or may not know the call.
+pub fn found_locally(result: Result<Answer, ClientError>) -> Result<Option<NamespaceInfo>, ClientError> {
+    match result.and_then(Answer::into_reply::<ReadLocalState>) {
+        Err(ClientError::Refused { code: ErrorCode::Unsupported | ErrorCode::TooLarge, .. }) => Ok(None),
+        result => Ok(result?.namespace),
     }
 }
 

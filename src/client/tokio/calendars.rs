@@ -1,7 +1,7 @@
 //! The tokio client's methods for [calendar periods](crate::types::calendar).
 
 use super::Client;
-use crate::client::report::{NamespacesReport, described};
+use crate::client::report::{LocalNamespaceReport, NamespacesReport, described};
 use crate::client::{ClientError, CreateCalendar, DescribeNamespace, Namespace, NamespaceInfo, SetZone};
 use crate::types::error::ErrorCode;
 
@@ -40,6 +40,15 @@ impl Client {
             return Ok(namespace.clone().into());
         }
         described(namespace, self.control(DescribeNamespace(namespace.id)).await)
+    }
+
+    /// Finds a namespace and its calendar for local reads. It needs no majority if the node knows the name. Do not use
+    /// the result for writes: the namespace may have been dropped or replaced.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NoNamespace`]: no namespace has this name.
+    pub async fn namespace_local(&self, name: &str) -> Result<NamespaceInfo, ClientError> {
+        self.report(LocalNamespaceReport::new(name)).await
     }
 
     /// Like [`Client::namespaces`], with their calendars.

@@ -13,6 +13,7 @@ use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyControl, Payload, PlanCluster};
@@ -173,16 +174,18 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ListQuotas.into()),
         (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
         (Needs::Login, ReadQuotaUse.into()),
+        (Needs::Login, ReadLocalState::Namespace(name.into()).into()),
     ]
 }
 
-/// Why the gateway refuses a frame at once. `None` if it sends parts.
+/// Why the gateway refuses a frame at once. `None` if it sends parts, or has the answer itself.
 fn refusal(subject: &mut Subject, frame: &[u8]) -> Option<ErrorCode> {
     subject.send(|_, out| out.extend_from_slice(frame));
     match subject.output() {
         (replies, parts) if replies.is_empty() && !parts.is_empty() => None,
         (replies, parts) => match (&replies[..], &parts[..]) {
             ([(1, Reply::Error { code, .. })], []) => Some(*code),
+            ([(1, Reply::Call(_))], []) => None,
             other => panic!("{other:?}"),
         },
     }
@@ -369,4 +372,23 @@ fn only_a_monitor_sees_foreign_quotas() {
         let seen = QuotaUseList::decode(&reply).expect("a list").quotas;
         assert_eq!(Vec::from_iter(seen.iter().map(|usage| usage.quota.pattern.as_str())), expected, "{right:?}");
     }
+}
+
+#[test]
+fn the_local_state_has_the_numbers_of_all_nodes_and_only_namespaces_that_the_user_may_read() {
+    let read = |right, call: ReadLocalState| {
+        let mut subject = gateway(&cluster(limited(right)), true);
+        log_in(&mut subject, Some(TOKEN));
+        subject.send(|encoder, out| encoder.control(out, 1, &call.into()));
+        let (replies, parts) = subject.output();
+        let ([(1, Reply::Call(reply))], []) = (&replies[..], &parts[..]) else { panic!("{replies:?}") };
+        LocalState::decode(reply).expect("a reply")
+    };
+    let find =
+        |right, name: &str| read(right, ReadLocalState::Namespace(name.into())).namespace.map(|info| info.namespace.id);
+    assert_eq!(["own", "foreign", "owl"].map(|name| find(Right::Read, name)), [Some(OWN), None, None]);
+    assert_eq!([Right::Monitor, Right::Admin].map(|right| find(right, "foreign")), [None, Some(FOREIGN)]);
+
+    let state = read(Right::Read, ReadLocalState::Nodes);
+    assert_eq!([3, 4].map(|node| state.number_of(NodeId(node))), [Some(NodeNumber(3)), None]);
 }

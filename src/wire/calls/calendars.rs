@@ -13,6 +13,8 @@ use crate::wire::payload::{PayloadError, expect_length, root};
 
 /// Maximum size of an encoded reply.
 pub(in crate::wire) const REPLY_BYTES_MAX: usize = CALENDAR_BYTES_MAX + NAMESPACE_NAME_BYTES_MAX + 256;
+/// The tables of an encoded [`NamespaceInfo`]: itself, its settings, its calendar and its time zone.
+pub(super) const INFO_TABLES_MAX: usize = 4;
 
 /// Creates a namespace with calendar periods. It succeeds if the namespace exists with the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,19 +158,29 @@ impl Payload for DescribeNamespace {
 impl Payload for NamespaceInfo {
     fn encode(&self) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::new();
-        let args = fb::NamespaceInfoArgs {
-            settings: Some(namespaces::create_namespace(&mut builder, &self.namespace)),
-            calendar: self.calendar.as_ref().map(|calendar| create_calendar(&mut builder, self.namespace.id, calendar)),
-        };
-        let table = fb::NamespaceInfo::create(&mut builder, &args);
+        let table = create_info(&mut builder, self);
         finish(builder, table)
     }
 
     fn decode(bytes: &[u8]) -> Result<NamespaceInfo, PayloadError> {
-        let table: fb::NamespaceInfo<'_> = root(bytes, 4)?;
-        let calendar = table.calendar().map(decode_calendar).transpose()?;
-        Ok(NamespaceInfo { namespace: namespaces::decode_namespace(table.settings())?, calendar })
+        decode_info(root(bytes, INFO_TABLES_MAX)?)
     }
+}
+
+pub(super) fn create_info<'a>(
+    builder: &mut FlatBufferBuilder<'a>,
+    info: &NamespaceInfo,
+) -> WIPOffset<fb::NamespaceInfo<'a>> {
+    let args = fb::NamespaceInfoArgs {
+        settings: Some(namespaces::create_namespace(builder, &info.namespace)),
+        calendar: info.calendar.as_ref().map(|calendar| create_calendar(builder, info.namespace.id, calendar)),
+    };
+    fb::NamespaceInfo::create(builder, &args)
+}
+
+pub(super) fn decode_info(table: fb::NamespaceInfo<'_>) -> Result<NamespaceInfo, PayloadError> {
+    let calendar = table.calendar().map(decode_calendar).transpose()?;
+    Ok(NamespaceInfo { namespace: namespaces::decode_namespace(table.settings())?, calendar })
 }
 
 /// For backups, and between nodes.

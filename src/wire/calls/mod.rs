@@ -14,6 +14,7 @@ pub mod calendars;
 pub mod event_ids;
 pub mod extension;
 mod frozen;
+pub mod local_state;
 mod locate;
 mod plan;
 pub mod quotas;
@@ -37,6 +38,7 @@ use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
@@ -169,6 +171,7 @@ calls! {
     60 => ListQuotas,
     61 => SetQuotas,
     62 => ReadQuotaUse,
+    70 => ReadLocalState,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -49,6 +49,12 @@ fn calls_round_trip_and_survive_damage() {
     }));
     check(&AnyControl::from(ConfirmUsers(Revision(4))));
     check(&AnyControl::from(LocateShards));
+    check(&AnyControl::from(ReadLocalState::Nodes));
+    check(&AnyControl::from(ReadLocalState::Namespace("usage".into())));
+    check(&local_state::LocalState {
+        nodes: vec![Default::default(); 2],
+        namespace: Some(Namespace::default().into()),
+    });
     check(&ShardLocations { replicas: vec![Default::default(), (crate::types::ids::ShardId(7), Default::default())] });
     let [revision, last_drop, operator_revision] = [5, 4, 2].map(Revision);
     check(&UserList { users: vec![user()], revision, last_drop, operator_revision });

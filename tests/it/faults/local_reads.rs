@@ -1,8 +1,8 @@
-//! Local reads at a node that was suspended: they may be stale, and report how old their state is.
+//! Local reads at a node that was suspended, or has no majority: they may be stale, and report how old their state is.
 
 use std::time::{Duration, Instant};
 
-use dkc::client::blocking::Client;
+use dkc::client::blocking::{Client, survey};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::keys::PackedKeys;
 use dkc::wire::client::{Encoder, GetReply, Reply};
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::raw::RawConnection;
-use crate::harness::server::TEST_TIMEOUT;
+use crate::harness::server::{TEST_TIMEOUT, await_that, run_dkc, stdout};
 
 const KEY: &str = "key";
 /// The number of local reads after the node continues. The first ones are answered before it has processed the messages
@@ -82,4 +82,33 @@ fn a_suspended_node_reports_the_age_of_its_local_reads() {
         };
         suspend_and_read(&cluster, number, &mut client);
     }
+}
+
+#[test]
+fn the_last_node_has_the_true_numbers_and_serves_local_reads_in_a_namespace() {
+    let mut cluster = Cluster::start(Setup { shards: 1, ..Setup::default() });
+    let dkc =
+        |cluster: &Cluster, line: &str| run_dkc(cluster.node(2).expect("it runs"), &Vec::from_iter(line.split(' ')));
+    stdout(&dkc(&cluster, "namespace create usage --every month --zone Europe/Berlin --keep 2"));
+    stdout(&dkc(&cluster, "-n usage incr acme 650"));
+
+    // Node 4 replaces node 1, so the position of a node is no longer its number.
+    cluster.lose(0);
+    let fourth = cluster.join(1, Some(0));
+    await_that("node 1 is removed", || {
+        let status = dkc(&cluster, "status");
+        status.status.success() && !String::from_utf8_lossy(&status.stdout).contains("node 1 ")
+    });
+    cluster.await_agreement();
+    cluster.kill(1);
+    cluster.kill(fourth);
+
+    let survey =
+        survey(&[cluster.node(2).expect("it runs").address.clone()], Duration::from_secs(5)).expect("it replies");
+    let nodes = survey.nodes.iter().map(|node| (node.number.0, node.status.is_ok()));
+    assert_eq!(Vec::from_iter(nodes), [(2, false), (3, true), (4, false)]);
+
+    // The month may have ended since the increment.
+    let counts = ["", " --at 1h"].map(|at| stdout(&dkc(&cluster, &format!("-n usage{at} top --local"))));
+    assert!(counts.iter().any(|top| top.contains("acme") && top.contains("650")), "{counts:?}");
 }

@@ -71,7 +71,7 @@ fn start() -> anyhow::Result<u8> {
         };
     };
     match command.apply_scope(&scope)? {
-        ScopeUse::Selected => namespace::select(&mut client, &scope)?,
+        ScopeUse::Selected => namespace::select(&mut client, &scope, command.consistency())?,
         ScopeUse::Taken => {}
         ScopeUse::Unrelated => scope.refuse_period()?,
     }

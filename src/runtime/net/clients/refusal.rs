@@ -105,7 +105,10 @@ impl Connection {
         let is_answered = match (self.status_requests, decode_request(frame.kind, frame.payload)) {
             (0, Ok(Request::Hello(hello) | Request::Login(hello, _))) => hello.client_name == STATUS_CLIENT_NAME,
             (1..STATUS_REQUESTS_MAX, Ok(Request::Status | Request::ClusterStatus)) => true,
-            (1..STATUS_REQUESTS_MAX, Ok(Request::Call(AnyControl::ReadQuotaUse(_)))) => true,
+            (
+                1..STATUS_REQUESTS_MAX,
+                Ok(Request::Call(AnyControl::ReadQuotaUse(_) | AnyControl::ReadLocalState(_))),
+            ) => true,
             _ => false,
         };
         self.status_requests += u8::from(is_answered);

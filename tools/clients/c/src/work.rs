@@ -7,6 +7,7 @@ use dkc::client::report::{
     Cursor, NamespacesReport, PageReport, RankReport, Report, SeriesReport, ShardStarts, TopReport,
 };
 use dkc::client::{ClientError, Namespace, NamespaceChange, NamespaceInfo, Scope};
+use dkc::types::consistency::ReadConsistency::Local;
 use dkc::types::error::ErrorCode;
 use dkc::wire::client::NamespacesRequest;
 use std::ops::ControlFlow;
@@ -46,6 +47,15 @@ impl Work {
     /// Whether a cached namespace will not do. Servers take a change with an old id or revision for a retry.
     pub(crate) fn needs_lookup(&self) -> bool {
         matches!(self, Work::SetNamespace(_) | Work::ClearNamespace | Work::DropNamespace)
+    }
+
+    /// Whether any node can answer it, also without a majority.
+    pub(crate) fn is_local_read(&self) -> bool {
+        let Work::Op(AnyOp::Op(op)) = self else { return false };
+        matches!(
+            op,
+            Op::Get { reading: Local, .. } | Op::TopK { reading: Local, .. } | Op::TopRecent { reading: Local, .. }
+        )
     }
 
     /// Whether the client itself has to know the namespace's time zone, if there is one.

@@ -4,6 +4,7 @@ use super::nodes::whole_time;
 use super::{Command, GLOBAL_OPTIONS, SessionCommand, UsageError, UserCommand};
 use clap::Subcommand;
 use dkc::client::CalendarUnit;
+use dkc::types::consistency::ReadConsistency;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACE_PERIOD_SECONDS_MAX};
 use jiff::SignedDuration;
@@ -146,6 +147,12 @@ impl ScopeArgs {
 }
 
 impl Command {
+    /// Whether the command is a local read.
+    #[must_use]
+    pub fn consistency(&self) -> ReadConsistency {
+        ReadConsistency::of(matches!(self, Command::Get { local: true, .. } | Command::Top { local: true, .. }))
+    }
+
     /// Gives `--namespace` and `--at` to the command. There is no catch-all arm, so each new command has to choose.
     ///
     /// # Errors

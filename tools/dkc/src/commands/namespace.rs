@@ -11,6 +11,7 @@ use anyhow::bail;
 use dkc::client::blocking::Client;
 use dkc::client::{Calendar, ClientError, CreateCalendar, Namespace, NamespaceChange, NamespaceInfo, Periods, Scope};
 use dkc::types::calendar::UTC;
+use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::session::SESSION_NAMESPACE_MARK;
 use dkc::types::update::Bounds;
@@ -47,19 +48,25 @@ pub(crate) fn selected_calendar() -> Option<Calendar> {
     CALENDAR.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// Makes all later calls of the client about the counters that the command line names.
+/// Makes all later calls of the client about the counters that the command line names. A local selection needs no
+/// majority, and is only for local reads.
 ///
 /// # Errors
 /// There is no such namespace, or it has no periods.
-pub(crate) fn select(client: &mut Client, args: &ScopeArgs) -> anyhow::Result<()> {
+pub(crate) fn select(client: &mut Client, args: &ScopeArgs, reading: ReadConsistency) -> anyhow::Result<()> {
     let Some(name) = &args.namespace else {
         return match args.at {
             Some(_) => Err(UsageError("--at needs --namespace: only namespaces have periods".to_owned()).into()),
             None => Ok(()),
         };
     };
-    let namespace = find(client, name)?;
-    let calendar = client.describe_namespace(&namespace)?.calendar;
+    let NamespaceInfo { namespace, calendar, .. } = match reading {
+        ReadConsistency::Local => client.namespace_local(name).map_err(with_advice)?,
+        ReadConsistency::Linearizable => {
+            let namespace = find(client, name)?;
+            NamespaceInfo::new(namespace.clone(), client.describe_namespace(&namespace)?.calendar)
+        }
+    };
     let scope = match (args.at, namespace.periods) {
         (None, _) => namespace.scope(),
         (Some(at), Some(periods)) => namespace.at(time_of(client, namespace.id, periods, calendar.as_ref(), at)?),
@@ -76,13 +83,18 @@ pub(crate) fn select(client: &mut Client, args: &ScopeArgs) -> anyhow::Result<()
 }
 
 fn find(client: &mut Client, name: &str) -> anyhow::Result<Namespace> {
-    client.namespace(name).map_err(|error| match error {
+    client.namespace(name).map_err(with_advice)
+}
+
+/// Says what to do about a missing namespace.
+fn with_advice(error: ClientError) -> anyhow::Error {
+    match error {
         ClientError::Refused { code: code @ ErrorCode::NoNamespace, text } => {
             let text = format!("{text}; `dkc namespace list` shows all, `dkc namespace create` makes one");
             ClientError::Refused { code, text }.into()
         }
         error => error.into(),
-    })
+    }
 }
 
 /// The name of a session that counts in the selected namespace. A session belongs to one namespace: the same input can

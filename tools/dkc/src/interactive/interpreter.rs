@@ -8,6 +8,7 @@ use crate::{EXIT_USAGE, connect, report_result, warn};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use dkc::client::Options;
 use dkc::client::blocking::Client;
+use dkc::types::consistency::ReadConsistency;
 
 /// The result of a line.
 pub(crate) enum LineResult {
@@ -25,8 +26,8 @@ pub(crate) struct Interpreter {
     /// The client's options without the operator's login, which depends on the command.
     options: Options,
     scope: ScopeArgs,
-    /// Whether a command may have changed or replaced the namespace since it was selected.
-    is_scope_stale: bool,
+    /// How the namespace was selected. `None` if a command may have changed or replaced it since.
+    selection: Option<ReadConsistency>,
     format: Format,
 }
 
@@ -41,10 +42,11 @@ impl Interpreter {
         mut scope: ScopeArgs,
         format: Format,
     ) -> anyhow::Result<Interpreter> {
-        namespace::select(&mut client, &scope)?;
+        // Local reads need no majority. The first other command selects the namespace again.
+        namespace::select(&mut client, &scope, ReadConsistency::Local)?;
         // `--at 1d` stays the same period after midnight.
         scope.at = client.scope().at.map(At::Time);
-        Ok(Interpreter { client, options, scope, is_scope_stale: false, format })
+        Ok(Interpreter { client, options, scope, selection: Some(ReadConsistency::Local), format })
     }
 
     pub(crate) fn endpoints(&self) -> &[String] {
@@ -84,11 +86,15 @@ impl Interpreter {
         }
         let format = output.unwrap_or(self.format);
         interrupt.iter().for_each(|interrupt| interrupt.stop_calls(&mut self.client));
-        if command.apply_scope(&self.scope)? == ScopeUse::Selected && self.is_scope_stale {
-            namespace::select(&mut self.client, &self.scope)?;
-            self.is_scope_stale = false;
+        let needed = command.consistency();
+        let is_selected = self.selection.is_some_and(|made| made == needed || made == ReadConsistency::Linearizable);
+        if command.apply_scope(&self.scope)? == ScopeUse::Selected && !is_selected {
+            namespace::select(&mut self.client, &self.scope, needed)?;
+            self.selection = Some(needed);
         }
-        self.is_scope_stale |= matches!(command, Command::Namespace(_) | Command::Restore(_));
+        if matches!(command, Command::Namespace(_) | Command::Restore(_)) {
+            self.selection = None;
+        }
         let options = connect::with_operator_login(self.options.clone(), Some(&command), matches)?;
         if options.login() == self.client.options().login() {
             return crate::run(&mut self.client, format, &command);

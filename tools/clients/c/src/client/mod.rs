@@ -5,10 +5,12 @@
 //! ```
 //!
 //! If a cached id belongs to a dropped namespace, the request is deferred once more: the name may have a new id.
+//! A local read first asks one node for the id (`local_namespaces`), which needs no majority.
 //! A report stays in flight until its last operation has ended.
 //!
 //! Each accepted request is in one of these three until its result is taken, also after a fork or a panic.
 
+mod local_namespaces;
 mod namespaces;
 
 use crate::abi::{DkcResult, Status};
@@ -46,6 +48,8 @@ pub(crate) struct Client {
     /// The result that `call` waits for.
     awaited: Option<Outcome>,
     namespaces: BTreeMap<String, Cached>,
+    /// Namespaces as one node knew them. Only local reads use them, and the next lookup ends them.
+    local_namespaces: BTreeMap<String, Cached>,
     /// Why the client refuses all requests: its options were invalid, or it has panicked.
     broken: Option<String>,
     /// Whether the descriptor has to be readable until the next `wait`.
@@ -65,6 +69,8 @@ struct Pending {
     report: Option<Box<dyn AnyReport>>,
     /// A copy of the request, if it was sent with a cached id.
     retry: Option<Named>,
+    /// Whether its operation in flight only asks a node for the namespace. Then `retry` has the request.
+    is_finding_namespace: bool,
 }
 
 /// A result that C may be reading.
@@ -91,6 +97,7 @@ impl Client {
             ready: VecDeque::new(),
             awaited: None,
             namespaces: BTreeMap::new(),
+            local_namespaces: BTreeMap::new(),
             broken: None,
             wake: false,
             result: Exposed::new(0, Outcome::default()),
@@ -252,7 +259,8 @@ impl Client {
 
         let Request { work, kind, namespace: name, at, timeout, bytes } = request;
         let deadline = self.polled.deadline(timeout);
-        let mut pending = Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None };
+        let mut pending =
+            Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None, is_finding_namespace: false };
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -267,9 +275,11 @@ impl Client {
                     !work.needs_calendar(at) || cached.calendar_expires.is_none_or(is_fresh)
                 };
                 let cached = self.namespaces.get(name).filter(|cached| is_usable(cached) && !work.needs_lookup());
+                let local = || if work.is_local_read() { self.local_namespaces.get(name) } else { None };
+                let cached = cached.or_else(|| local().filter(|cached| is_usable(cached)));
                 let Some((cached, Ok(scope))) = cached.map(|cached| (&cached.info, scope_in(&cached.info, at))) else {
                     self.bytes += bytes;
-                    self.defer(pending, Named { work, name: name.to_owned(), at });
+                    self.find_namespace(pending, Named { work, name: name.to_owned(), at });
                     return Ok(());
                 };
 
@@ -299,6 +309,10 @@ impl Client {
                 self.continue_lookup(lookup, result);
                 continue;
             }
+            if self.in_flight.get(&id).is_some_and(|pending| pending.is_finding_namespace) {
+                self.continue_local_read(id, result);
+                continue;
+            }
             if result.as_ref().is_err_and(|error| self.continue_after(id, error)) {
                 continue;
             }
@@ -307,7 +321,7 @@ impl Client {
             let pending = self.in_flight.remove(&id).expect("it was found");
             if let Kind::Creating { name, .. } = &pending.kind {
                 // The new namespace may replace a dropped one, whose id is still cached.
-                self.namespaces.remove(name);
+                self.forget_namespace(name);
             }
             self.finish(&pending, outcome);
         }
@@ -346,7 +360,7 @@ impl Client {
         if *code == ErrorCode::NoNamespace
             && let Some(named) = pending.retry.take()
         {
-            self.namespaces.remove(&named.name);
+            self.forget_namespace(&named.name);
             let pending = self.in_flight.remove(&id).expect("it was found");
             self.defer(pending, named);
             return true;
@@ -370,6 +384,11 @@ impl Client {
         let pending = self.in_flight.remove(&id).expect("it was found");
         self.in_flight.insert(search, Pending { report, ..pending });
         true
+    }
+
+    fn forget_namespace(&mut self, name: &str) {
+        self.namespaces.remove(name);
+        self.local_namespaces.remove(name);
     }
 
     fn finish(&mut self, pending: &Pending, outcome: Outcome) {

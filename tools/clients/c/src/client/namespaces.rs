@@ -181,9 +181,9 @@ impl Client {
     /// Caches all namespaces of a lookup, and forgets those that were dropped.
     fn replace_cache(&mut self, found: &[NamespaceInfo], skipped: &[Namespace]) {
         let mut earlier = std::mem::take(&mut self.namespaces);
+        self.local_namespaces.clear();
         for info in found {
-            let calendar_expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
-            self.namespaces.insert(info.namespace.name.clone(), Cached { info: info.clone(), calendar_expires });
+            self.namespaces.insert(info.namespace.name.clone(), self.just_read(info.clone()));
         }
 
         // A calendar that an earlier lookup has read is still valid.
@@ -192,6 +192,12 @@ impl Client {
             let unread = || Cached { info: namespace.clone().into(), calendar_expires: Some(Micros(0)) };
             self.namespaces.insert(namespace.name.clone(), known.unwrap_or_else(unread));
         }
+    }
+
+    /// The cache's entry for a namespace that was just read, with its calendar.
+    pub(super) fn just_read(&self, info: NamespaceInfo) -> Cached {
+        let calendar_expires = info.calendar.is_some().then(|| self.polled.deadline(Some(CALENDAR_AGE_MAX)));
+        Cached { info, calendar_expires }
     }
 
     /// The request stays in the queue, so that a panic cannot lose it.

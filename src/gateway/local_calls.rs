@@ -1,0 +1,42 @@
+//! Calls that a gateway answers at once, from what it knows itself. They need no shard, and so no majority.
+
+use super::Gateway;
+use super::connections::ReplyContext;
+use crate::types::user::Right;
+use crate::wire::calls::local_state::{LocalState, ReadLocalState};
+use crate::wire::calls::{AnyControl, Payload};
+use crate::wire::client::Request;
+
+impl Gateway {
+    /// Checks a call like any other request, and replies. Returns the size of the reply.
+    #[cold]
+    pub(super) fn answer_local_call(&mut self, context: &mut ReplyContext, request: &Request<'_>) -> usize {
+        let spec = request.spec();
+        if !self.check_admission(context, request, &spec, spec.reply_bytes) {
+            return 0;
+        }
+        context.is_read = true;
+
+        let reply = match request {
+            Request::Call(AnyControl::ReadLocalState(call)) => self.local_state(context, call).encode(),
+            _ => unreachable!("`Gateway::handle` passes only these calls"),
+        };
+        self.reply_to(context).send(|encoder, out, id| encoder.call_reply(out, id, &reply));
+        reply.len()
+    }
+
+    fn local_state(&self, context: &ReplyContext, call: &ReadLocalState) -> LocalState {
+        match call {
+            ReadLocalState::Nodes => {
+                let nodes = self.view.state.nodes().map(|(_, record)| record.description.node).collect();
+                LocalState { nodes, namespace: None }
+            }
+            ReadLocalState::Namespace(name) => {
+                let namespaces = &self.view.namespaces;
+                let may_read = self.may(context.connection, Right::Read, Some(name));
+                let found = if may_read { namespaces.named(name) } else { None };
+                LocalState { nodes: Vec::new(), namespace: found.and_then(|found| namespaces.all().describe(found.id)) }
+            }
+        }
+    }
+}

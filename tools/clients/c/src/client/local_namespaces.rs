@@ -1,0 +1,105 @@
+//! Finds the namespace of a local read without the meta shard, in one node's copy of the cluster state.
+//!
+//! That copy may be out of date. So no other request uses what it has, and only a lookup says that a name is missing.
+
+use super::namespaces::{Named, scope_in};
+use super::{Client, Pending};
+use crate::outcome::Failure;
+use crate::work::Start;
+use dkc::client::core::{Answer, OpId};
+use dkc::client::report::found_locally;
+use dkc::client::{ClientError, ReadLocalState, Scope};
+
+impl Client {
+    /// Begins to find the namespace of a request that the cache cannot serve.
+    pub(super) fn find_namespace(&mut self, pending: Pending, named: Named) {
+        if !named.work.is_local_read() {
+            return self.defer(pending, named);
+        }
+        let call = ReadLocalState::Namespace(named.name.clone()).into();
+        let sent = self.send(call, Scope::default(), pending.deadline);
+        self.await_operation(sent, Pending { retry: Some(named), is_finding_namespace: true, ..pending });
+    }
+
+    /// Sends a local read whose namespace the node has named. Otherwise the read waits for a lookup.
+    pub(super) fn continue_local_read(&mut self, id: OpId, result: Result<Answer, ClientError>) {
+        // The request stays in the map for now, so that a panic cannot lose it.
+        let pending = &self.in_flight[&id];
+        let deadline = pending.deadline;
+        let Named { work, at, .. } = pending.retry.as_ref().expect("it has its request");
+        let work = work.clone();
+        let at = *at;
+
+        let sent = match found_locally(result) {
+            Ok(Some(info)) if let Ok(scope) = scope_in(&info, at) => {
+                let start = work.start(&info, scope);
+                self.local_namespaces.insert(info.namespace.name.clone(), self.just_read(info));
+                Some(start.and_then(|Start { op, scope, .. }| self.send(op, scope, deadline)))
+            }
+            Ok(_) => None,
+            Err(error) => Some(Err(error.into())),
+        };
+
+        let mut pending = self.in_flight.remove(&id).expect("it was found");
+        pending.is_finding_namespace = false;
+        if let Some(sent) = sent {
+            self.await_operation(sent, pending);
+        } else if let Some(named) = pending.retry.take() {
+            self.defer(pending, named);
+        }
+    }
+
+    /// Keeps a request until its operation ends, or ends it if that was not sent.
+    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Pending) {
+        match sent {
+            Ok(id) => drop(self.in_flight.insert(id, pending)),
+            Err(failure) => {
+                self.finish(&pending, failure.into());
+                self.wake = true;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::abi::{LOCAL, Status};
+    use crate::request::{Columns, Parameters, Request};
+    use dkc::client::Options;
+    use dkc::sim::host::Server;
+    use std::time::Duration;
+
+    const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
+
+    /// Runs a request. Returns its status, and whether the meta shard was asked for its namespace.
+    fn run(client: &mut Client, request: Result<Request<'_>, Failure>) -> (Status, bool) {
+        let mut has_looked_up = false;
+        client.enter(|client| {
+            assert!(request.and_then(|request| client.submit(request, 0)).is_ok());
+            while client.ready.is_empty() {
+                has_looked_up |= client.lookup.is_some();
+                client.polled.turn(None);
+                client.collect();
+            }
+        });
+        (client.take_result().expect("it has ended").status, has_looked_up)
+    }
+
+    #[test]
+    fn a_local_read_needs_no_lookup_and_saves_none_for_a_write() {
+        let server = Server::start();
+        let open = || Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None);
+        let within = |name| Parameters { namespace: Some(name), ..Parameters::default() };
+        let local = |name| Parameters { flags: LOCAL, ..within(name) }.get(&KEY);
+        let mut admin = open();
+        run(&mut admin, within("usage").create_namespace(0, 0));
+
+        let client = &mut open();
+        assert_eq!(run(client, local("usage")), (Status::Ok, false));
+        assert!(client.namespaces.is_empty() && client.local_namespaces.contains_key("usage"));
+        assert_eq!(run(client, within("usage").increment(&KEY)), (Status::Ok, true));
+        assert_eq!(run(client, local("missing")), (Status::Refused, true), "only the meta shard may say so");
+        assert_eq!(client.bytes, 0);
+    }
+}
