@@ -186,6 +186,7 @@ impl Core {
         if self.gateway_deadline.is_some_and(|deadline| deadline <= now) {
             self.gateway.tick(now);
         }
+        self.gateway.publish_load_if_due(now);
     }
 
     /// Carries out the output of gateway and store in rounds, until neither has any. `front` is the gateway's output.

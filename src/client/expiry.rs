@@ -45,10 +45,14 @@ impl ExpiringIncrement {
     /// With [`Bounds::NONE`], the bounds of the namespace apply.
     #[must_use]
     pub fn new(delta: i64, bounds: Bounds, ttl: Duration) -> ExpiringIncrement {
+        ExpiringIncrement::with_deadline(delta, bounds, deadline_after(Some(ttl)))
+    }
+
+    pub(crate) fn with_deadline(delta: i64, bounds: Bounds, deadline: DeadlineEffect) -> ExpiringIncrement {
         let case = |guard, deadline| Case::new(guard, CountEffect::Add(delta), deadline);
         let mut cases = Vec::new();
         if bounds.contains(delta) {
-            cases.push(case(Guard::Missing, deadline_after(Some(ttl))));
+            cases.push(case(Guard::Missing, deadline));
         }
 
         // The counts from which the step ends within the bounds. Without bounds, the shard reports an overflow.
@@ -57,7 +61,7 @@ impl ExpiringIncrement {
         let has_bounds = bounds != Bounds::NONE;
         if let (Ok(minimum), Ok(maximum)) = (lowest, highest) {
             let counts = if has_bounds { Bounds { minimum, maximum } } else { Bounds::NONE };
-            cases.push(case(Guard::Exists(counts, DeadlineGuard::Never), deadline_after(Some(ttl))));
+            cases.push(case(Guard::Exists(counts, DeadlineGuard::Never), deadline));
             cases.push(case(Guard::Exists(counts, DeadlineGuard::Any), DeadlineEffect::Keep));
         }
         ExpiringIncrement { cases, has_bounds }

@@ -64,12 +64,14 @@ mod transport;
 mod socket_tests;
 
 pub use crate::types::calendar::{Calendar, CalendarUnit, NamespaceInfo, UtcOffsets};
+pub use crate::types::load::{Load, RefusalReason, UserLoad};
 pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Scope};
 pub use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize, QuotaUse};
 pub use crate::types::throttle::{Throttle, ThrottleError};
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 pub use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 pub use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
+pub use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};
 #[cfg(feature = "tls")]
 pub use credentials::{Credentials, CredentialsError};
 pub use events::{EventBatch, EventError, EventOptions, EventOutcome};

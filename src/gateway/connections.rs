@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::ConnectionId;
 use super::fair_shares::FairShares;
 use super::output::{GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
+use super::user_load::LoadMeter;
 use crate::sessions::registry::Registered;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, SessionId};
 use crate::types::limits::{CONNECTION_SESSIONS_MAX, SESSION_EVICTABLE_MICROS};
+use crate::types::load::Load;
 use crate::types::window::weight_of;
 use crate::wire::client::Encoder;
 
@@ -28,6 +31,8 @@ pub(crate) struct ReplyContext {
     pub(crate) charged_bytes: usize,
     /// Whether the request came in a frame of the client, and so gets one.
     pub(crate) is_framed: bool,
+    /// Whether the gateway counts it for its user. A Redis session counts its commands itself.
+    pub(crate) is_metered: bool,
     /// Whether it changes nothing. False until it is admitted.
     pub(crate) is_read: bool,
     /// Its class (`classes.rs`). False until it is admitted.
@@ -47,6 +52,7 @@ impl ReplyContext {
             payload_bytes,
             charged_bytes: 0,
             is_framed: true,
+            is_metered: false,
             is_read: false,
             is_bulk: false,
             weight: 0,
@@ -59,6 +65,7 @@ impl ReplyContext {
 pub(crate) struct Connections {
     states: BTreeMap<ConnectionId, ConnectionState>,
     pub(super) shares: FairShares,
+    pub(super) meter: LoadMeter,
     encoder: Encoder,
     bytes: Vec<u8>,
     unencoded: Vec<(u64, Unencoded)>,
@@ -70,11 +77,17 @@ impl Connections {
         Connections {
             states: BTreeMap::new(),
             shares: FairShares::default(),
+            meter: LoadMeter::new(Arc::default()),
             encoder: Encoder::new(),
             bytes: Vec::new(),
             unencoded: Vec::new(),
             frames: Vec::new(),
         }
+    }
+
+    /// Whether a connection has requests in flight.
+    pub(crate) fn is_waiting(&self, connection: ConnectionId) -> bool {
+        self.get(connection).is_some_and(|state| state.weight > 0)
     }
 
     /// Adds a connection, unless it is known.
@@ -83,6 +96,7 @@ impl Connections {
     }
 
     pub(crate) fn remove(&mut self, connection: ConnectionId) {
+        self.meter.log_out(connection);
         if let Some(ConnectionState { mut weight, .. }) = self.states.remove(&connection) {
             let all = weight;
             self.shares.remove(&mut weight, all);
@@ -161,6 +175,11 @@ impl Responder<'_> {
         self.connections.get_mut(self.context.connection)
     }
 
+    /// The counts of the request's user, to add its refusals.
+    pub(crate) fn load(&mut self) -> Option<&mut Load> {
+        if self.context.is_metered { self.connections.meter.of(self.context.connection) } else { None }
+    }
+
     /// Gives the request's weight back to its connection. Returns the connection, unless it has ended.
     #[inline]
     fn end_request(&mut self) -> Option<&mut ConnectionState> {
@@ -202,6 +221,10 @@ impl Responder<'_> {
     }
 
     pub(crate) fn error(&mut self, code: ErrorCode, text: &str) {
+        let keys = self.context.info.keys as usize;
+        if let Some(load) = self.load() {
+            load.note(code, keys);
+        }
         self.send(|encoder, out, id| encoder.error(out, id, code, text));
         self.connections.frames.last_mut().expect("just sent").refused = Some(code);
     }

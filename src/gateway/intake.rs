@@ -32,7 +32,8 @@ use crate::wire::spec::Spec;
 impl Gateway {
     /// Handles one whole frame of a client.
     pub fn request(&mut self, now: Micros, connection: ConnectionId, frame: Frame<'_>) -> Admission {
-        let context = ReplyContext::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
+        let mut context = ReplyContext::new(now, connection, frame.request_id, frame.kind, frame.payload.len());
+        context.is_metered = connection != ConnectionId::PROBE;
         self.handle(context, frame.payload, decode_request(frame.kind, frame.payload))
     }
 
@@ -100,10 +101,16 @@ impl Gateway {
         let frames = self.connections.frames().len();
         let charged_bytes = self.in_flight.charged_bytes();
 
+        // A request counts for its user, whatever becomes of it. A greeting may change the user first.
+        context.info.keys = request.as_ref().map_or(0, keys_of);
+        if !matches!(request, Ok(Request::Hello(_) | Request::Login(..))) {
+            self.count_request(&context);
+        }
+
         let reply_bytes = match request {
             Ok(Request::Hello(hello)) => self.hello(&context, &hello, None),
             Ok(Request::Login(hello, token)) => self.hello(&context, &hello, Some(token)),
-            Ok(request @ Request::Call(AnyControl::ReadLocalState(_))) => {
+            Ok(request @ Request::Call(AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_))) => {
                 self.answer_local_call(&mut context, &request)
             }
             Ok(request) => self.dispatch(&mut context, payload, request),
@@ -131,6 +138,15 @@ impl Gateway {
         }
     }
 
+    #[inline]
+    fn count_request(&mut self, context: &ReplyContext) {
+        if context.is_metered {
+            let load = self.connections.meter.of_open(context.connection);
+            load.requests += 1;
+            load.keys += u64::from(context.info.keys);
+        }
+    }
+
     /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce.
     /// The store's budget paces long reads, so only their parts count.
     fn dispatch(&mut self, context: &mut ReplyContext, payload: &[u8], request: Request<'_>) -> usize {
@@ -149,7 +165,6 @@ impl Gateway {
         }
 
         context.is_read = spec.is_read;
-        context.info.keys = keys_of(&request);
         self.classify(context, spec.is_long);
 
         // Writes that do not fit the window wait here, so that the queues of the shards stay short.
@@ -361,7 +376,9 @@ impl Gateway {
     /// fetches it when it has changed.
     fn hello(&mut self, context: &ReplyContext, hello: &Hello<'_>, token: Option<Token>) -> usize {
         let before = self.connections.reply_bytes();
-        match self.welcome(context.connection, hello, token) {
+        let welcome = self.welcome(context.connection, hello, token);
+        self.count_request(context);
+        match welcome {
             Ok(welcome) => self.reply_to(context).send(|encoder, out, id| encoder.welcome(out, id, &welcome)),
             Err(Denial { code, text }) => self.reply_to(context).closing(true).error(code, &text),
         }
@@ -392,9 +409,10 @@ impl Gateway {
         }
 
         if let Some(token) = token {
-            self.access.log_in(self.now, connection, self.view.authenticate(token))?;
+            self.set_user(connection, self.view.authenticate(token))?;
         }
 
+        let config = &self.view.config;
         self.connections.open(connection).routes_seen = self.router.routes.changes;
         let mut welcome = Welcome {
             protocol: PROTOCOL_VERSION,

@@ -19,6 +19,7 @@ impl Gateway {
 
         let reply = match request {
             Request::Call(AnyControl::ReadLocalState(call)) => self.local_state(context, call).encode(),
+            Request::Call(AnyControl::ReadUserLoad(_)) => self.connections.meter.busiest(self.now).encode(),
             _ => unreachable!("`Gateway::handle` passes only these calls"),
         };
         self.reply_to(context).send(|encoder, out, id| encoder.call_reply(out, id, &reply));

@@ -29,6 +29,7 @@
 //! | `routing` | probable leaders and outgoing parts |
 //! | `timers` | scheduled retries |
 //! | `top` | TopK rounds, which several requests share |
+//! | `user_load` | the requests, keys and refusals of each user |
 
 mod access;
 mod classes;
@@ -49,6 +50,7 @@ mod tests;
 mod timers;
 mod timing;
 mod top;
+mod user_load;
 mod view;
 mod wait;
 
@@ -68,6 +70,7 @@ use crate::types::disk_io::DiskIo;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, FormatLevel, Micros, NodeId, ShardId, StoreId};
 use crate::types::limits::REQUEST_BYTES_MAX;
+use crate::types::load::Load;
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
@@ -86,6 +89,8 @@ use routing::routes::Routes;
 use timers::{Timers, earlier};
 pub use timing::GatewayTiming;
 use top::rounds::TopRounds;
+use user_load::LoadMeter;
+pub use user_load::NodeLoad;
 use view::GatewayView;
 pub use wait::Wait;
 
@@ -245,6 +250,28 @@ impl Gateway {
         self.router.neighbours.sharing = sharing;
     }
 
+    /// Counts the load of users together with the other gateways of the node. Call it before the first request.
+    pub fn share_load(&mut self, node: Arc<NodeLoad>) {
+        self.connections.meter = LoadMeter::new(node);
+    }
+
+    /// Adds what a Redis session has counted to the present user of its connection.
+    #[inline]
+    pub fn add_load(&mut self, connection: ConnectionId, load: Load) {
+        *self.connections.meter.of_open(connection) += load;
+    }
+
+    /// Lets the node's totals follow this gateway's counts. Call it in each turn.
+    #[inline]
+    pub fn publish_load_if_due(&mut self, now: Micros) {
+        self.connections.meter.publish_if_due(now);
+    }
+
+    /// The load of the node's users, with all that this gateway has counted so far.
+    pub fn publish_load(&mut self) -> &NodeLoad {
+        self.connections.meter.publish()
+    }
+
     /// Sets the cluster's clock. `None` while the store does not know it.
     pub fn set_clock(&mut self, clock: Option<WallClock>) {
         self.view.clock = clock;
@@ -273,6 +300,7 @@ impl Gateway {
         let Some(before) = self.view.learn(state) else { return };
         if before.is_empty() || before.users().list().last_drop != state.users().list().last_drop {
             self.close_revoked_connections();
+            self.connections.meter.forget_dropped(state.users());
         }
 
         let routes = &mut self.router.routes;
@@ -307,8 +335,8 @@ impl Gateway {
 
     /// A connection has ended. Its requests go on; the runtime drops their replies.
     pub fn disconnect(&mut self, connection: ConnectionId) {
+        self.access.disconnect(connection, self.connections.is_waiting(connection));
         self.connections.remove(connection);
-        self.access.disconnect(connection);
         self.scans.cancel_all(&mut self.router, connection);
     }
 
@@ -330,14 +358,23 @@ impl Gateway {
                 _ if user.is_provisional => Err(LoginError::NotYetKnown),
                 _ => Ok(user),
             });
-        self.access.log_in(self.now, connection, user)?;
+        self.set_user(connection, user)?;
         self.connections.open(connection);
         Ok(())
+    }
+
+    /// Takes the result of an attempt to log in. After an error the previous login stays.
+    fn set_user(&mut self, connection: ConnectionId, user: Result<Identity, LoginError>) -> Result<(), LoginError> {
+        if let Ok(user) = &user {
+            self.connections.meter.log_in(connection, user);
+        }
+        self.access.log_in(self.now, connection, user)
     }
 
     /// The connection becomes anonymous again.
     pub fn log_out(&mut self, connection: ConnectionId) {
         self.access.log_out(connection);
+        self.connections.meter.log_out(connection);
     }
 
     /// Finds the user of a token, without logging it in.
@@ -364,6 +401,12 @@ impl Gateway {
     #[must_use]
     pub fn is_logged_in(&self, connection: ConnectionId) -> bool {
         matches!(self.access.login_of(connection), Login::User(_))
+    }
+
+    /// The user and the address of a connection, for the slow log. The connection may have just ended.
+    #[must_use]
+    pub fn client_of(&self, connection: ConnectionId) -> (Option<&str>, &str) {
+        self.access.client_of(connection)
     }
 
     /// Whether a connection has a right in the namespace with this name; `None` is the default namespace.

@@ -14,6 +14,7 @@ mod settings;
 mod splits;
 mod top_rounds;
 mod unframed;
+mod user_load;
 mod users;
 mod waits;
 

@@ -33,6 +33,7 @@ use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, Micros, UnixMillis};
 use crate::types::keys::PackedKeys;
 use crate::types::limits::{NAMESPACE_NAME_BYTES_MAX, REDIS_REPLY_MICROS_MAX, REQUEST_BYTES_MAX};
+use crate::types::load::Load;
 use crate::types::operation::KeyState;
 use crate::wire::client::{IncrementReply, Reply};
 use crate::wire::resp::{Replies, RespVersion};
@@ -161,6 +162,8 @@ pub(super) struct Batch {
     abandoned: Option<Failure>,
     /// The results of one command.
     results: Vec<KeyResult>,
+    /// The keys of its commands, and those that were refused. The session takes them.
+    pub(super) load: Load,
 }
 
 impl Batch {
@@ -211,6 +214,7 @@ impl Batch {
         let first = self.words.len() as u32;
         keys.for_each(|key| self.words.push(if is_valid_key(key) { key } else { &[] }));
         let keys = first..self.words.len() as u32;
+        self.load.keys += (keys.len() * work.results_per_key()) as u64;
         self.has_operations |= matches!(work, Work::Throttle(_));
         self.entries.push(Entry::Unfinished(Unfinished { task: Task::new(work), set, keys, version, wave: 0 }));
     }
@@ -348,9 +352,9 @@ impl Batch {
         let mut shared: BTreeMap<Call, usize> = BTreeMap::new();
         for position in self.round() {
             let mut has_keys = false;
-            let call = self.step(position, out, |task, arguments, replies| {
+            let call = self.step(position, out, |task, arguments, replies, load| {
                 has_keys = arguments.valid_keys().next().is_some();
-                task.call(&arguments, &context, replies)
+                task.call(&arguments, &context, replies, load)
             });
             let Some(call) = call else { continue };
 
@@ -405,7 +409,7 @@ impl Batch {
         &mut self,
         position: u32,
         out: &mut Vec<u8>,
-        step: impl FnOnce(&mut Task, Arguments<'_>, &mut Replies<'_>) -> Option<T>,
+        step: impl FnOnce(&mut Task, Arguments<'_>, &mut Replies<'_>, &mut Load) -> Option<T>,
     ) -> Option<T> {
         let Entry::Unfinished(command) = &mut self.entries[position as usize] else { return None };
 
@@ -414,7 +418,7 @@ impl Batch {
         let target = if position as usize == self.oldest { &mut *out } else { &mut held };
         let arguments = command.arguments(&self.words, self.login_namespace.as_deref());
         let version = command.version;
-        let result = step(&mut command.task, arguments, &mut Replies { out: target, version });
+        let result = step(&mut command.task, arguments, &mut Replies { out: target, version }, &mut self.load);
 
         if result.is_none() {
             self.entries[position as usize] = Entry::Finished(held);
@@ -471,7 +475,7 @@ impl Batch {
         let mut results = mem::take(&mut self.results);
         let mut key_positions = 0..;
         for position in &request.commands {
-            let continues = self.step(*position, out, |task, arguments, replies| {
+            let continues = self.step(*position, out, |task, arguments, replies, load| {
                 let outcome = match *answer {
                     Err(ref failure) => Outcome::Failed(failure),
                     Ok(answer) if request.call.has_keys() => {
@@ -488,7 +492,11 @@ impl Batch {
                     Ok(Answer::Other(reply)) => Outcome::Reply(reply),
                     Ok(Answer::Written(_)) => Outcome::Failed(&Failure::Code(ErrorCode::Unknown)),
                 };
-                task.take(&request.call, outcome, &arguments, replies).is_continue().then_some(*position)
+                let continues = task.take(&request.call, outcome, &arguments, replies).is_continue();
+                if !continues {
+                    task.count_refusals(outcome, &arguments, load);
+                }
+                continues.then_some(*position)
             });
             self.continuing.extend(continues);
         }

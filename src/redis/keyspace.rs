@@ -16,6 +16,7 @@ use super::request::{Arguments, Call};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{FormatLevel, NamespaceId};
 use crate::types::limits::NAMESPACE_NAME_BYTES_MAX;
+use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::update::Update;
 use crate::types::user::Right;
@@ -78,7 +79,23 @@ impl Keyspace {
         arguments: &Arguments<'_>,
         context: &Context<'_>,
         replies: &mut Replies<'_>,
+        load: &mut Load,
     ) -> Option<Call> {
+        self.next_call(namespace, arguments, context, replies).unwrap_or_else(|failure| {
+            failure.count(arguments.keys.len(), load);
+            self.fail(&failure, replies);
+            None
+        })
+    }
+
+    /// Like [`Keyspace::call`], but returns a refusal.
+    fn next_call(
+        &mut self,
+        namespace: NamespaceId,
+        arguments: &Arguments<'_>,
+        context: &Context<'_>,
+        replies: &mut Replies<'_>,
+    ) -> Result<Option<Call>, Failure> {
         let refusal_of = |key: &[u8]| context.set(key).and_then(|set| refusal(set, context));
         let counters = match self.deletes {
             true if self.is_operation => Call::Operate(namespace),
@@ -93,37 +110,35 @@ impl Keyspace {
                 if namespace == NamespaceId::DEFAULT && !context.node.may(Right::Read, None) =>
             {
                 let failure = match arguments.keys().all(|key| context.may(right, key)) {
-                    true if !context.has_looked_up => return Some(Call::Lookup),
+                    true if !context.has_looked_up => return Ok(Some(Call::Lookup)),
                     true if self.deletes => arguments.keys().find_map(refusal_of),
                     true => None,
                     false => Some(Failure::lacks(right)),
                 };
                 if let Some(failure) = failure {
-                    self.fail(&failure, replies);
-                    return None;
+                    return Err(failure);
                 }
                 self.unmatched = (0..arguments.keys.len() as u32).collect();
                 self.stage = Stage::Sets;
             }
 
             // Before anything is deleted: a key that names a protected set must have a counter, which it then means.
-            Stage::Check if !context.has_looked_up => return Some(Call::Lookup),
+            Stage::Check if !context.has_looked_up => return Ok(Some(Call::Lookup)),
             Stage::Check if arguments.keys().any(|key| refusal_of(key).is_some()) => {
-                return Some(Call::Read(namespace, None));
+                return Ok(Some(Call::Read(namespace, None)));
             }
             Stage::Verify
                 if let Some(why) = self.unmatched.iter().find_map(|at| refusal_of(arguments.key(*at as usize))) =>
             {
-                self.fail(&why, replies);
-                return None;
+                return Err(why);
             }
 
             Stage::Check | Stage::Verify | Stage::Counters => {
                 self.stage = Stage::Counters;
-                return Some(counters);
+                return Ok(Some(counters));
             }
-            Stage::Drop(namespace) => return Some(Call::Drop(namespace)),
-            Stage::Sets if !context.has_looked_up => return Some(Call::Lookup),
+            Stage::Drop(namespace) => return Ok(Some(Call::Drop(namespace))),
+            Stage::Sets if !context.has_looked_up => return Ok(Some(Call::Lookup)),
             Stage::Sets => {}
         }
 
@@ -133,14 +148,13 @@ impl Keyspace {
             if self.deletes
                 && let Some(why) = refusal(set, context)
             {
-                self.fail(&why, replies);
-                return None;
+                return Err(why);
             }
-            return Some(Call::size_of(set.id, None));
+            return Ok(Some(Call::size_of(set.id, None)));
         }
 
         replies.integer(self.found.into());
-        None
+        Ok(None)
     }
 
     /// Takes the outcome of its call. Breaks if it has written its reply.

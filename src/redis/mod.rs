@@ -71,6 +71,7 @@ use crate::mutant::mutant;
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::{Micros, NamespaceId};
 use crate::types::limits::REDIS_REPLY_MICROS_MAX;
+use crate::types::load::{Load, RefusalReason};
 use crate::wire::client::{IncrementReply, Reply, decode_reply};
 use crate::wire::frame::Frame;
 use crate::wire::resp::{self, Parsed, Replies, RespError, Skip, Words};
@@ -138,6 +139,8 @@ pub struct Session {
     last_request: u64,
     /// See [`Session::take_steps`].
     steps: usize,
+    /// See [`Session::take_load`].
+    load: Load,
     running: Running,
 }
 
@@ -192,6 +195,7 @@ impl Session {
             is_refusing: false,
             last_request: 0,
             steps: 0,
+            load: Load::default(),
             running: Running::Nothing,
         }
     }
@@ -226,6 +230,8 @@ impl Session {
             if let Some(Gathered { bytes: taken, effect }) = self.gather_plain(bytes, node, words, request) {
                 let count = request.len();
                 progress.commands += count as u64;
+                self.load.requests += count as u64;
+                self.load.keys += count as u64;
                 self.last_request += 1;
                 self.running = Running::Plain { effect, count, deadline: now.plus(REDIS_REPLY_MICROS_MAX) };
                 let next = match effect {
@@ -369,6 +375,8 @@ impl Session {
                 progress.refused.push(unsupported::known_name(name));
             }
             self.add(command, &mut batch, node, &mut progress.replies);
+            // A login counts for the user that it has proved.
+            self.load.requests += 1;
         }
 
         self.steps = self.steps.saturating_add(steps);
@@ -426,6 +434,9 @@ impl Session {
 
             Command::Local(local) => batch.reply(out, |out| self.run_local(local, node, out)),
             Command::Refused(text) => {
+                if text.starts_with(reply::LACKS_RIGHT) {
+                    self.load.refuse(RefusalReason::Right, 1);
+                }
                 if let Some(transaction) = &mut self.connection.transaction {
                     transaction.fail(&text);
                 }
@@ -440,8 +451,23 @@ impl Session {
         mem::take(&mut self.steps)
     }
 
+    /// The commands, their keys and the refused keys since the last call. The caller adds them to the present user.
+    #[inline]
+    pub fn take_load(&mut self) -> Load {
+        if let Running::Batch(batch) = &mut self.running {
+            self.load += mem::take(&mut batch.load);
+        }
+        mem::take(&mut self.load)
+    }
+
     /// Runs a command that concerns only the connection, and writes its reply.
     fn run_local(&mut self, local: Local<'_>, node: &mut impl Node, out: &mut Vec<u8>) {
+        if local.changes_user() {
+            node.add_load(self.take_load());
+        } else if matches!(local, Local::Unauthenticated) {
+            self.load.refuse(RefusalReason::Right, 1);
+        }
+
         if let Some(login) = local.login() {
             let mut replies = Replies { out, version: self.connection.version };
             match login.run(node) {
@@ -449,7 +475,10 @@ impl Session {
                     self.connection.lacks_login = false;
                     self.connection.login_namespace = node.login_namespace().map(Arc::from);
                 }
-                Err(LoginFailure::Refused(text)) => return replies.error(text),
+                Err(LoginFailure::Refused(text)) => {
+                    self.load.refuse(RefusalReason::Right, 1);
+                    return replies.error(text);
+                }
                 Err(LoginFailure::Later(text)) => {
                     self.farewell = Some(Vec::new());
                     return replies.error(&text);
@@ -586,10 +615,14 @@ impl Session {
             Running::Plain { effect, count, .. } if request_id == self.last_request => {
                 let mut replies = Replies { out, version: self.connection.version };
                 match (*effect, answer) {
-                    (Effect::Counts, Ok(batch::Answer::Written(reply))) => reply::counts(reply, &mut replies),
+                    (Effect::Counts, Ok(batch::Answer::Written(reply))) => {
+                        reply::counts(reply, &mut replies, &mut self.load);
+                    }
                     (Effect::Reads, Ok(batch::Answer::Other(Reply::Get(reply)))) => reply::gets(reply, &mut replies),
                     (effect, answer) => {
-                        let text = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown)).text(effect);
+                        let failure = answer.err().unwrap_or(Failure::Code(ErrorCode::Unknown));
+                        failure.count(*count, &mut self.load);
+                        let text = failure.text(effect);
                         (0..*count).for_each(|_| replies.error(&text));
                     }
                 }
@@ -604,7 +637,10 @@ impl Session {
     }
 
     fn end_batch(&mut self) {
-        if matches!(&self.running, Running::Batch(batch) if batch.is_done()) {
+        if let Running::Batch(batch) = &self.running
+            && batch.is_done()
+        {
+            self.load += batch.load;
             self.running = Running::Nothing;
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, UnixSeconds};
+use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -31,6 +32,8 @@ pub trait Node {
     /// # Errors
     /// Why the login stays as it was.
     fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError>;
+    /// Adds commands, keys and refusals to the present user of the connection.
+    fn add_load(&mut self, _: Load) {}
     /// Logs the connection out.
     fn log_out(&mut self);
     /// The name of the namespace that the login selects for the counters. `None` if they are in the default namespace.

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use crate::types::error::{ErrorCode, NO_CLUSTER_TIME};
 use crate::types::ids::UnixMillis;
+use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::Limit;
 use crate::types::operation::KeyState;
 use crate::types::update::Update;
@@ -11,6 +12,8 @@ use crate::types::user::Right;
 use crate::wire::client::{GetReply, IncrementReply, Reply, Resolution, ResolveReply, TopKReply};
 use crate::wire::resp::{Replies, RespVersion};
 
+/// The first word of the error for a missing right.
+pub(super) const LACKS_RIGHT: &str = "NOPERM";
 pub(super) const NO_TOTALS: &str = "ERR some node has an older program, which does not know the number of keys";
 
 /// The result of a request for one key.
@@ -29,6 +32,11 @@ impl KeyResult {
 
     pub(super) const fn of(code: ErrorCode, value: i64) -> KeyResult {
         KeyResult { code, value, deadline: None, time: UnixMillis(0) }
+    }
+
+    /// Whether the shard has run the read or the operation.
+    pub(super) fn was_taken(&self) -> bool {
+        matches!(self.code, ErrorCode::Ok | ErrorCode::NoKey)
     }
 
     /// The key as a read or an operation has found it.
@@ -86,6 +94,15 @@ impl Failure {
         ))
     }
 
+    /// Counts the keys that it has failed, if it is a refusal.
+    pub(super) fn count(&self, keys: usize, load: &mut Load) {
+        match self {
+            Failure::Code(code) => load.note(*code, keys),
+            Failure::Forbidden(_) => load.refuse(RefusalReason::Right, keys),
+            _ => {}
+        }
+    }
+
     /// Why it may work later or on another node, if it may.
     fn passing_cause(&self) -> Option<&'static str> {
         Some(match self {
@@ -120,7 +137,7 @@ impl Failure {
         let Some(cause) = self.passing_cause() else {
             return match self {
                 Failure::Refused(why) => format!("ERR {why}").into(),
-                Failure::Forbidden(why) => format!("NOPERM {why}").into(),
+                Failure::Forbidden(why) => format!("{LACKS_RIGHT} {why}").into(),
                 Failure::Code(code) => lasting_refusal(*code),
                 Failure::Late | Failure::Skipped | Failure::CutOff | Failure::NoClusterTime => {
                     unreachable!("they pass")
@@ -205,11 +222,14 @@ pub(super) fn deleted(results: &[KeyResult]) -> Result<i64, Cow<'static, str>> {
 }
 
 /// Writes the new count or the refusal of each plain increment.
-pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>) {
+pub(super) fn counts(reply: &IncrementReply, replies: &mut Replies<'_>, load: &mut Load) {
     for (position, value) in reply.values.iter().enumerate() {
         match reply.outcome(position) {
             ErrorCode::Ok => replies.integer(*value),
-            code => replies.error(&Failure::Code(code).text(Effect::Counts)),
+            code => {
+                load.note(code, 1);
+                replies.error(&Failure::Code(code).text(Effect::Counts));
+            }
         }
     }
 }

@@ -69,8 +69,7 @@ impl NewScores {
             added += i64::from(result.code == ErrorCode::NoKey && self.creates);
             changed += i64::from(result.code == ErrorCode::Ok && is_replaced && result.value != score);
         }
-        let Some(failed) = results.iter().find(|result| !matches!(result.code, ErrorCode::Ok | ErrorCode::NoKey))
-        else {
+        let Some(failed) = results.iter().find(|result| !result.was_taken()) else {
             return replies.integer(if self.counts_changes { added + changed } else { added });
         };
 

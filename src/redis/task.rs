@@ -18,6 +18,7 @@ use super::words::session_word;
 use super::work::Work;
 use crate::types::error::ErrorCode;
 use crate::types::ids::NamespaceId;
+use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::Namespace;
 use crate::types::update::Update;
 use crate::types::user::Right;
@@ -63,9 +64,11 @@ impl Task {
         arguments: &Arguments<'_>,
         context: &'c Context<'_>,
         replies: &mut Replies<'_>,
+        load: &mut Load,
     ) -> ControlFlow<Option<Call>, &'c Namespace> {
         let right = if self.work.effect() == Effect::Reads { Right::Read } else { Right::Count };
         if !context.may(right, name) {
+            load.refuse(RefusalReason::Right, self.keys(arguments));
             replies.error(&Failure::lacks(right).text(self.work.effect()));
             return ControlFlow::Break(None);
         }
@@ -79,18 +82,22 @@ impl Task {
 
         // The namespace does not exist. A missing sorted set is empty, as in Redis.
         let name = String::from_utf8_lossy(name);
+        let mut refuse = |text: &str| {
+            load.refuse(RefusalReason::Namespace, self.keys(arguments));
+            replies.error(text);
+        };
         match self.work {
-            _ if arguments.set.is_none() => replies.error(&format!(
+            _ if arguments.set.is_none() => refuse(&format!(
                 "ERR the namespace of this login does not exist: '{name}'; `dkc namespace create` creates it"
             )),
             Work::Add(_) | Work::SetScores(_) if self.work.creates() => {
                 return ControlFlow::Break(Some(Call::Create(name.into_owned())));
             }
-            _ if self.work.read_time().is_some() => replies.error(NO_PERIODS),
+            _ if self.work.read_time().is_some() => refuse(NO_PERIODS),
             Work::Read(kind, _) => reply::read(kind, &vec![KeyResult::MISSING; arguments.keys.len()], replies),
             Work::Range(_) => replies.array(0),
             Work::Rank(ref rank) => rank.reply(None, replies),
-            Work::Event(_) => replies.error(NO_NAMESPACE),
+            Work::Event(_) => refuse(NO_NAMESPACE),
             _ => replies.integer(0),
         }
         ControlFlow::Break(None)
@@ -102,9 +109,10 @@ impl Task {
         arguments: &Arguments<'_>,
         context: &Context<'_>,
         replies: &mut Replies<'_>,
+        load: &mut Load,
     ) -> Option<Call> {
         let name = self.namespace_name(arguments);
-        let set = match name.map(|name| self.find_namespace(name, arguments, context, replies)) {
+        let set = match name.map(|name| self.find_namespace(name, arguments, context, replies, load)) {
             None => None,
             Some(ControlFlow::Continue(namespace)) => Some(namespace),
             Some(ControlFlow::Break(call)) => return call,
@@ -142,7 +150,7 @@ impl Task {
             Work::Numbered { number, credentials, .. } => Call::Numbered(namespace, **credentials, *number),
             Work::Event(event) => return event.call(context.node, set).inspect_err(|text| replies.error(text)).ok(),
             Work::Read(..) => Call::Read(namespace, period),
-            Work::Keyspace(keyspace) => return keyspace.call(namespace, arguments, context, replies),
+            Work::Keyspace(keyspace) => return keyspace.call(namespace, arguments, context, replies, load),
             Work::Top { k, last_seconds } => {
                 Call::Top { namespace, at: None, k: *k, last_seconds: *last_seconds, keys_only: true }
             }
@@ -209,6 +217,33 @@ impl Task {
             (work, outcome) => write_reply(work, outcome, arguments.set.is_some(), replies),
         }
         ControlFlow::Break(())
+    }
+
+    /// Its keys, as the load of its user. A transaction has its key once for each command.
+    fn keys(&self, arguments: &Arguments<'_>) -> usize {
+        arguments.keys.len() * self.work.results_per_key()
+    }
+
+    /// Counts the refused keys in the outcome that has ended the command. Earlier outcomes were only its steps.
+    #[inline]
+    pub(super) fn count_refusals(&self, outcome: Outcome<'_>, arguments: &Arguments<'_>, load: &mut Load) {
+        match (&self.work, outcome) {
+            // Its last request has only read the time.
+            (Work::Event(event), _) if event.refused_period.is_some() => load.refuse(RefusalReason::Namespace, 1),
+            (Work::Throttle(throttle), Outcome::Keys([result], _)) if result.was_taken() => {
+                if throttle.lacks_tokens(result.state(), result.time) {
+                    load.refuse(RefusalReason::Bucket, 1);
+                }
+            }
+            (work, Outcome::Keys(results, _)) => {
+                results.iter().for_each(|result| load.note(result.code, 1));
+                if let Work::Plan(plan) = work {
+                    plan.count_own_bounds(results, load);
+                }
+            }
+            (_, Outcome::Failed(failure)) => failure.count(self.keys(arguments), load),
+            (_, Outcome::Reply(_)) => {}
+        }
     }
 
     /// A full shard refuses all its operations of a request if any needs room. Those that create no key are sent once

@@ -4,7 +4,6 @@ use super::command::Command;
 use super::reply::{Effect, Failure, KeyResult};
 use super::words::{NOT_A_NUMBER, Refusal, key};
 use super::work::Work;
-use crate::types::error::ErrorCode;
 use crate::types::throttle::Throttle;
 use crate::wire::resp::{Replies, WordsOf, number};
 
@@ -33,7 +32,7 @@ pub(super) fn parse(mut rest: WordsOf<'_>) -> Result<Command<'_>, Refusal> {
 /// Writes 1 if it was refused, the burst, the tokens left, the seconds until a retry can pass, and those until the
 /// bucket is full. The wait is -1 if it was allowed, or never will be.
 pub(super) fn reply(throttle: Throttle, result: KeyResult, replies: &mut Replies<'_>) {
-    if !matches!(result.code, ErrorCode::Ok | ErrorCode::NoKey) {
+    if !result.was_taken() {
         return replies.error(&Failure::Code(result.code).text(Effect::Writes));
     }
     let decision = match throttle.decision_at(result.state(), result.time) {

@@ -361,6 +361,8 @@ impl Driver {
         if !self.state.mail.status_requests.is_empty() {
             // The status of an idle store is out of date until the store is stepped.
             core.store.step(now, Input::Tick);
+            // A scrape reads the load of the users after all stores have answered.
+            core.gateway.publish_load();
             let askers = std::mem::take(&mut self.state.mail.status_requests);
             self.report_status(&askers, core);
         }

@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use crate::cluster::state::ClusterState;
 use crate::counters::HashSecret;
+use crate::gateway::NodeLoad;
 use crate::node_file::members::ClusterMember;
 use crate::runtime::admin::Admin;
 use crate::runtime::admin::access::Logins;
@@ -172,6 +173,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
         disk_watch: DiskWatch::start(config.data_dir.clone())
             .map_err(|error| ServeError::Process("start a thread", error))?,
         redis_shared: Arc::new(RedisShared::new(mailboxes.len())),
+        user_load: Arc::default(),
         mailboxes,
         adopted,
         logins,
@@ -371,6 +373,7 @@ struct Server {
     /// Of each store.
     mailboxes: Vec<Arc<Mailbox>>,
     redis_shared: Arc<RedisShared>,
+    user_load: Arc<NodeLoad>,
     adopted: Arc<AdoptedLevel>,
     /// The users, for the admin port.
     logins: Arc<Logins>,
@@ -393,6 +396,7 @@ impl Server {
         events: &Sender<ServerEvent>,
     ) -> Result<(), ServeError> {
         let admin = Admin {
+            user_load: self.user_load.clone(),
             cluster: self.node.cluster,
             node: self.node.node,
             clock: self.clock,
@@ -494,6 +498,7 @@ impl Server {
                 reply_memory: reply_memory.clone(),
                 mailboxes: self.mailboxes.clone(),
                 redis_shared: self.redis_shared.clone(),
+                user_load: self.user_load.clone(),
                 listener,
                 peer_listener,
                 hello,

@@ -67,7 +67,7 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         }
 
         // A new node, and what a gateway knows by itself.
-        AnyControl::Admit(_) | AnyControl::ReadLocalState(_) => Handler::Gateway,
+        AnyControl::Admit(_) | AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_) => Handler::Gateway,
     }
 }
 

@@ -23,6 +23,8 @@ pub const INVITATION_SECONDS_MAX: u64 = INVITATION_SECONDS + 3_600;
 pub const USERS_MAX: usize = 4_096;
 /// Bytes of all users together. They are part of the cluster state, and a restore sends them in one request.
 pub const USERS_BYTES_MAX: usize = 512 << 10;
+/// A node names this many of its busiest users in a reply. `/metrics` has all users.
+pub const BUSIEST_USERS_MAX: usize = 64;
 /// Bytes of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 64;
 /// Names and patterns of namespaces that one user can be limited to.

@@ -9,6 +9,7 @@ pub mod error;
 pub mod ids;
 pub mod latency;
 pub mod limits;
+pub mod load;
 pub mod location;
 pub mod operator;
 pub mod prng;

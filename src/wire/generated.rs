@@ -20095,6 +20095,263 @@ impl ::core::fmt::Debug for LocalState<'_> {
       ds.finish()
   }
 }
+pub enum UserLoadOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// What a user has asked of a node.
+pub struct UserLoad<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for UserLoad<'a> {
+  type Inner = UserLoad<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> UserLoad<'a> {
+  pub const VT_USER: ::flatbuffers::VOffsetT = 4;
+  pub const VT_COUNTS: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    UserLoad { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args UserLoadArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<UserLoad<'bldr>> {
+    let mut builder = UserLoadBuilder::new(_fbb);
+    if let Some(x) = args.counts { builder.add_counts(x); }
+    if let Some(x) = args.user { builder.add_user(x); }
+    builder.finish()
+  }
+
+
+  /// Empty for all clients without a login.
+  #[inline]
+  pub fn user(&self) -> &'a str {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(UserLoad::VT_USER, None).unwrap()}
+  }
+  /// Requests, keys, and the keys refused for a bound, a bucket, a namespace, memory, a right, and overload. A later
+  /// version may add counts.
+  #[inline]
+  pub fn counts(&self) -> ::flatbuffers::Vector<'a, u64> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(UserLoad::VT_COUNTS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for UserLoad<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, true)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("counts", Self::VT_COUNTS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct UserLoadArgs<'a> {
+    pub user: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub counts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+}
+impl<'a> Default for UserLoadArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    UserLoadArgs {
+      user: None, // required field
+      counts: None, // required field
+    }
+  }
+}
+
+pub struct UserLoadBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserLoadBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UserLoad::VT_USER, user);
+  }
+  #[inline]
+  pub fn add_counts(&mut self, counts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UserLoad::VT_COUNTS, counts);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserLoadBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    UserLoadBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<UserLoad<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, UserLoad::VT_USER,"user");
+    self.fbb_.required(o, UserLoad::VT_COUNTS,"counts");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for UserLoad<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("UserLoad");
+      ds.field("user", &self.user());
+      ds.field("counts", &self.counts());
+      ds.finish()
+  }
+}
+pub enum UserLoadListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to call 71: the load of a node's users in a recent time window.
+pub struct UserLoadList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for UserLoadList<'a> {
+  type Inner = UserLoadList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> UserLoadList<'a> {
+  pub const VT_WINDOW_MICROS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_USERS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_OMITTED: ::flatbuffers::VOffsetT = 8;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    UserLoadList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args UserLoadListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<UserLoadList<'bldr>> {
+    let mut builder = UserLoadListBuilder::new(_fbb);
+    builder.add_window_micros(args.window_micros);
+    builder.add_omitted(args.omitted);
+    if let Some(x) = args.users { builder.add_users(x); }
+    builder.finish()
+  }
+
+
+  /// The length of the window, which ended within the last 2 seconds. It began where the previous one ended, so the
+  /// first call after a pause gets a long one. 0 in the first 2 seconds after a start.
+  #[inline]
+  pub fn window_micros(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(UserLoadList::VT_WINDOW_MICROS, Some(0)).unwrap()}
+  }
+  /// Up to 64, the busiest first.
+  #[inline]
+  pub fn users(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<UserLoad<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<UserLoad>>>>(UserLoadList::VT_USERS, None).unwrap()}
+  }
+  /// How many further users had any load.
+  #[inline]
+  pub fn omitted(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(UserLoadList::VT_OMITTED, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for UserLoadList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("window_micros", Self::VT_WINDOW_MICROS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<UserLoad>>>>("users", Self::VT_USERS, true)?
+     .verify_field::<u32>("omitted", Self::VT_OMITTED, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct UserLoadListArgs<'a> {
+    pub window_micros: u64,
+    pub users: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<UserLoad<'a>>>>>,
+    pub omitted: u32,
+}
+impl<'a> Default for UserLoadListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    UserLoadListArgs {
+      window_micros: 0,
+      users: None, // required field
+      omitted: 0,
+    }
+  }
+}
+
+pub struct UserLoadListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> UserLoadListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_window_micros(&mut self, window_micros: u64) {
+    self.fbb_.push_slot::<u64>(UserLoadList::VT_WINDOW_MICROS, window_micros, 0);
+  }
+  #[inline]
+  pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<UserLoad<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(UserLoadList::VT_USERS, users);
+  }
+  #[inline]
+  pub fn add_omitted(&mut self, omitted: u32) {
+    self.fbb_.push_slot::<u32>(UserLoadList::VT_OMITTED, omitted, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> UserLoadListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    UserLoadListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<UserLoadList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, UserLoadList::VT_USERS,"users");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for UserLoadList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("UserLoadList");
+      ds.field("window_micros", &self.window_micros());
+      ds.field("users", &self.users());
+      ds.field("omitted", &self.omitted());
+      ds.finish()
+  }
+}
 }  // pub mod wire
 }  // pub mod dkc
 

@@ -23,6 +23,7 @@ use crate::wire::calls::calendars;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
+use crate::wire::calls::user_load::UserLoadList;
 use crate::wire::client::{NamespacesRequest, NodeReadiness, Request};
 
 /// Bytes of a reply for each conditional operation: its outcome, its error code and its position.
@@ -196,6 +197,8 @@ impl<'a> CallRef<'a> {
             CallRef::ReadLocalState(_) => {
                 Spec::read(Access::AnyUser, Route::Gateway, FormatLevel::FIRST).reply_bytes(LocalState::BYTES_MAX)
             }
+            CallRef::ReadUserLoad(_) => Spec::read(Access::Cluster(Monitor), Route::Gateway, FormatLevel::FIRST)
+                .reply_bytes(UserLoadList::BYTES_MAX),
         }
     }
 }

@@ -26,9 +26,9 @@ use crate::types::limits::CONNECTION_REQUESTS_MAX;
 #[cfg(doc)]
 use crate::types::limits::TOP_KEYS_MAX;
 use crate::types::operator::Invitation;
-use crate::wire::calls::Payload as _;
 use crate::wire::calls::admission::{Admit, Admitted};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
+use crate::wire::calls::{Control, Payload as _};
 use crate::wire::client::{FinalizeReply, IncrementReply, PROTOCOL_VERSION, Reply, Status, TopKReply, Welcome};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};

@@ -10,6 +10,7 @@ use crate::types::warning::WarningKind;
 use crate::wire::calls::Control;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
+use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};
 use crate::wire::client::{STATUS_CLIENT_NAME, Status, Welcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
@@ -82,6 +83,15 @@ pub struct Surveyor {
     connections: BTreeMap<NodeId, Connection>,
     disk_io: BTreeMap<NodeId, DiskIo>,
     quotas: Vec<QuotaReport>,
+    reads_user_load: bool,
+    user_load: BTreeMap<NodeId, UserLoadList>,
+}
+
+/// What one node says about itself.
+struct NodeReply {
+    status: Status,
+    quota_use: QuotaUseList,
+    user_load: Option<UserLoadList>,
 }
 
 impl Surveyor {
@@ -89,7 +99,26 @@ impl Surveyor {
     #[must_use]
     pub fn new(options: Options) -> Surveyor {
         let options = options.client_name(STATUS_CLIENT_NAME);
-        Surveyor { options, connections: BTreeMap::new(), disk_io: BTreeMap::new(), quotas: Vec::new() }
+        Surveyor {
+            options,
+            connections: BTreeMap::new(),
+            disk_io: BTreeMap::new(),
+            quotas: Vec::new(),
+            reads_user_load: false,
+            user_load: BTreeMap::new(),
+        }
+    }
+
+    /// Its surveys also read the busiest users of each node. That needs the right `monitor`.
+    #[must_use]
+    pub fn with_user_load(self) -> Surveyor {
+        Surveyor { reads_user_load: true, ..self }
+    }
+
+    /// The busiest users of each node that has replied in the last survey, except servers before 0.6.0.
+    #[must_use]
+    pub fn user_load(&self) -> &BTreeMap<NodeId, UserLoadList> {
+        &self.user_load
     }
 
     /// The disk back end of each node that has named it in the last survey.
@@ -122,6 +151,8 @@ impl Surveyor {
         // Each other node gets a thread, so that all silent ones together cost one timeout.
         let mut kept = std::mem::take(&mut self.connections);
         let options = &self.options;
+        let reads_user_load = self.reads_user_load;
+        self.user_load.clear();
         let mut replies = Vec::new();
         let mut status = None;
         let mut quota_uses = BTreeMap::new();
@@ -133,17 +164,18 @@ impl Surveyor {
                 let endpoint = address.clone();
                 let read = move || {
                     let mut connection = connection.map_or_else(|| connect(options, cluster, node, endpoint), Ok)?;
-                    read_node(&mut connection).map(|reply| (reply, connection))
+                    read_node(&mut connection, reads_user_load).map(|reply| (reply, connection))
                 };
                 (node, address, Builder::new().spawn_scoped(scope, read))
             };
             let threads: Vec<_> = nodes.iter().filter(|(node, _)| *node != welcome.node).map(request).collect();
             // The address that has worked counts, even if the cluster knows this node by another one.
-            let mut note = |node, (status, uses)| {
-                quota_uses.insert(node, uses);
+            let mut note = |node, NodeReply { status, quota_use, user_load }| {
+                quota_uses.insert(node, quota_use);
+                self.user_load.extend(user_load.map(|list| (node, list)));
                 status
             };
-            let reply = read_node(&mut first).map(|reply| note(welcome.node, reply));
+            let reply = read_node(&mut first, reads_user_load).map(|reply| note(welcome.node, reply));
             replies.push((welcome.node, first.endpoint().to_owned(), reply));
             // An error is no failure: the cluster may have format level 0, or no leader of the meta shard.
             status = first.cluster_status().ok();
@@ -193,16 +225,29 @@ impl Surveyor {
     }
 }
 
-/// Reads the status of a node, and its use of the memory quotas. A cluster below their format level has none.
-fn read_node(connection: &mut Connection) -> Result<(Status, QuotaUseList), ClientError> {
+/// Reads the status of a node, its use of the memory quotas, and its busiest users.
+fn read_node(connection: &mut Connection, reads_user_load: bool) -> Result<NodeReply, ClientError> {
     let status = connection.status()?;
-    if status.level_newest < FormatLevel::QUOTAS {
-        return Ok((status, QuotaUseList::default()));
+    let mut reply = NodeReply { status, quota_use: QuotaUseList::default(), user_load: None };
+    if reply.status.level_newest < FormatLevel::QUOTAS {
+        return Ok(reply);
     }
-    match connection.quota_use() {
-        Ok(uses) => Ok((status, uses)),
-        Err(ClientError::Refused { .. }) => Ok((status, QuotaUseList::default())),
-        Err(error) => Err(error),
+
+    // A cluster below the format level of quotas has none.
+    reply.quota_use = unless_refused(connection.quota_use())?;
+
+    // The only older server that gets here is 0.5.0. It would close a connection without a place after an unknown call.
+    if reads_user_load && reply.status.server_version != "0.5.0" {
+        reply.user_load = Some(unless_refused(connection.read_call(ReadUserLoad))?);
+    }
+    Ok(reply)
+}
+
+/// The reply to a call, or an empty one if the node has refused it.
+fn unless_refused<T: Default>(result: Result<T, ClientError>) -> Result<T, ClientError> {
+    match result {
+        Err(ClientError::Refused { .. }) => Ok(T::default()),
+        result => result,
     }
 }
 

@@ -1,11 +1,17 @@
-//! The audit log: failed logins, refused requests, and changes of users, nodes and namespaces.
+//! The audit log: logins, failed logins, refused requests, and changes of users, nodes and namespaces.
 //!
 //! Every change is reported. Any client can cause failures without end, so of each kind of failure at most one in a
 //! second is reported, with the number of those that were left out. The same limit applies to restored event ids, which
 //! take thousands of requests. No event has a key, a token or a hash.
+//!
+//! Of the logins of one user from one host, the first in an hour is reported. If there are too many such pairs, the
+//! logins of further ones are limited like failures.
 
+use std::collections::{BTreeSet, VecDeque};
+
+use super::login::Identity;
 use crate::cluster::namespaces::Namespaces;
-use crate::types::ids::{Micros, NamespaceId};
+use crate::types::ids::{Micros, NamespaceId, Revision};
 use crate::types::user::Right;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::{NamespacesRequest, Request};
@@ -13,10 +19,16 @@ use crate::wire::spec::{Access, Spec};
 
 /// Shortest time between two reports of one kind, except changes.
 const REPORT_INTERVAL_MICROS: u64 = 1_000_000;
+/// Shortest time between two reports of the logins of one user from one host.
+const LOGIN_INTERVAL_MICROS: u64 = 3_600_000_000;
+/// How many pairs of user and host a thread remembers.
+const LOGIN_SOURCES_MAX: usize = 4_096;
 
 /// What kind of event it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditKind {
+    /// A token was accepted.
+    Login,
     /// A token was not accepted.
     FailedLogin,
     /// A request was refused.
@@ -65,11 +77,19 @@ impl AuditEvent {
 /// Limits the rate of the events of one thread.
 #[derive(Debug, Default)]
 pub struct AuditTrail {
+    /// The logins that were reported in the last hour, and the same with their times, the oldest first.
+    login_sources: BTreeSet<LoginSource>,
+    login_times: VecDeque<(Micros, LoginSource)>,
+    /// For the logins that find no room there.
+    other_logins: RateLimit,
     failed_logins: RateLimit,
     refusals: RateLimit,
     leaked_tokens: RateLimit,
     restored_ids: RateLimit,
 }
+
+/// A user, its revision, and a host. A user that is created again has another token, so its first login is reported.
+type LoginSource = (String, Revision, String);
 
 #[derive(Debug, Default)]
 struct RateLimit {
@@ -78,9 +98,30 @@ struct RateLimit {
 }
 
 impl AuditTrail {
+    /// Returns the event of a login, if it is to be logged. `address` is `host:port`, and `port` names the node's port.
+    pub fn admit_login(&mut self, now: Micros, user: &Identity, address: &str, port: &str) -> Option<AuditEvent> {
+        while let Some((_, source)) = self.login_times.pop_front_if(|(at, _)| at.plus(LOGIN_INTERVAL_MICROS) <= now) {
+            self.login_sources.remove(&source);
+        }
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let source = (user.name.clone(), user.revision, host.to_owned());
+        if self.login_sources.contains(&source) {
+            return None;
+        }
+
+        let event = AuditEvent::new(AuditKind::Login, Some(&user.name), address, port.to_owned());
+        if self.login_times.len() == LOGIN_SOURCES_MAX {
+            return self.admit(now, event);
+        }
+        self.login_sources.insert(source.clone());
+        self.login_times.push_back((now, source));
+        Some(AuditEvent { suppressed: std::mem::take(&mut self.other_logins.suppressed), ..event })
+    }
+
     /// Returns the event, if it is to be logged.
     pub fn admit(&mut self, now: Micros, event: AuditEvent) -> Option<AuditEvent> {
         let limit = match event.kind {
+            AuditKind::Login => &mut self.other_logins,
             AuditKind::FailedLogin => &mut self.failed_logins,
             AuditKind::Refusal => &mut self.refusals,
             AuditKind::LeakedToken => &mut self.leaked_tokens,
@@ -162,5 +203,41 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
         Request::Call(AnyControl::DropUser(call)) => format!("drop user {}", call.name),
         Request::Call(AnyControl::RestoreEventIds(call)) => format!("restore event ids in {}", namespace(call.table.0)),
         Request::Call(call) => call.name().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The number of logins that the line says were left out, if there is a line.
+    fn log_in(trail: &mut AuditTrail, micros: u64, revision: u64, address: &str) -> Option<u64> {
+        let user = Identity::operator(Revision(revision), false);
+        trail.admit_login(Micros(micros), &user, address, "client port").map(|event| event.suppressed)
+    }
+
+    #[test]
+    fn the_first_login_of_each_token_and_host_in_an_hour_is_reported() {
+        let trail = &mut AuditTrail::default();
+        for host in ["10.0.0.7", "[::1]", "[::2]"] {
+            let lines = (0..1_000).filter_map(|port| log_in(trail, port, 1, &format!("{host}:{port}")));
+            assert_eq!(lines.count(), 1, "{host}");
+        }
+        assert_eq!(log_in(trail, 1_000, 2, "10.0.0.7:1"), Some(0), "it has another token");
+        assert_eq!(log_in(trail, LOGIN_INTERVAL_MICROS - 1, 1, "10.0.0.7:1"), None);
+        assert_eq!(log_in(trail, LOGIN_INTERVAL_MICROS, 1, "10.0.0.7:1"), Some(0));
+    }
+
+    #[test]
+    fn logins_from_too_many_hosts_take_no_memory_and_are_counted() {
+        let trail = &mut AuditTrail::default();
+        let lines = (0..LOGIN_SOURCES_MAX + 100).filter_map(|host| log_in(trail, 0, 1, &format!("{host}:1")));
+        assert_eq!(lines.count(), LOGIN_SOURCES_MAX + 1);
+        assert_eq!([trail.login_sources.len(), trail.login_times.len()], [LOGIN_SOURCES_MAX; 2]);
+
+        assert_eq!(log_in(trail, REPORT_INTERVAL_MICROS, 1, "a:1"), Some(99));
+        assert_eq!(log_in(trail, REPORT_INTERVAL_MICROS, 1, "b:1"), None);
+        assert_eq!(log_in(trail, LOGIN_INTERVAL_MICROS, 1, "b:1"), Some(1));
+        assert_eq!(trail.login_sources.len(), 1);
     }
 }

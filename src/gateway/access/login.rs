@@ -20,7 +20,7 @@ pub struct Identity {
     /// The rights.
     pub rights: Rights,
     /// Tells it from earlier and later users with this name.
-    pub(super) revision: Revision,
+    pub(in crate::gateway) revision: Revision,
     /// Whether it is the first token of the built-in user, at a node that has no cluster state. That token may have
     /// been replaced, so it has only the right `monitor` until the state arrives.
     pub is_provisional: bool,

@@ -15,7 +15,7 @@ pub(crate) mod join;
 pub mod login;
 pub(crate) mod rights;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -31,6 +31,9 @@ use audit::{AuditEvent, AuditKind, AuditTrail, describe};
 use login::{ClientOrigin, Identity, Login};
 use rights::Caller;
 
+/// How many connections that have ended with requests in flight are remembered.
+const ABANDONED_CONNECTIONS_MAX: usize = 256;
+
 /// The logins and origins of connections, and the audit trail.
 #[derive(Default)]
 pub(crate) struct AccessControl {
@@ -38,6 +41,9 @@ pub(crate) struct AccessControl {
     logins: BTreeMap<ConnectionId, Login>,
     /// Where connections come from, as far as the runtime has said.
     origins: BTreeMap<ConnectionId, ClientOrigin>,
+    /// The user and the address of the latest connections that have ended with requests in flight. A client that gives
+    /// up a slow request often disconnects, and the slow log still has to name it.
+    abandoned: VecDeque<(ConnectionId, Option<String>, String)>,
     trail: AuditTrail,
     /// Lines of the audit log that wait for the runtime.
     events: Vec<AuditEvent>,
@@ -48,7 +54,14 @@ impl AccessControl {
         self.origins.insert(connection, origin);
     }
 
-    pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
+    pub(crate) fn disconnect(&mut self, connection: ConnectionId, has_requests: bool) {
+        if has_requests {
+            if self.abandoned.len() == ABANDONED_CONNECTIONS_MAX {
+                self.abandoned.pop_front();
+            }
+            let user = self.user_of(connection).map(str::to_owned);
+            self.abandoned.push_back((connection, user, self.address_of(connection).to_owned()));
+        }
         self.log_out(connection);
         self.origins.remove(&connection);
     }
@@ -68,7 +81,10 @@ impl AccessControl {
             };
             self.audit(now, AuditEvent::new(AuditKind::FailedLogin, None, self.address_of(connection), detail.into()));
         }
-        self.logins.insert(connection, Login::User(Arc::new(user?)));
+        let user = user?;
+        let address = self.origins.get(&connection).map_or("", |origin| &origin.address);
+        self.events.extend(self.trail.admit_login(now, &user, address, "client port"));
+        self.logins.insert(connection, Login::User(Arc::new(user)));
         Ok(())
     }
 
@@ -121,11 +137,7 @@ impl AccessControl {
         connection: ConnectionId,
         request: &Request<'_>,
     ) -> Box<AuditEvent> {
-        let user = match self.login_of(connection) {
-            Login::Anonymous => None,
-            Login::User(user) => Some(user.name.as_str()),
-            Login::Revoked(name) => Some(name.as_str()),
-        };
+        let user = self.user_of(connection);
         let detail = describe(view.namespaces.all(), request);
         Box::new(AuditEvent::new(AuditKind::of(request), user, self.address_of(connection), detail))
     }
@@ -146,6 +158,22 @@ impl AccessControl {
     /// Exchanges the lines of the audit log for an empty buffer.
     pub(crate) fn swap_events(&mut self, events: &mut Vec<AuditEvent>) {
         mem::swap(&mut self.events, events);
+    }
+
+    /// The user and the address of a connection that is open, or has ended with requests in flight.
+    pub(crate) fn client_of(&self, connection: ConnectionId) -> (Option<&str>, &str) {
+        match self.abandoned.iter().find(|(ended, ..)| *ended == connection) {
+            Some((_, user, address)) => (user.as_deref(), address),
+            None => (self.user_of(connection), self.address_of(connection)),
+        }
+    }
+
+    fn user_of(&self, connection: ConnectionId) -> Option<&str> {
+        match self.login_of(connection) {
+            Login::Anonymous => None,
+            Login::User(user) => Some(&user.name),
+            Login::Revoked(name) => Some(name),
+        }
     }
 
     fn address_of(&self, connection: ConnectionId) -> &str {

@@ -16,8 +16,10 @@ use crate::store::part::{PartBody, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventOutcome};
 use crate::types::ids::{FormatLevel, Index, NamespaceId, ShardId};
+use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::PartScope;
-use crate::types::operation::{Outcome, Verdict};
+use crate::types::operation::{Case, CountEffect, DeadlineGuard, Guard, Outcome, Verdict};
+use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use crate::wire::client::{EventColumn, IncrementReply, IncrementRequest, Keys, OperateRequest};
 
@@ -30,6 +32,10 @@ pub(crate) struct PendingIncrement {
     has_bounds: bool,
     /// Of a saturating request; otherwise empty.
     deltas: Vec<i64>,
+    /// The throttles among its operations, with their positions. An outcome alone does not show an empty bucket.
+    throttles: Vec<(u32, Throttle)>,
+    /// Whether its operations are increments with bounds and a TTL. Then a failed guard means a bound.
+    guards_are_bounds: bool,
     values: Values,
     refused: Refusals,
 }
@@ -99,18 +105,16 @@ impl PendingIncrement {
             update: request.update,
             has_bounds,
             deltas,
+            throttles: Vec::new(),
+            guards_are_bounds: false,
             values,
             refused: Refusals::default(),
         }
     }
 
     /// Operations travel like increments, with their cases in front (`store/command/operations.rs`).
-    pub(crate) fn start_operations(
-        sender: &mut PartSender<'_>,
-        request: &OperateRequest<'_>,
-        scope: PartScope,
-    ) -> Self {
-        let OperateRequest { operations, keys, options, .. } = request;
+    pub(crate) fn start_operations(sender: &mut PartSender<'_>, request: OperateRequest<'_>, scope: PartScope) -> Self {
+        let OperateRequest { operations, keys, options, .. } = &request;
         let bounds_from = match options.unbounded {
             _ if scope.is_default() => BoundsFrom::Gateway,
             true => BoundsFrom::Request,
@@ -148,6 +152,7 @@ impl PendingIncrement {
             sender.send_to_owner(part, PartBody::Increment { count, encoded, want_values: true, stamp });
         }
 
+        let guards_are_bounds = options.unbounded && operations.iter().all(|(_, cases)| is_bounded_increment(cases));
         let operations = vec![None; keys.len()];
         let reply = IncrementReply { parts: sender.reply_parts(), order, operations, ..IncrementReply::default() };
 
@@ -158,6 +163,8 @@ impl PendingIncrement {
             update: Update::Add,
             has_bounds: false,
             deltas: Vec::new(),
+            throttles: request.operations.into_throttles(),
+            guards_are_bounds,
             values: Values::Operations,
             refused: Refusals::default(),
         }
@@ -246,6 +253,12 @@ impl PendingIncrement {
 
     #[inline]
     pub(crate) fn reply(mut self, to: &mut Responder<'_>, view: &GatewayView) {
+        if (!self.reply.outcomes.is_empty() || !self.throttles.is_empty() || self.guards_are_bounds)
+            && let Some(load) = to.load()
+        {
+            self.count_refusals(load);
+        }
+
         // Of a calendar period, a shard knows only the first slot. The gateway has the calendar.
         if let Some(end) = self.reply.limit.as_mut().and_then(|limit| limit.resets_at.as_mut()) {
             *end = view.namespaces.period_end(self.namespace, *end);
@@ -257,6 +270,24 @@ impl PendingIncrement {
         match to.context.is_framed {
             true => to.send(|encoder, out, id| encoder.increment_reply(out, id, &self.reply)),
             false => to.send_unencoded(Unencoded::Increment(self.reply)),
+        }
+    }
+
+    /// Counts the keys that were refused, although the request as a whole was not.
+    fn count_refusals(&self, load: &mut Load) {
+        for position in 0..self.reply.outcomes.len() {
+            load.note(self.reply.outcome(position), 1);
+        }
+        if self.guards_are_bounds {
+            let failed = self.reply.operations.iter().flatten().filter(|outcome| outcome.verdict == Verdict::NoCase);
+            failed.for_each(|_| load.refuse(RefusalReason::Bound, 1));
+        }
+        for (position, throttle) in &self.throttles {
+            if let Some(Outcome { before, time, verdict: Verdict::NoCase }) = self.reply.operation(*position as usize)
+                && throttle.lacks_tokens(before, time)
+            {
+                load.refuse(RefusalReason::Bucket, 1);
+            }
         }
     }
 
@@ -318,6 +349,15 @@ fn push_events(encoded: &mut Vec<u8>, keys: &Keys<'_>, events: &EventColumn<'_>,
         EventDigest::of(key, events.ids.key(position))
     };
     command::push_events(encoded, events.ttl_seconds, (0..positions.map_or(keys.len(), <[u32]>::len)).map(digest));
+}
+
+/// Whether cases are those of an increment with its own bounds and a TTL, as `client/expiry.rs` makes them. They add to
+/// keys with and without a deadline, so only the count can fail their guards.
+fn is_bounded_increment(cases: &[Case]) -> bool {
+    let [.., without_ttl, with_ttl] = cases else { return false };
+    let adds = cases.iter().all(|case| matches!(case.count, CountEffect::Add(_)) && case.until.is_none());
+    let guards = [without_ttl.guard, with_ttl.guard];
+    adds && matches!(guards, [Guard::Exists(one, DeadlineGuard::Never), Guard::Exists(other, DeadlineGuard::Any)] if one == other)
 }
 
 /// The outcome of the increments that a shard has refused because of their keys.

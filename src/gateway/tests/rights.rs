@@ -15,14 +15,15 @@ use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
+use crate::wire::calls::user_load::ReadUserLoad;
 use crate::wire::calls::users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 use crate::wire::calls::{AnyControl, Payload, PlanCluster};
 use crate::wire::client::OperateOptions;
 use crate::wire::client::{NamedSession, NamedState, NamespacesRequest, Request, SessionList, decode_request};
 
-const OWN: NamespaceId = NamespaceId(1);
-const FOREIGN: NamespaceId = NamespaceId(2);
-const DROPPED: NamespaceId = NamespaceId(3);
+pub(super) const OWN: NamespaceId = NamespaceId(1);
+pub(super) const FOREIGN: NamespaceId = NamespaceId(2);
+pub(super) const DROPPED: NamespaceId = NamespaceId(3);
 /// The gateway has not learned of it.
 const UNKNOWN: NamespaceId = NamespaceId(4);
 
@@ -62,7 +63,7 @@ pub(super) fn log_in(subject: &mut Subject, token: Option<Token>) -> Reply {
     subject.output().0.remove(0).1
 }
 
-fn limited(right: Right) -> Rights {
+pub(super) fn limited(right: Right) -> Rights {
     let filter = NamespaceFilter { patterns: vec!["ow*".into()], has_default: false };
     Rights {
         may: vec![right],
@@ -174,6 +175,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::Everywhere(Right::Read), ListQuotas.into()),
         (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
         (Needs::Login, ReadQuotaUse.into()),
+        (Needs::Anywhere(Right::Monitor), ReadUserLoad.into()),
         (Needs::Login, ReadLocalState::Namespace(name.into()).into()),
     ]
 }

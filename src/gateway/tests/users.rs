@@ -175,6 +175,7 @@ fn the_audit_log_has_user_and_address_and_limits_failures() {
     let expected = [
         (AuditKind::FailedLogin, None, "wrong token", 0),
         (AuditKind::FailedLogin, None, "wrong token", 2),
+        (AuditKind::Login, Some("web"), "client port", 0),
         (AuditKind::Refusal, Some("web"), "finalize the upgrade: Forbidden", 0),
         (AuditKind::Change, Some("web"), r#"create namespace "a\"b": ok"#, 0),
     ];

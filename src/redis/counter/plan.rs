@@ -10,6 +10,7 @@ use crate::redis::reply::{Effect, Failure, KeyResult, refused_count};
 use crate::redis::request::Size;
 use crate::redis::script::Invocation;
 use crate::types::error::ErrorCode;
+use crate::types::load::{Load, RefusalReason};
 use crate::types::namespace::Limit;
 use crate::types::operation::{Case, Operations};
 use crate::wire::resp::Replies;
@@ -133,6 +134,18 @@ impl Plan {
             _ if !self.writes => Effect::Reads,
             [only] if matches!(only.program, Program::Command(Add(_) | AddWithin { .. })) => Effect::Counts,
             _ => Effect::Writes,
+        }
+    }
+
+    /// Counts each `INCREX` that its own bounds have refused or capped. A shard takes those bounds for conditions.
+    pub(in crate::redis) fn count_own_bounds(&self, results: &[KeyResult], load: &mut Load) {
+        for (operation, result) in self.body.operations().iter().zip(results) {
+            if let Program::Command(KeyCommand::AddWithin { delta, bounds, .. }) = operation.program
+                && result.was_taken()
+                && !result.value.checked_add(delta).is_some_and(|count| bounds.contains(count))
+            {
+                load.refuse(RefusalReason::Bound, 1);
+            }
         }
     }
 

@@ -130,7 +130,13 @@ impl AccessControl {
         if !matches!(&request.path[..], "/livez" | "/readyz") || request.is_verbose {
             return self.authorize(now, request, client, policy).map(|_| Grant::Monitor);
         }
-        let Err(refusal) = self.check_login(request, client, policy) else { return Ok(Grant::Monitor) };
+        let refusal = match self.check_login(request, client, policy) {
+            Ok(user) => {
+                self.audit_login(now, user.as_ref(), client);
+                return Ok(Grant::Monitor);
+            }
+            Err(refusal) => refusal,
+        };
         if !matches!(refusal, Refusal::PlainText(None) | Refusal::NoToken) {
             self.audit(now, &refusal, client);
         }
@@ -149,6 +155,7 @@ impl AccessControl {
             self.audit(now, &refusal, client);
             refusal.response(policy.right.unwrap_or(Right::Monitor))
         })?;
+        self.audit_login(now, user.as_ref(), client);
         if user.is_none() || !client.is_encrypted {
             self.security.count_anonymous();
         }
@@ -179,6 +186,11 @@ impl AccessControl {
                 Some(right) => Err(Refusal::Forbidden(user.name, right)),
             },
         }
+    }
+
+    fn audit_login(&self, now: Micros, user: Option<&Identity>, client: &Client) {
+        let Some(user) = user else { return };
+        self.audit_trail.borrow_mut().admit_login(now, user, &client.address, "admin port").iter().for_each(audit::log);
     }
 
     fn audit(&self, now: Micros, refusal: &Refusal, client: &Client) {

@@ -14,6 +14,7 @@ use crate::runtime::os::disk_space::DiskSpace;
 use crate::runtime::os::process_usage::ProcessUsage;
 use crate::runtime::reactor::metrics::{DurationHistogram, StoreReport};
 use crate::types::ids::{ClusterId, Micros, NodeId};
+use crate::types::load::{Load, RefusalReason, UserLoad};
 use crate::types::quota::QuotaUse;
 use crate::types::status::{NamespaceSize, PeerStatus, ShardStatus, StoreStatus};
 use crate::types::warning::WarningKind;
@@ -109,6 +110,16 @@ const QUOTAS: &[Number<QuotaUse>] = &[
         |usage| usage.used_bytes as f64,
     ),
     ("dkc_quota_max_bytes", "The store's part of a memory quota, in bytes.", |usage| usage.bytes_max as f64),
+];
+
+/// Metrics of each user that has sent anything to this node.
+const USERS: &[Number<Load>] = &[
+    (
+        "dkc_user_requests_total",
+        "Native requests and Redis commands that a user has sent to this node, with logins, retries and refused ones.",
+        |load| load.requests as f64,
+    ),
+    ("dkc_user_keys_total", "Keys in a user's requests and commands, with refused ones.", |load| load.keys as f64),
 ];
 
 /// Metrics that a store's driver counts.
@@ -290,6 +301,7 @@ pub(super) struct NodeMetrics {
     pub(super) disk: Option<DiskSpace>,
     pub(super) uses_uring: bool,
     pub(super) process: Option<ProcessUsage>,
+    pub(super) users: Vec<UserLoad>,
 }
 
 /// A metric with its samples.
@@ -368,6 +380,22 @@ impl Exposition {
             }
         }
         self.numbers(QUOTAS, &uses);
+    }
+
+    /// Adds the load of each user. It has all reasons from its first scrape on, also with 0: `increase()` misses the first
+    /// sample of a series, and so would miss a single refusal.
+    fn users(&mut self, users: &[UserLoad]) {
+        let loads: Vec<_> = users.iter().map(|one| (format!("user=\"{}\"", quoted(&one.user)), &one.load)).collect();
+        self.numbers(USERS, &loads);
+        self.metric(
+            "dkc_user_refusals_total",
+            "Keys of a user that were refused, by reason. A refused request without keys counts as one.",
+        );
+        for (label, load) in &loads {
+            for reason in RefusalReason::ALL {
+                self.sample(format_args!("{{{label},reason=\"{}\"}} {}", reason.name(), load.refusals(*reason)));
+            }
+        }
     }
 
     /// Adds the round-trip time to each other node: the longest that a store has measured.
@@ -461,7 +489,7 @@ fn write_metric(text: &mut String, name: &str, help: &str, samples: &[String]) {
 
 /// All metrics of a node, with the reports of the stores that have answered.
 pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: bool) -> String {
-    let NodeMetrics { node, cluster, uptime, stores, disk, uses_uring, process } = node;
+    let NodeMetrics { node, cluster, uptime, stores, disk, uses_uring, process, users } = node;
     let mut metrics = Exposition(Vec::new());
     metrics.metric("dkc_build_info", "Version, cluster id and node id; the value is always 1.");
     let version = env!("CARGO_PKG_VERSION");
@@ -521,6 +549,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     let sizes = reports.iter().flat_map(|report| report.namespaces.iter().map(move |size| (of(report, size), size)));
     metrics.numbers(NAMESPACES, &sizes.collect::<Vec<_>>());
     metrics.quotas(reports);
+    metrics.users(users);
 
     let shards = || reports.iter().flat_map(|report| &report.status.shards);
     let labelled: Vec<_> = shards().map(|shard| (format!("shard=\"{}\"", shard.shard), shard)).collect();
@@ -574,6 +603,7 @@ mod tests {
             uses_uring: true,
             disk,
             process: Some(ProcessUsage::default()),
+            users: vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 0, 0, 0, 0, 0]) }],
         };
         let (text, without_old) = (write(&node, &reports, true), write(&node, &reports, false));
         let (mut metric, mut metrics, mut samples) = (String::new(), BTreeSet::new(), BTreeSet::new());
@@ -596,6 +626,10 @@ mod tests {
         for line in [
             "dkc_uptime_seconds 1.5",
             "dkc_disk_free_bytes 7",
+            r#"dkc_user_requests_total{user="web"} 1"#,
+            r#"dkc_user_keys_total{user="web"} 2"#,
+            r#"dkc_user_refusals_total{user="web",reason="bound"} 3"#,
+            r#"dkc_user_refusals_total{user="web",reason="overload"} 0"#,
             "dkc_stores_unresponsive 1",
             "dkc_stores_silent 1",
             "dkc_shards_under_replicated 1",

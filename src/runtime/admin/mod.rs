@@ -15,6 +15,7 @@ use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::gateway::NodeLoad;
 use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
@@ -53,6 +54,8 @@ pub struct Admin {
     pub security: Arc<Security>,
     /// The users.
     pub logins: Arc<Logins>,
+    /// What each user has sent to this node.
+    pub user_load: Arc<NodeLoad>,
     /// The space of the data directory's file system.
     pub disk: DiskWatch,
     /// The back end of the disks.
@@ -145,6 +148,7 @@ impl Admin {
             disk: self.disk.space(),
             uses_uring: self.disk_io == DiskIo::Uring,
             process: ProcessUsage::read(),
+            users: self.user_load.totals(),
         };
         exposition::write(&node, &reports, self.has_old_metric_names)
     }

@@ -9,6 +9,7 @@ pub fn log(event: &AuditEvent) {
     let address = address.as_str();
     let detail = detail.as_str();
     match kind {
+        AuditKind::Login => tracing::info!(target: "audit", user, address, detail, suppressed, "login"),
         AuditKind::FailedLogin => tracing::warn!(target: "audit", address, detail, suppressed, "login failed"),
         AuditKind::Refusal => tracing::warn!(target: "audit", user, address, detail, suppressed, "request refused"),
         AuditKind::LeakedToken => {

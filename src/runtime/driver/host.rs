@@ -109,7 +109,8 @@ impl Driver {
             && let Some(slow) = state.slow_log.line(began.min(state.wake_at), now, frames)
         {
             let leader = slow.shard().map(|shard| core.gateway.leader(shard).node);
-            slow.log(self.id, leader.and_then(|node| core.store.node_numbers().get(&node).copied()));
+            let (user, address) = core.gateway.client_of(slow.connection);
+            slow.log(self.id, leader.and_then(|node| core.store.node_numbers().get(&node).copied()), user, address);
         }
     }
 }

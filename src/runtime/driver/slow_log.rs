@@ -30,6 +30,7 @@ impl Stall {
 /// A line of the slow log.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SlowRequest {
+    pub(super) connection: ConnectionId,
     request: RequestInfo,
     result: ErrorCode,
     micros: u64,
@@ -45,7 +46,7 @@ impl SlowRequest {
     }
 
     /// Writes the line. `leader` is the node that probably leads the shard.
-    pub(super) fn log(&self, store: StoreId, leader: Option<NodeNumber>) {
+    pub(super) fn log(&self, store: StoreId, leader: Option<NodeNumber>, user: Option<&str>, address: &str) {
         tracing::warn!(
             target: "slow",
             store = store.0,
@@ -57,6 +58,8 @@ impl SlowRequest {
             shard = self.shard().map(|shard| shard.0),
             leader_node = leader.map(|node| node.0),
             suppressed = self.suppressed,
+            user = user.unwrap_or("-"),
+            address,
             "slow request"
         );
     }
@@ -130,7 +133,14 @@ impl SlowLog {
         };
         let result = slowest.refused.unwrap_or(ErrorCode::Ok);
         let suppressed = std::mem::take(&mut self.suppressed) - 1;
-        Some(SlowRequest { request, result, micros: micros(slowest), waited_for, suppressed })
+        Some(SlowRequest {
+            connection: slowest.connection,
+            request,
+            result,
+            micros: micros(slowest),
+            waited_for,
+            suppressed,
+        })
     }
 }
 

@@ -583,6 +583,7 @@ impl Clients {
         for id in dirty.drain(..) {
             let Some(connection) = connection_mut(&mut self.slots, id) else { continue };
             connection.dirty = false;
+            connection.report_load(id, gateway);
             let before = connection.reply_bytes();
             let waits = in_a_hurry && before > REPLY_BYTES_AT_ONCE && connection.state != ConnectionPhase::Broken;
             if waits || !connection.send(now) {
@@ -624,7 +625,8 @@ impl Clients {
     /// Frees the slot of a connection.
     fn free_slot(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(Connection, Place)> {
         let slot = &mut self.slots[slot_index(id)];
-        let (connection, place) = slot.connection.take().zip(slot.place.take())?;
+        let (mut connection, place) = slot.connection.take().zip(slot.place.take())?;
+        connection.report_load(id, gateway);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
         self.reply_bytes -= connection.reply_bytes();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::buffered_socket::{BufferedSocket, Received};
 use super::partial_frames::PartialFrame;
-use crate::gateway::{ClientOrigin, ConnectionId, Unencoded};
+use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
 use crate::redis;
 use crate::runtime::config::ClientLimits;
 use crate::tls::Acceptor;
@@ -315,6 +315,14 @@ impl Connection {
     /// The session of a Redis client, and the queue for its replies.
     pub(super) fn redis(&mut self) -> Option<(&mut redis::Session, &mut Vec<u8>)> {
         if let Protocol::Redis(session) = &mut self.protocol { Some((session, self.socket.queue())) } else { None }
+    }
+
+    /// Adds what a Redis session has counted to the load of its user.
+    #[inline]
+    pub(super) fn report_load(&mut self, id: ConnectionId, gateway: &mut Gateway) {
+        if let Protocol::Redis(session) = &mut self.protocol {
+            gateway.add_load(id, session.take_load());
+        }
     }
 
     /// Tells the session of a Redis client something, and has the connection queued if the session can then go on.

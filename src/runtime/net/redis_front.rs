@@ -10,6 +10,7 @@ use crate::redis::facts::Statistics;
 use crate::redis::{self, Next, Progress, Scratch, Scripts, Session, unsupported};
 use crate::types::calendar::Calendar;
 use crate::types::ids::{FormatLevel, Micros, StoreId};
+use crate::types::load::Load;
 use crate::types::namespace::Namespace;
 use crate::types::user::{LoginError, Right, Token};
 
@@ -165,6 +166,10 @@ impl redis::Node for NodeView<'_> {
 
     fn log_in(&mut self, name: Option<&[u8]>, token: Option<Token>) -> Result<(), LoginError> {
         self.gateway.log_in(self.connection, name, token)
+    }
+
+    fn add_load(&mut self, load: Load) {
+        self.gateway.add_load(self.connection, load);
     }
 
     fn log_out(&mut self) {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use crate::gateway::{Gateway, GatewayConfig};
+use crate::gateway::{Gateway, GatewayConfig, NodeLoad};
 use crate::runtime::config::{ClientLimits, LogFormat};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
@@ -57,6 +57,7 @@ pub(super) struct StoreSetup {
     pub(super) places: Arc<ClientPlaces>,
     pub(super) reply_memory: Arc<ReplyMemory>,
     pub(super) redis_shared: Arc<RedisShared>,
+    pub(super) user_load: Arc<NodeLoad>,
     pub(super) mailboxes: Vec<Arc<Mailbox>>,
     pub(super) listener: TcpListener,
     pub(super) peer_listener: Option<TcpListener>,
@@ -138,6 +139,7 @@ impl StoreSetup {
 
         let mut gateway = Gateway::new(gateway_config, self.clock.now());
         gateway.disk_io = Some(disk_io);
+        gateway.share_load(self.user_load);
         gateway.cluster_changed(&self.store.cluster_state);
         let mut core = Core::new(store, gateway, self.clock.now());
 

@@ -421,6 +421,12 @@ impl Operations {
         self.throttles.first().map(|(_, throttle)| *throttle)
     }
 
+    /// The throttles with their positions, ascending.
+    #[cfg(feature = "engine")]
+    pub(crate) fn into_throttles(self) -> Vec<(u32, Throttle)> {
+        self.throttles
+    }
+
     /// The operation at a position.
     ///
     /// # Panics

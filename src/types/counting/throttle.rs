@@ -147,6 +147,12 @@ impl Throttle {
         })
     }
 
+    /// Whether the key, which is not due at `time`, is a bucket with too few tokens.
+    #[cfg(feature = "engine")]
+    pub(crate) fn lacks_tokens(self, before: Option<KeyState>, time: UnixMillis) -> bool {
+        self.debt(before, time).is_ok_and(|debt| self.shortfall(debt) > 0)
+    }
+
     /// The debt of a key that is not due. It is below 2¹¹¹, like that of any cost, so no sum of debts overflows.
     fn debt(self, before: Option<KeyState>, time: UnixMillis) -> Result<i128, ThrottleError> {
         let Some(state) = before else { return Ok(0) };

@@ -20,6 +20,7 @@ mod plan;
 pub mod quotas;
 #[cfg(test)]
 mod tests;
+pub mod user_load;
 pub mod users;
 
 pub use frozen::{AnyCall, Call};
@@ -40,6 +41,7 @@ use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
+use user_load::ReadUserLoad;
 use users::{ConfirmUsers, CreateUser, DropUser, ListUsers, RestoreUsers};
 
 /// The request or the reply of a call.
@@ -172,6 +174,7 @@ calls! {
     61 => SetQuotas,
     62 => ReadQuotaUse,
     70 => ReadLocalState,
+    71 => ReadUserLoad,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -12,6 +12,7 @@ use crate::types::cluster::NodeDescription;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{Index, KeyHash, NamespaceId, NodeNumber, Revision, Sequence, SessionId, UnixSeconds};
 use crate::types::keys::PackedKeys;
+use crate::types::load::{Load, UserLoad};
 use crate::types::namespace::Namespace;
 use crate::types::operator::{Invitation, InvitationPurpose, JoinProof, PlannedNode};
 use crate::types::session::{ClosedSession, InputProgress, SavedName};
@@ -49,6 +50,9 @@ fn calls_round_trip_and_survive_damage() {
     }));
     check(&AnyControl::from(ConfirmUsers(Revision(4))));
     check(&AnyControl::from(LocateShards));
+    check(&AnyControl::from(ReadUserLoad));
+    let users = vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 4, 5, 6, 7, 8]) }];
+    check(&user_load::UserLoadList { window_micros: 9, users, omitted: 1 });
     check(&AnyControl::from(ReadLocalState::Nodes));
     check(&AnyControl::from(ReadLocalState::Namespace("usage".into())));
     check(&local_state::LocalState {

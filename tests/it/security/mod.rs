@@ -9,4 +9,5 @@ mod ports;
 mod redis_logins;
 mod rotation;
 mod teams;
+mod user_load;
 mod users;

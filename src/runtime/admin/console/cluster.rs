@@ -1,5 +1,5 @@
-//! The reply to `/console/cluster`: health, load, nodes, shards and memory quotas. It has no keys. Warnings and quotas
-//! may name a namespace, as `/metrics` does for the same viewers.
+//! The reply to `/console/cluster`: health, load, nodes, shards, memory quotas and users. It has no keys. It may
+//! name namespaces and users, as `/metrics` does for the same viewers.
 //!
 //! Rates and latencies are those since the previous survey. The browser keeps their history.
 
@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
+use super::users::UsersView;
 use crate::client::blocking::health::{Finding, Health, Leader};
 use crate::client::blocking::{NodeReport, QuotaReport, Survey};
 use crate::cluster::state::ClusterState;
@@ -15,6 +16,7 @@ use crate::types::escape::escape;
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
 use crate::types::status::{PeerStatus, StoreStatus};
+use crate::wire::calls::user_load::UserLoadList;
 use crate::wire::client::Status;
 
 /// Maximum number of findings in a reply.
@@ -41,6 +43,7 @@ struct ClusterView {
     /// The shards that have only just lost their leader.
     electing: BTreeSet<ShardId>,
     quotas: Vec<QuotaView>,
+    users: UsersView,
 }
 
 /// A memory quota in its fullest store.
@@ -176,7 +179,13 @@ impl Viewer {
     }
 
     /// `state` is the node's copy of the cluster state. It has numbers and zones also when there is no controller.
-    pub(super) fn render(&mut self, mut survey: Survey, quotas: &[QuotaReport], state: &ClusterState) -> String {
+    pub(super) fn render(
+        &mut self,
+        mut survey: Survey,
+        quotas: &[QuotaReport],
+        user_load: &BTreeMap<NodeId, UserLoadList>,
+        state: &ClusterState,
+    ) -> String {
         let mut numbers = BTreeMap::new();
         for node in &mut survey.nodes {
             let number = state.find(node.node).map_or(node.number, |(number, _)| number);
@@ -187,8 +196,9 @@ impl Viewer {
         quotas.iter_mut().for_each(|quota| quota.node = numbers.get(&quota.node).copied().unwrap_or(quota.node));
 
         survey.nodes.sort_by_key(|node| node.number);
-        let json =
-            serde_json::to_string(&self.cluster(&survey, &quotas, state)).expect("numbers and text are always JSON");
+        let users = UsersView::of(&survey, user_load);
+        let json = serde_json::to_string(&self.cluster(&survey, &quotas, users, state))
+            .expect("numbers and text are always JSON");
         self.previous = survey.nodes.into_iter().filter_map(|node| Some((node.node, node.status.ok()?))).collect();
         json
     }
@@ -203,7 +213,13 @@ impl Viewer {
         self.leaderless_since.iter().filter(|(_, since)| is_normal(**since)).map(|(id, _)| *id).collect()
     }
 
-    fn cluster(&mut self, survey: &Survey, quotas: &[QuotaReport], state: &ClusterState) -> ClusterView {
+    fn cluster(
+        &mut self,
+        survey: &Survey,
+        quotas: &[QuotaReport],
+        users: UsersView,
+        state: &ClusterState,
+    ) -> ClusterView {
         let numbers: BTreeMap<NodeId, NodeNumber> = survey.nodes.iter().map(|node| (node.node, node.number)).collect();
         let own = survey.statuses().find(|status| status.node == self.own);
         let uptime_micros = own.map_or(0, |status| status.uptime_micros);
@@ -225,6 +241,7 @@ impl Viewer {
             shards: survey.shard_leaders().into_iter().map(|(id, leader)| shard(id, leader, &numbers)).collect(),
             electing,
             quotas: quotas.iter().map(QuotaView::of).collect(),
+            users,
         }
     }
 

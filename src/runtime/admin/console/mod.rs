@@ -3,7 +3,7 @@
 //! | route | reply | needs |
 //! |---|---|---|
 //! | `/console` | the page, without any data | nothing; on a secure port, TLS |
-//! | `/console/cluster` | health, load, nodes, shards and quotas (`cluster`) | on a secure port, the right `monitor` |
+//! | `/console/cluster` | health, load, nodes, shards, quotas and users (`cluster`) | on a secure port, the right `monitor` |
 //! | `/console/namespaces` | the namespaces that the user may read | the right `read` |
 //! | `/console/keys?namespace=ID&last=SECONDS` | highest and trending keys (`keys`) | `read` in that namespace |
 //!
@@ -18,6 +18,7 @@ mod feed;
 mod host;
 mod keys;
 mod page;
+mod users;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -182,10 +183,13 @@ impl Console {
         self.cluster.latest((), || {
             let logins = Arc::clone(&self.own.logins);
             let mut viewer = cluster::Viewer::new(self.own.node);
-            self.own.source(Surveyor::new, move |surveyor| {
-                let survey = surveyor.survey().map_err(|error| format!("the node does not reply: {error}"))?;
-                Ok(viewer.render(survey, surveyor.quotas(), &logins.cluster()))
-            })
+            self.own.source(
+                |options| Surveyor::new(options).with_user_load(),
+                move |surveyor| {
+                    let survey = surveyor.survey().map_err(|error| format!("the node does not reply: {error}"))?;
+                    Ok(viewer.render(survey, surveyor.quotas(), surveyor.user_load(), &logins.cluster()))
+                },
+            )
         })
     }
 

@@ -2,7 +2,7 @@
 // Text reaches the page only as text nodes and attribute values, never as HTML.
 
 /**
- * The replies, as `cluster.rs`, `keys.rs` and `mod.rs` write them.
+ * The replies, as `cluster.rs`, `users.rs`, `keys.rs` and `mod.rs` write them.
  * @typedef {"notice" | "warning" | "critical"} Severity
  * @typedef {{severity: Severity, text: string, remedy: string}} Finding
  * @typedef {{increments: number, reads: number, increment_p99: ?number, log_p99: ?number}} Load
@@ -13,9 +13,12 @@
  * @typedef {[id: number, leader: ?number, keys: number, voters: number[], learners: number[], missing: number[]]} Shard
  * @typedef {{pattern: string, size: string, node: number, store: number, memory: [used: number, limit: number],
  *     state: "" | "almost reached" | "reached"}} Quota
+ * @typedef {{name: string, requests: number, keys: number, refusals: [reason: string, rate: number][]}} User
+ * @typedef {{busiest: User[], omitted: number, older_nodes: number[], is_measuring: boolean}} Users
  * @typedef {{node: number, uptime_micros: number, cluster_id: string, summary: string, findings: Finding[],
  *     findings_omitted: number, load: ?Load, splits_pending: number, is_balancing: boolean,
- *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[]}} Cluster
+ *     nodes: (ReachableNode | UnreachableNode)[], shards: Shard[], electing: number[], quotas: Quota[],
+ *     users: Users}} Cluster
  * @typedef {{id: number, name: string, every?: string, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string}} KeyRow
  * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, age_micros: number}} KeyList
@@ -554,6 +557,49 @@ function drawQuotas({ quotas }) {
     );
 }
 
+// Users
+
+const USER_COLUMNS = ["Requests", "Keys", "Refused keys"];
+/** @type {Record<string, string>} */
+const REASONS = {
+    bound: "at a bound",
+    bucket: "empty bucket",
+    namespace: "no such namespace or period",
+    memory: "memory or quota full",
+    right: "no right",
+    overload: "overload",
+};
+
+/** A rare event must not be rounded to 0. @param {number} rate */
+const showSmallRate = (rate) => (rate > 0 && rate < 1 ? "< 1 /s" : showRate(rate));
+
+/** @param {User} user */
+function userRow({ name, requests, keys, refusals }) {
+    const refused = refusals.map(([reason, rate]) =>
+        h("div", {}, h("small", {}, REASONS[reason] ?? reason), " ", h("strong", {}, showSmallRate(rate))),
+    );
+    const cells = [[showSmallRate(requests)], [showSmallRate(keys)], refused.length > 0 ? refused : ["–"]];
+    return h(
+        "tr",
+        {},
+        h("td", {}, name ? h("strong", {}, h("bdi", {}, name)) : "(no login)"),
+        ...cells.map((cell, column) => h("td", { "data-label": USER_COLUMNS[column] ?? "" }, ...cell)),
+    );
+}
+
+/** @param {Cluster} view */
+function drawUsers({ users: { busiest, omitted, older_nodes, is_measuring } }) {
+    const older = older_nodes.length > 3 ? counted(older_nodes.length, "node") : `node ${older_nodes.join(", ")}`;
+    const notes = [
+        is_measuring ? "measuring" : "on all nodes",
+        omitted > 0 && `at least ${WHOLE.format(omitted)} more`,
+        older_nodes.length > 0 && `without ${older}: versions before 0.6.0 do not count users`,
+    ];
+    const titles = ["User", ...USER_COLUMNS].map((title) => h("th", { scope: "col" }, title));
+    const table = h("table", {}, h("thead", {}, h("tr", {}, ...titles)), h("tbody", {}, ...busiest.map(userRow)));
+    draw(part("users"), heading("h2", "Busiest users", notes.filter(Boolean).join(", ")), busiest.length > 0 && table);
+}
+
 function onCluster() {
     const view = cluster.value;
     if (view && !cluster.failure && view.uptime_micros !== sampledUptime) {
@@ -570,13 +616,16 @@ function drawCluster() {
     const view = cluster.value;
     draw(part("health"), health());
     draw(part("origin"), view ? `Cluster ${view.cluster_id.slice(0, 8)}, as node ${view.node} sees it` : "");
-    part("cluster").hidden = !view;
-    part("cluster").classList.toggle("stale", cluster.failure !== null);
+    for (const id of ["cluster", "users"]) {
+        part(id).hidden = !view;
+        part(id).classList.toggle("stale", cluster.failure !== null);
+    }
     if (!view) return;
     draw(part("load"), ...MEASURES.map((measure) => tile(measure, view.load)));
     drawNodes(view);
     drawShards(view);
     drawQuotas(view);
+    drawUsers(view);
 }
 
 // Keys

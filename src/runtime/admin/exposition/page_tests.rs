@@ -5,6 +5,7 @@
 use super::OLD_NAMES;
 use super::query_tests::{all_samples, matchers, split_word};
 use crate::runtime::reactor::metrics::KINDS;
+use crate::types::load::RefusalReason;
 use crate::types::warning::WarningKind;
 use std::collections::BTreeSet;
 
@@ -50,6 +51,8 @@ fn page() -> String {
     page += "\n## Labels\n\n- `code`: `Ok`, or an [error code](../../schema/README.md#error-codes).\n";
     page += &format!("- `kind` of requests: {}.\n", list(KINDS.iter().map(|(_, name)| *name).chain(["other"])));
     page += &format!("- `kind` of `dkc_warning`: {}.\n", list(WarningKind::known().map(WarningKind::name)));
+    page += &format!("- `reason`: {}.\n", list(RefusalReason::ALL.iter().map(|reason| reason.name())));
+    page += "- `user`: empty for clients without a login. See [Who makes the load](../operating/monitoring.md#who-makes-the-load).\n";
     page += OLD_NAMES_HEAD;
     page.extend(OLD_NAMES.iter().map(|(old, new)| format!("| `{old}` | `{new}` |\n")));
     page

@@ -17,7 +17,7 @@ const DASHBOARD: &str = include_str!("../../../../tools/monitoring/dashboard.jso
 /// The labels that Prometheus adds to each series.
 const TARGET_LABELS: [&str; 2] = ["instance", "job"];
 /// The labels of which the server has a fixed set of values.
-const ENUM_LABELS: [&str; 2] = ["code", "kind"];
+const ENUM_LABELS: [&str; 3] = ["code", "kind", "reason"];
 /// The words of PromQL that labels follow.
 const GROUPINGS: [&str; 4] = ["by", "ignoring", "on", "without"];
 
@@ -55,6 +55,7 @@ pub(super) fn all_samples() -> String {
         uses_uring: true,
         disk,
         process,
+        users: vec![UserLoad { user: "web".into(), load: Load::default() }],
     };
     write(&node, &[report], false)
 }

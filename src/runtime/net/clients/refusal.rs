@@ -18,8 +18,8 @@ use crate::wire::frame::Frame;
 /// How many connections beyond the limit a store holds for a moment, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// How many requests a status client without a place may send: its hello, the status of the node and of the cluster,
-/// and the use of the quotas.
-const STATUS_REQUESTS_MAX: u8 = 4;
+/// the use of the quotas, and the load of the users.
+const STATUS_REQUESTS_MAX: u8 = 5;
 /// How long the warning lasts after a refusal. Otherwise the log could miss a short burst.
 const WARNING_MICROS: u64 = 10_000_000;
 
@@ -107,7 +107,9 @@ impl Connection {
             (1..STATUS_REQUESTS_MAX, Ok(Request::Status | Request::ClusterStatus)) => true,
             (
                 1..STATUS_REQUESTS_MAX,
-                Ok(Request::Call(AnyControl::ReadQuotaUse(_) | AnyControl::ReadLocalState(_))),
+                Ok(Request::Call(
+                    AnyControl::ReadQuotaUse(_) | AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_),
+                )),
             ) => true,
             _ => false,
         };

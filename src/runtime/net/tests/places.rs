@@ -4,6 +4,7 @@ use super::redis::{moved, sockets};
 use super::*;
 use crate::gateway::ConnectionId;
 use crate::wire::calls::quotas::ReadQuotaUse;
+use crate::wire::calls::user_load::ReadUserLoad;
 use crate::wire::client::STATUS_CLIENT_NAME;
 
 const PONG: &str = "+PONG\r\n";
@@ -117,10 +118,12 @@ fn a_full_store_answers_a_few_status_requests_and_nothing_else() {
     };
     let mut quota_use = Vec::new();
     Encoder::new().control(&mut quota_use, 3, &ReadQuotaUse.into());
+    let mut user_load = Vec::new();
+    Encoder::new().control(&mut user_load, 4, &ReadUserLoad.into());
     for (requests, refused_id, counted) in [
         (vec![hello("an application"), status(2)], 1, 1),
         (vec![hello(STATUS_CLIENT_NAME), get(2)], 2, 0),
-        (vec![hello(STATUS_CLIENT_NAME), status(2), quota_use, status(4), status(5)], 5, 0),
+        (vec![hello(STATUS_CLIENT_NAME), status(2), quota_use, user_load, status(5), status(6)], 6, 0),
     ] {
         let mut store = TestStore::new(&places(0, 1));
         let mut client = Client { stream: store.connect_silently(Micros(0)), decoder: Decoder::new(REPLY_BYTES_MAX) };

@@ -1,5 +1,7 @@
 //! Tests of the view of a cluster, with generated surveys.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::Viewer;
@@ -9,10 +11,12 @@ use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::types::cluster::{ClusterStatus, NodeDescription, NodeStatus};
 use crate::types::ids::{FormatLevel, NodeId, NodeNumber, ShardId, StoreId};
 use crate::types::latency::LatencyHistogram;
+use crate::types::load::{Load, UserLoad};
 use crate::types::location::StoreLocation;
 use crate::types::quota::{QuotaSize, QuotaUse};
 use crate::types::status::{PeerStatus, ShardStatus, StoreStatus};
 use crate::types::warning::{Warning, WarningKind};
+use crate::wire::calls::user_load::UserLoadList;
 use crate::wire::client::Status;
 
 /// `cargo xtask console` shows this view of a large cluster in a browser.
@@ -82,7 +86,8 @@ fn state(nodes: u32) -> ClusterState {
 #[test]
 fn the_load_is_that_since_the_previous_survey() {
     let (mut viewer, state) = (Viewer::new(NodeId(1)), state(3));
-    let mut view = |survey| serde_json::from_str::<Value>(&viewer.render(survey, &[], &state)).expect("JSON");
+    let mut view =
+        |survey| serde_json::from_str::<Value>(&viewer.render(survey, &[], &BTreeMap::new(), &state)).expect("JSON");
     assert_eq!(view(survey(3, 3, 60))["load"], Value::Null);
     let second = view(survey(3, 3, 62));
     assert_eq!((&second["load"]["increments"], &second["load"]["reads"]), (&json!(300_000), &json!(750_000)));
@@ -102,7 +107,7 @@ fn a_short_election_is_no_problem() {
     let mut severity = |seconds, has_leader: bool| {
         let mut survey = survey(3, 3, seconds);
         survey.nodes[1].status.as_mut().expect("it replies").stores[0].shards.retain(|_| has_leader);
-        let view: Value = serde_json::from_str(&viewer.render(survey, &[], &state)).expect("JSON");
+        let view: Value = serde_json::from_str(&viewer.render(survey, &[], &BTreeMap::new(), &state)).expect("JSON");
         (view["findings"][0]["severity"].as_str().map(str::to_owned), view["electing"].to_string())
     };
     assert_eq!(severity(10, false), (None, "[1]".into()));
@@ -117,7 +122,8 @@ fn without_a_controller_the_numbers_of_nodes_come_from_the_cluster_state() {
     let mut survey = survey(3, 3, 1);
     (1..).zip(survey.nodes.iter_mut().rev()).for_each(|(position, node)| node.number = NodeNumber(position));
     survey.nodes[2].status = Err(ClientError::Unreachable { reason: "refused".into() });
-    let view: Value = serde_json::from_str(&Viewer::new(NodeId(1)).render(survey, &[], &state(3))).expect("JSON");
+    let view: Value =
+        serde_json::from_str(&Viewer::new(NodeId(1)).render(survey, &[], &BTreeMap::new(), &state(3))).expect("JSON");
     assert_eq!((&view["node"], &view["findings"][1]["text"]), (&json!(1), &json!("Node 3 is unreachable.")));
     assert_eq!(
         (&view["nodes"][2]["state"], &view["nodes"][2]["zone"]),
@@ -132,7 +138,8 @@ fn a_quota_has_its_fullest_store_and_an_escaped_pattern() {
     let mut survey = survey(3, 3, 1);
     (1..).zip(survey.nodes.iter_mut().rev()).for_each(|(position, node)| node.number = NodeNumber(position));
     let usage = QuotaUse::new("a\u{202e}*".parse().expect("a pattern"), QuotaSize::Share(2_500), StoreId(1), 9, 8);
-    let json = Viewer::new(NodeId(1)).render(survey, &[QuotaReport::new(NodeNumber(1), usage)], &state(3));
+    let json =
+        Viewer::new(NodeId(1)).render(survey, &[QuotaReport::new(NodeNumber(1), usage)], &BTreeMap::new(), &state(3));
 
     let view: Value = serde_json::from_str(&json).expect("JSON");
     let pattern = r"a\xe2\x80\xae*";
@@ -141,10 +148,33 @@ fn a_quota_has_its_fullest_store_and_an_escaped_pattern() {
     assert!(view["findings"][0]["text"].as_str().is_some_and(|text| text.contains("is reached on node 3")), "{view}");
 }
 
+fn user_load(seconds: u64, users: impl IntoIterator<Item = (String, [u64; 8])>, omitted: u32) -> UserLoadList {
+    let users = users.into_iter().map(|(user, counts)| UserLoad { user, load: Load::of_counts(counts) }).collect();
+    UserLoadList { window_micros: seconds * 1_000_000, users, omitted }
+}
+
+#[test]
+fn the_rates_of_a_user_are_summed_over_the_nodes_that_report_a_recent_window() {
+    let web = |counts| ("web".to_owned(), counts);
+    let lists = [
+        (NodeId(1), user_load(2, [web([4, 40, 1, 0, 0, 0, 0, 0]), (String::new(), [200, 0, 0, 0, 0, 0, 0, 0])], 0)),
+        (NodeId(2), user_load(4, [web([4, 40, 0, 0, 0, 0, 8, 0])], 11)),
+        (NodeId(3), user_load(3_600, [web([1 << 40; 8])], 0)),
+    ];
+    let json = Viewer::new(NodeId(1)).render(survey(4, 4, 1), &[], &lists.into(), &state(4));
+
+    let view: Value = serde_json::from_str(&json).expect("JSON");
+    let busiest = json!([
+        {"name": "", "requests": 100.0, "keys": 0.0, "refusals": []},
+        {"name": "web", "requests": 3.0, "keys": 30.0, "refusals": [["bound", 0.5], ["right", 2.0]]},
+    ]);
+    assert_eq!(view["users"], json!({"busiest": busiest, "omitted": 10, "older_nodes": [4], "is_measuring": true}));
+}
+
 #[test]
 fn the_view_of_100_nodes_and_1000_shards_has_at_most_100_kb() {
     let (mut viewer, state) = (Viewer::new(NodeId(1)), state(100));
-    viewer.render(survey(100, 1_000, 8_640_000), &[], &state);
+    viewer.render(survey(100, 1_000, 8_640_000), &[], &BTreeMap::new(), &state);
     let mut survey = survey(100, 1_000, 8_640_001);
     survey.nodes[41].status =
         Err(ClientError::Unreachable { reason: "cannot reach a server: connection refused".into() });
@@ -168,7 +198,9 @@ fn the_view_of_100_nodes_and_1000_shards_has_at_most_100_kb() {
     };
     survey.status =
         Some(ClusterStatus { nodes: (1..=100).map(reported).collect(), splits_pending: 24, ..Default::default() });
-    let json = viewer.render(survey, &[], &state);
+    let users = (0..64).map(|user| (format!("team-{user}"), [2_000, 9_000_000 >> (user / 4), 0, user, 0, 0, 0, 0]));
+    let lists = (1..=100).map(|node| (NodeId(node), user_load(2, users.clone(), 30))).collect();
+    let json = viewer.render(survey, &[], &lists, &state);
     assert!(json.len() <= 100_000, "{} bytes", json.len());
     let view: Value = serde_json::from_str(&json).expect("JSON");
     assert_eq!([&view["nodes"], &view["shards"]].map(|list| list.as_array().map(Vec::len)), [Some(100), Some(1_001)]);

@@ -11,7 +11,7 @@ fn only(right: Right, namespace: &str) -> Rights {
 }
 
 /// A connection of a user who has only the namespace `api`, which is empty and has these settings.
-fn logged_in(right: Right, settings: Namespace) -> Server {
+pub(super) fn logged_in(right: Right, settings: Namespace) -> Server {
     let mut server = Server::start(true, only(right, "api"));
     server.create_api(settings);
     assert_eq!(server.run(&format!("AUTH {WEB}")), "+OK");
@@ -33,7 +33,7 @@ impl Server {
 }
 
 /// A fixed window. `\x2c` is a comma.
-const LIMITER: &str =
+pub(super) const LIMITER: &str =
     r#"EVAL "local n = redis.call('incr'\x2c KEYS[1]) redis.call('expire'\x2c KEYS[1]\x2c 9) return n" 1"#;
 
 #[test]
