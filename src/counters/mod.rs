@@ -100,7 +100,7 @@ use scan::Scan;
 use table::{CountChange, Cursor, EntryRef, Lookups, Table};
 use top::CandidateSet;
 use trending::Trending;
-use work::SINGLE_UPDATE_WORK;
+use work::UPDATE_WORK;
 
 pub use compression::{Compression, KEY_BUFFER, KeyBuffer, KeyRef, Symbols};
 pub use deadlines::DueSearch;
@@ -365,22 +365,16 @@ impl Counters {
         if update == Update::Add {
             return self.apply_batch(batch, outcomes);
         }
-        self.table.charge(batch.len() * SINGLE_UPDATE_WORK);
-        self.candidates.note_increments(batch.len());
-        self.delete_due(batch);
-        for increment in batch {
-            let entry_ref = self.table.find(increment.hash, increment.key);
-            outcomes.push(match update {
-                Update::Add => self.apply(increment, entry_ref),
-                Update::AddWithin(bounds) => self.add_within(increment, entry_ref, bounds),
-                Update::Saturate(bounds) => self.saturate(increment, entry_ref, bounds),
-                Update::Delete => self.delete(increment, entry_ref),
-                // If the namespace has bounds, the shard has filled them in.
-                Update::AddInheriting(own) => self.add_within(increment, entry_ref, own.or(Bounds::NONE)),
-                Update::SaturateInheriting(own) => self.saturate(increment, entry_ref, own.or(Bounds::NONE)),
-            });
-        }
-        self.end_batch();
+        self.table.charge(batch.len() * UPDATE_WORK);
+        self.change_each(batch, outcomes, |counters, increment, entry_ref| match update {
+            Update::Add => counters.apply(increment, entry_ref),
+            Update::AddWithin(bounds) => counters.add_within(increment, entry_ref, bounds),
+            Update::Saturate(bounds) => counters.saturate(increment, entry_ref, bounds),
+            Update::Delete => counters.delete(increment, entry_ref),
+            // If the namespace has bounds, the shard has filled them in.
+            Update::AddInheriting(own) => counters.add_within(increment, entry_ref, own.or(Bounds::NONE)),
+            Update::SaturateInheriting(own) => counters.saturate(increment, entry_ref, own.or(Bounds::NONE)),
+        });
     }
 
     fn add_within(
@@ -432,10 +426,28 @@ impl Counters {
     /// Applies increments in order and appends an outcome for each. A due key is deleted first.
     pub fn apply_batch(&mut self, batch: &[Increment<'_>], outcomes: &mut Vec<IncrementOutcome>) {
         self.table.charge(batch.len());
+        // `Counters::apply` by itself would be called through a shim, which costs 3 % of a batch's instructions.
+        self.change_each(
+            batch,
+            outcomes,
+            #[inline(always)]
+            |counters, increment, entry_ref| counters.apply(increment, entry_ref),
+        );
+    }
+
+    /// Looks up the keys of a batch, changes them in order, and appends an outcome for each.
+    #[inline(always)]
+    fn change_each(
+        &mut self,
+        batch: &[Increment<'_>],
+        outcomes: &mut Vec<IncrementOutcome>,
+        change: impl Fn(&mut Counters, &Increment<'_>, Option<EntryRef>) -> IncrementOutcome,
+    ) {
         self.candidates.note_increments(batch.len());
         self.delete_due(batch);
         if let [increment] = batch {
-            outcomes.push(self.apply(increment, self.table.find(increment.hash, increment.key)));
+            let entry_ref = self.table.find(increment.hash, increment.key);
+            outcomes.push(change(self, increment, entry_ref));
             return self.end_batch();
         }
 
@@ -446,10 +458,18 @@ impl Counters {
             if let Some(number) = self.table.look_ahead_for(&mut lookups, step, key) {
                 let increment = &batch[number];
                 let entry_ref = self.table.finish(lookups.probe(number), increment.hash, increment.key);
-                outcomes.push(self.apply(increment, entry_ref));
+                outcomes.push(change(self, increment, entry_ref));
             }
         }
         self.end_batch();
+    }
+
+    /// Prefetches the table entries of a few keys that are about to be changed one by one. It changes nothing.
+    pub fn prefetch(&self, batch: &[Increment<'_>]) {
+        let mut lookups = Lookups::of(batch.len());
+        for step in lookups.steps() {
+            self.table.look_ahead_for(&mut lookups, step, |number| (batch[number].hash, batch[number].key));
+        }
     }
 
     /// Applies the first increment of a key.

@@ -428,7 +428,7 @@ impl Table {
             return self.find(hash, key);
         }
         let page = &self.pages[probe.page as usize];
-        // If the count of the candidate was widened, there is a gap now, which has no key.
+        // If the candidate was deleted or its count was widened, there is a gap now, which has no key.
         let offset = match probe.candidate {
             Some(candidate) if page.is_of(candidate, key) => candidate,
             _ => page.find(probe.index_hash, key)?,

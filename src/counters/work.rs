@@ -5,8 +5,8 @@
 
 use std::cell::Cell;
 
-/// An update that is looked up by itself, without the prefetching of a batch.
-pub(super) const SINGLE_UPDATE_WORK: usize = 2;
+/// An update with bounds, or a delete. It often comes alone, and then no other lookup overlaps with it.
+pub(super) const UPDATE_WORK: usize = 2;
 /// What a new key costs besides its lookup. It is encoded, stored and indexed.
 pub(super) const INSERT_WORK: usize = 1;
 /// The lookup of a member of the candidate set. Its key is decoded, hashed and ranked.

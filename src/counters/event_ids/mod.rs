@@ -23,11 +23,14 @@ use std::ops::{Range, RangeInclusive};
 use super::work::VISITED_KEYS_PER_WORK;
 use super::{CountersConfig, Pool};
 use crate::types::ids::{HashRange, KeyHash, UnixSeconds};
-use page::{IdPage, LEAF_IDS_MAX, Slot};
+use page::{IdPage, LEAF_IDS_MAX, LeafSearch, Slot};
 use stored::{SortKey, deadline, is_due, sort_key};
 
 /// One search for due ids skips at most this many pages by their earliest deadline.
 const SKIPPED_PAGES_MAX: usize = 4_096;
+
+/// How many ids [`IdMap::prefetch`] takes. Their leaves fit into the first-level cache together.
+pub const PREFETCHED_IDS_MAX: usize = 16;
 
 /// The event ids of one table. An empty map allocates nothing.
 pub struct IdMap {
@@ -142,6 +145,30 @@ impl IdMap {
     pub fn entry(&mut self, key: IdKey) -> IdEntry<'_> {
         let (page, slot, found) = self.find(key.sort_key());
         IdEntry { found: found.copied(), map: self, page, slot }
+    }
+
+    /// Prefetches the leaves of up to [`PREFETCHED_IDS_MAX`] ids that are about to be looked up. It changes nothing.
+    pub fn prefetch(&self, keys: impl Iterator<Item = IdKey>) {
+        if self.pages.is_empty() {
+            return;
+        }
+        let mut searches = [LeafSearch::default(); PREFETCHED_IDS_MAX];
+        let mut count = 0;
+        for (search, key) in searches.iter_mut().zip(keys.map(IdKey::sort_key)) {
+            *search = self.pages[self.page_of(key)].search(key);
+            count += 1;
+        }
+
+        // The searches take turns, so that they wait for memory at the same time.
+        let searches = &mut searches[..count];
+        let mut is_searching = true;
+        while is_searching {
+            is_searching = false;
+            for search in &mut *searches {
+                is_searching |= search.step();
+            }
+        }
+        searches.iter().for_each(LeafSearch::prefetch_leaf);
     }
 
     /// The ids from a position on, ascending.

@@ -25,6 +25,10 @@ impl Leaf {
         &self.block.as_chunks().0[..self.len]
     }
 
+    fn prefetch(&self) {
+        (0..BLOCK_BYTES).step_by(CACHE_LINE_BYTES).for_each(|at| prefetch(self.block.as_ptr().addr() + at));
+    }
+
     fn insert(&mut self, offset: usize, id: &IdBytes) {
         let ids: &mut [IdBytes] = self.block.as_chunks_mut().0;
         ids.copy_within(offset..self.len, offset + 1);
@@ -47,6 +51,35 @@ pub(super) struct Slot {
     offset: usize,
 }
 
+/// A binary search for the leaf of an id, one step at a time. Each step prefetches what the next one reads.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LeafSearch<'a> {
+    key: SortKey,
+    /// The leaves that may still be the right one.
+    leaves: &'a [Leaf],
+}
+
+impl LeafSearch<'_> {
+    /// Halves the leaves that are left. Returns whether another step is needed.
+    #[inline]
+    pub(super) fn step(&mut self) -> bool {
+        let half = self.leaves.len() / 2;
+        let skipped = half * usize::from(self.leaves[half].first <= self.key);
+        self.leaves = &self.leaves[skipped..][..self.leaves.len() - half];
+        self.prefetch_middle();
+        self.leaves.len() > 1
+    }
+
+    /// Prefetches the ids of the leaf, once it is found.
+    pub(super) fn prefetch_leaf(&self) {
+        self.leaves[0].prefetch();
+    }
+
+    fn prefetch_middle(&self) {
+        prefetch(self.leaves[self.leaves.len() / 2..].as_ptr().addr());
+    }
+}
+
 /// Neither a page nor a leaf is ever empty.
 pub(super) struct IdPage {
     pub(super) first: SortKey,
@@ -63,11 +96,18 @@ impl IdPage {
         page
     }
 
+    /// Begins to search the leaf that [`IdPage::find`] will read.
+    pub(super) fn search(&self, key: SortKey) -> LeafSearch<'_> {
+        let search = LeafSearch { key, leaves: &self.leaves };
+        search.prefetch_middle();
+        search
+    }
+
     pub(super) fn find(&self, key: SortKey) -> (Slot, Option<&IdBytes>) {
         let leaf = self.leaves.partition_point(|leaf| leaf.first <= key).saturating_sub(1);
         let ids = self.leaves[leaf].ids();
         // Otherwise each step of the search would wait for memory.
-        (0..BLOCK_BYTES).step_by(CACHE_LINE_BYTES).for_each(|at| prefetch(ids.as_ptr().addr() + at));
+        self.leaves[leaf].prefetch();
         let offset = ids.partition_point(|id| sort_key(id) < key);
         (Slot { leaf, offset }, ids.get(offset).filter(|id| sort_key(id) == key))
     }
@@ -152,5 +192,31 @@ impl IdPage {
 
     pub(super) fn release(self, pool: &Pool) {
         pool.give_back(self.leaves.into_iter().map(|leaf| leaf.block));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A wrong leaf would change no result, and only waste the prefetch.
+    #[test]
+    fn a_search_in_steps_ends_at_the_leaf_that_a_lookup_reads() {
+        let pool = Pool::default();
+        let id = |number: u16| std::array::from_fn(|at| number.to_le_bytes().get(at).copied().unwrap_or(0));
+        let mut all: Vec<IdBytes> = (0..1_000).map(id).collect();
+        all.sort_by_key(sort_key);
+
+        let mut page = IdPage::new(&pool, &all[1]);
+        for next in all[2..].iter().step_by(2) {
+            page.push(&pool, next);
+            for key in all.iter().step_by(7).map(sort_key) {
+                let mut search = page.search(key);
+                while search.step() {}
+                assert_eq!(search.leaves[0].first, page.leaves[page.find(key).0.leaf].first);
+            }
+        }
+        assert!(page.leaves.len() > 10);
+        page.release(&pool);
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::counters::simple::updated;
-use crate::counters::work::{COPIED_KEYS_PER_WORK, SINGLE_UPDATE_WORK};
+use crate::counters::work::{COPIED_KEYS_PER_WORK, UPDATE_WORK};
 use crate::counters::{Counters, CountersConfig, HashSecret, Increment, ScanProgress};
 use crate::mutant;
 use crate::types::ids::{HashRange, KeyHash};
@@ -131,6 +131,6 @@ fn a_run_of_deletes_copies_about_one_key_for_each() {
     counters.take_work();
 
     counters.update(Update::Delete, &all, &mut Vec::new());
-    let copied = (counters.take_work() - all.len() * SINGLE_UPDATE_WORK) * COPIED_KEYS_PER_WORK;
+    let copied = (counters.take_work() - all.len() * UPDATE_WORK) * COPIED_KEYS_PER_WORK;
     assert!(copied <= all.len() * 5 / 4, "{copied} keys were copied");
 }

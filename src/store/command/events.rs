@@ -27,7 +27,7 @@ pub struct PartEvents<'a> {
 impl PartEvents<'_> {
     /// The digest of each increment, in order.
     #[must_use]
-    pub fn digests(self) -> impl ExactSizeIterator<Item = EventDigest> {
+    pub fn digests(self) -> impl ExactSizeIterator<Item = EventDigest> + Clone {
         self.digests.iter().copied().map(EventDigest)
     }
 }

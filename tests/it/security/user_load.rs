@@ -39,7 +39,7 @@ fn the_metrics_count_each_team_and_the_log_has_its_first_login() {
 
     // A Redis client never retries, so its counts are exact.
     let node = cluster.node(0).expect("it runs");
-    let token: Token = cluster.credentials("limiter").token().expect("it has a token");
+    let token: Token = cluster.credentials("limiter").token.expect("it has a token");
     let connector = Keys::of(&cluster.data_dir(0)).connector;
     let mut redis = RedisClient::over(TlsStream::connect(&node.address, &connector));
     assert_eq!(redis.ask(&format!("AUTH {token}")), "+OK");

@@ -19,6 +19,7 @@ pub(crate) use crate::counters::event_ids::{IdKey, IdMap, StoredId};
 pub(crate) use sweep::{EarliestDeadline, IdSweeper};
 pub(crate) use verdicts::{Recording, Verdicts};
 
+use crate::counters::event_ids::PREFETCHED_IDS_MAX;
 use crate::counters::{Counters, Increment, IncrementOutcome};
 use crate::mutant::mutant;
 use crate::store::command::{Batch, CommandError, PartEvents};
@@ -52,6 +53,11 @@ struct EventWriter<'a> {
 }
 
 impl EventWriter<'_> {
+    fn prefetch(&self, increments: &[Increment<'_>], digests: impl Iterator<Item = EventDigest>) {
+        self.table.counters.prefetch(increments);
+        self.table.ids.prefetch(increments.iter().zip(digests).map(|(one, digest)| IdKey { hash: one.hash, digest }));
+    }
+
     /// Applies one event, as the table at the top of this file says.
     ///
     /// During the replay over a checkpoint the result may be wrong. It is never read, because the sessions are replaced
@@ -149,10 +155,24 @@ impl CountingShard {
         let seed = head.scope.namespace.routing_seed(routing_seed);
         let mut values = Vec::with_capacity(head.count as usize * EventOutcome::WORDS);
         let mut refused = Vec::new();
-        for (nth, digest) in (0..).zip(events.digests()) {
-            let outcome = writer.apply(batch.next_increment(seed)?, digest);
-            values.extend(outcome.to_words());
-            refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
+
+        // The keys and ids of a few events are prefetched together. The events are still applied one by one, because a
+        // key or an id may come twice.
+        let mut digests = (0..).zip(events.digests());
+        let mut group = [Increment { hash: KeyHash(0), key: &[], delta: 0 }; PREFETCHED_IDS_MAX];
+        for first in (0..head.count as usize).step_by(PREFETCHED_IDS_MAX) {
+            let group = &mut group[..PREFETCHED_IDS_MAX.min(head.count as usize - first)];
+            for increment in &mut *group {
+                *increment = batch.next_increment(seed)?;
+            }
+            if group.len() > 1 {
+                writer.prefetch(group, digests.clone().map(|(_, digest)| digest));
+            }
+            for (increment, (nth, digest)) in group.iter().zip(&mut digests) {
+                let outcome = writer.apply(*increment, digest);
+                values.extend(outcome.to_words());
+                refused.extend((outcome.code != ErrorCode::Ok).then_some(nth));
+            }
         }
 
         self.tables.charge(head.count as usize * EVENT_ID_WORK);

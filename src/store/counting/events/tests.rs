@@ -107,6 +107,23 @@ impl Shard {
 }
 
 #[test]
+fn events_in_one_part_have_the_outcomes_that_they_have_one_by_one() {
+    // Few keys and ids, so that both come twice within a group of prefetched events, and across groups.
+    let mut prng = Prng::new(1);
+    let events: Vec<Event> = (0..3 * PREFETCHED_IDS_MAX + 1).map(|_| (prng.below(5) as u8, prng.below(9), 1)).collect();
+    let mut one_by_one = Shard::new();
+    let mut together = Shard::new();
+    for part in [&events[..7], &events[..]] {
+        let expected: Vec<_> = part.iter().map(|event| one_by_one.send(100, &plain(QUOTA, &[*event]))).collect();
+        let Some(PartOutcome::Operated { values, .. }) = together.apply(&batch(Some(100), &plain(QUOTA, part))) else {
+            panic!("the part is refused")
+        };
+        let outcomes = values.as_chunks().0.iter().map(|words| EventOutcome::of_words(*words));
+        assert_eq!(Vec::from_iter(outcomes.map(|one| (one.count, one.is_new, one.code))), expected);
+    }
+}
+
+#[test]
 fn a_copy_gets_the_first_verdict_and_the_present_count() {
     let mut shard = Shard::new();
     for (update, event, expected) in [
