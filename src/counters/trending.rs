@@ -472,6 +472,8 @@ impl OpenSlice {
     }
 
     /// Drops the members that rose least, about half of them.
+    // `cargo xtask instructions --turns` looks for its name in profiles.
+    #[inline(never)]
     fn drop_members(&mut self, table: &Table) {
         let mut risen = self.risen(table);
         let half = risen.len() / 2;

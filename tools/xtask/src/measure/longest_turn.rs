@@ -4,6 +4,9 @@
 //! `benches/longest_turn` first names the turns that may be the longest. Then it runs again under callgrind, which counts
 //! only these. The choice depends on CPU times, so it can miss the longest turn. If a load seems to grow, all of its turns
 //! are counted at both sizes, and these counts decide.
+//!
+//! The check allows for one trim of the trend sketch. Its cost depends on the size of the sketch, not on the keys, and by
+//! chance it falls into a full turn at one size only.
 
 use crate::executables::benchmark;
 use crate::process::output;
@@ -15,6 +18,9 @@ const PROFILES: &str = "target/longest_turn";
 /// A size is multiplied by this, and may lengthen the longest turn by that many percent.
 const FACTOR: u64 = 4;
 const GROWTH_PERCENT_MAX: f64 = 25.0;
+/// The function that trims the trend sketch, and the cost of one trim.
+const TRIM_FUNCTION: &str = "drop_members";
+const TRIM_INSTRUCTIONS: u64 = 1_000_000;
 const SIZE_NAMES: [&str; 3] = ["keys", "shards", "namespaces"];
 /// Each scenario, with its base sizes. A size of 0 does not apply.
 const SCENARIOS: [(&str, [u64; 3]); 2] = [("keys", [250_000, 4, 0]), ("sets", [20_000, 4, 250])];
@@ -28,8 +34,17 @@ struct Turn {
     costliest_job: String,
     cpu_micros: u64,
     instructions: u64,
+    /// Whether it has trimmed the trend sketch.
+    has_trim: bool,
     /// The path of its profile, for `callgrind_annotate`.
     profile: String,
+}
+
+impl Turn {
+    /// Its instructions without one trim of the sketch. Turns are compared by these.
+    fn without_trim(&self) -> u64 {
+        self.instructions.saturating_sub(if self.has_trim { TRIM_INSTRUCTIONS } else { 0 }).max(1)
+    }
 }
 
 pub(super) fn run() -> Result<()> {
@@ -79,7 +94,7 @@ fn describe(Turn { instructions, cpu_micros, work, costliest_job, .. }: &Turn) -
 }
 
 fn growth_percent(before: &Turn, after: &Turn) -> f64 {
-    100.0 * (after.instructions as f64 / before.instructions as f64 - 1.0)
+    100.0 * (after.without_trim() as f64 / before.without_trim() as f64 - 1.0)
 }
 
 /// The longest of the candidates under each load of a scenario.
@@ -116,6 +131,7 @@ fn count(program: &str, scenario: &str, sizes: [u64; 3], selected: &[&str], pref
         let text = text.with_context(|| format!("cannot read {}; is this x86-64?", turn.profile))?;
         let total = text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse().ok());
         turn.instructions = total.with_context(|| format!("{} has no count of instructions", turn.profile))?;
+        turn.has_trim = text.contains(TRIM_FUNCTION);
     }
     Ok(turns)
 }
@@ -124,7 +140,7 @@ fn count(program: &str, scenario: &str, sizes: [u64; 3], selected: &[&str], pref
 fn longest_of_each_load(turns: &[Turn]) -> Vec<Turn> {
     let longest = |of_load: &[Turn]| {
         let cpu_micros = of_load.iter().map(|turn| turn.cpu_micros).max()?;
-        Some(Turn { cpu_micros, ..of_load.iter().max_by_key(|turn| turn.instructions)?.clone() })
+        Some(Turn { cpu_micros, ..of_load.iter().max_by_key(|turn| turn.without_trim())?.clone() })
     };
     turns.chunk_by(|one, next| one.load == next.load).filter_map(longest).collect()
 }
@@ -141,6 +157,7 @@ fn parse(printed: &str) -> Result<Vec<Turn>> {
             costliest_job: costliest_job.to_owned(),
             cpu_micros: cpu_micros.parse().ok()?,
             instructions: 0,
+            has_trim: false,
             profile: String::new(),
         })
     };
@@ -150,6 +167,23 @@ fn parse(printed: &str) -> Result<Vec<Turn>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_trim_of_the_sketch_is_allowed_and_growth_with_the_keys_is_not() {
+        let turn = |instructions, has_trim| Turn {
+            instructions,
+            has_trim,
+            ..parse("old-keys 7 1 tables 1").unwrap().remove(0)
+        };
+        let grows = |before: Turn, after: &[Turn]| {
+            growth_percent(&before, &longest_of_each_load(after)[0]) > GROWTH_PERCENT_MAX
+        };
+        let full = || turn(3_000_000, false);
+        assert!(!grows(full(), &[turn(3_960_000, true)]));
+        assert!(grows(full(), &[turn(4_920_000, true)]), "two trims, or a trim and a third more work");
+        assert!(grows(full(), &[turn(3_960_000, true), turn(3_900_000, false)]), "a trim hides no other turn");
+        assert!(grows(turn(3_960_000, true), &[turn(4_900_000, true)]), "both have a trim");
+    }
 
     #[test]
     fn each_load_has_its_highest_count_and_its_highest_time() {
