@@ -23,6 +23,7 @@ const THIRD_CLUSTER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released
 const FOURTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/5ab3e40");
 const FIFTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/bd21012");
 const SIXTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/80da000");
+const SEVENTH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ec31171");
 /// The address of the first node of the second release. Nodes find each other at their stored addresses, so the cluster
 /// has a loopback address of its own, where no other test or program takes its ports.
 const FIRST_NODE: &str = "127.43.6.7:26100";
@@ -381,4 +382,51 @@ fn a_backup_of_the_sixth_release_is_restored_with_its_token_buckets() {
     let server = Server::start(folder.path(), &["--stores", "1"]);
     stdout(&run_dkc(&server, &["restore", &format!("{SIXTH}/backup.dkc")]));
     assert_state_of_sixth_release(&server);
+}
+
+/// Checks the memory quotas that `ec31171/make.sh` has stored, and repeats its sessions. None may count again.
+fn assert_state_of_seventh_release(server: &Server) {
+    let run = |line: &str| run_dkc(server, &line.split(' ').collect::<Vec<_>>());
+    for session in ["early", "late"] {
+        stdout(&run_dkc(server, &["count", "--session", session, &format!("{SEVENTH}/lines.txt")]));
+    }
+    assert_eq!(stdout(&run("list")), "line\t4\n");
+
+    let mut client = Client::with_options(&Options::new(std::slice::from_ref(&server.address)).timeout(TEST_TIMEOUT));
+    let quotas = client.control(dkc::client::ListQuotas).expect("they are listed").quotas;
+    let listed = quotas.iter().map(|quota| format!("{}={}", quota.pattern.as_str(), quota.size));
+    assert_eq!(Vec::from_iter(listed), ["=16MiB", "ads-*=1B", "bills=25%"]);
+
+    // A store enforces a quota only after it has measured its use.
+    let mut keys = 0..;
+    await_that("the quota refuses new keys", || {
+        let output = run(&format!("-n ads-eu --timeout 1 incr new-{}", keys.next().expect("endless")));
+        String::from_utf8_lossy(&output.stderr).contains("memory quota")
+    });
+    assert_eq!(["ads-eu", "bills"].map(|name| stdout(&run(&format!("-n {name} incr known 0")))), ["7\n"; 2]);
+}
+
+#[test]
+fn data_of_the_seventh_release_opens_with_its_quotas() {
+    let folder = unpack(&format!("{SEVENTH}/one.tar.gz"));
+    let mut server = Server::start(folder.path(), &[]);
+    assert_state_of_seventh_release(&server);
+    stdout(&run_dkc(&server, &["cluster", "finalize"]));
+    server.kill();
+    assert_state_of_seventh_release(&Server::start(folder.path(), &[]));
+}
+
+#[test]
+fn a_backup_of_the_seventh_release_is_restored_with_its_quotas() {
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let data = folder.path().join("data");
+    let server = Server::start(&data, &["--stores", "1"]);
+
+    // Only an admin restores quotas.
+    let admin = folder.path().join("admin.pem");
+    let printed = bare_command().arg("credentials").arg("--data-dir").arg(&data).output().expect("it runs");
+    fs::write(&admin, stdout(&printed)).expect("written");
+    let admin = admin.to_str().expect("a plain path");
+    stdout(&run_dkc(&server, &["--credentials", admin, "restore", &format!("{SEVENTH}/backup.dkc")]));
+    assert_state_of_seventh_release(&server);
 }
