@@ -209,12 +209,26 @@ test("a secure node", async (t) => {
         await page.locator("#quotas").waitFor({ state: "hidden" });
     });
 
+    await t.test("shows the busiest users, and why they are refused", async () => {
+        await cluster.dkc("namespace", "create", "full", "--max", "0");
+        let isShown = false;
+        const refuse = async () => {
+            while (!isShown) await assert.rejects(cluster.dkc("-n", "full", "incr", "key"));
+        };
+        const show = shows(page, "#users tbody tr", /operator.*at a bound/).finally(() => {
+            isShown = true;
+        });
+        await Promise.all([refuse(), show]);
+        await checkLayout(page, "users");
+    });
+
     await t.test("with the status of 100 nodes and 1,000 shards stays readable", async () => {
         const body = readFileSync(variable("DKC_CONSOLE_LARGE_VIEW"));
         await page.route("**/console/cluster", (route) => route.fulfill({ contentType: "application/json", body }));
         await shows(page, "#nodes tbody tr:first-child", /^42.*Unreachable/);
         await shows(page, "#shards", /10 without a leader.*20 under-replicated/);
         await shows(page, ".tasks", /24 splits left.*Node 100: 20 replicas to move, 80 GiB left/);
+        await shows(page, "#users", /at least 84 more.*team-0/);
         assert.equal(await page.locator("#nodes tbody tr").count(), 100);
         assert.equal(await page.locator(".square").count(), 1001);
         await checkLayout(page, "large");
