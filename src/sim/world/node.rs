@@ -21,6 +21,7 @@ use crate::sim::lineage::check_cover;
 use crate::sim::physics::{DiskQueue, LinkSpeed};
 use crate::sim::replay::RequestKey;
 use crate::sim::sabotage::Sabotage;
+use crate::store::checkpoint::PurgeDelay;
 use crate::store::checkpoint::{CheckpointNotice, FileAction};
 use crate::store::input::Input;
 use crate::store::output::Broadcast;
@@ -623,6 +624,7 @@ impl World {
             memory_bytes_max: one.memory_bytes_max.unwrap_or(u64::MAX),
             adopted_level: one.levels.adopted,
             compression: self.compression(node),
+            purge_delay: PurgeDelay { turn_micros: 50_000 * store as u64, ..self.config.purge_delay },
             ..self.config.clone()
         }
     }
