@@ -4,8 +4,9 @@
 //! name is made from the file's content and the selected columns.
 
 mod target;
+mod undo;
 
-use crate::args::{Format, ImportArgs};
+use crate::args::{FileFormat, Format, ImportArgs};
 use crate::count::named::{Tracked, Untracked, successor};
 use crate::count::report::Report;
 use crate::count::{Input, SessionKind, call, progress};
@@ -105,7 +106,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     let mut input = Input::new(progress(files), &interrupt);
     let differs_from_legacy = scanned.is_some_and(|scanned| scanned.findings.differs_from_legacy());
 
-    let outcome = match open_session(client, &interrupt, &name, differs_from_legacy) {
+    let mut outcome = match open_session(client, &interrupt, &name, differs_from_legacy) {
         Some(Ok((named, legacy))) => {
             let reading = ReadOptions { legacy, ..reading };
             if let Some(known) = named.input {
@@ -123,7 +124,9 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     };
 
     input.finish();
+    let undo_advice = undo::explain(&mut outcome, &name, naming);
     let code = report.write(&input.stats, &outcome, started.elapsed());
+    undo_advice.iter().for_each(|text| warn(text));
     if code != 0 && choice != PeriodChoice::Absolute {
         advise_absolute_time(client);
     }
@@ -388,5 +391,9 @@ impl<S: Sink> Sink for Shared<'_, S> {
 
     fn select_columns(&mut self, identity: &str) {
         self.0.borrow_mut().select_columns(identity);
+    }
+
+    fn note_other_format(&mut self, format: FileFormat) {
+        self.0.borrow_mut().note_other_format(format);
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn field_options(args: &FieldArgs) -> String {
 }
 
 /// The command that frees the name of a session.
-fn forget_command(name: &str) -> String {
+pub(crate) fn forget_command(name: &str) -> String {
     format!("dkc session forget {}{}", if name.starts_with('-') { "-- " } else { "" }, shell::quote(name))
 }
 
@@ -339,6 +339,12 @@ impl Report<'_> {
             }
             Difference::Longer => "that was shorter".to_owned(),
             Difference::Shorter => "that was longer".to_owned(),
+            Difference::SameFile => {
+                return format!(
+                    "session {name} has counted this file, but has read other keys or counts in it; this run is \
+                     refused, so that nothing counts twice"
+                );
+            }
             Difference::ReadOtherwise => {
                 return format!(
                     "session {name} was begun by an earlier version of dkc, or with another input: this input has \

@@ -65,6 +65,14 @@ pub(crate) fn is_total(cell: &[u8]) -> bool {
     cell.len() < 16 && names.iter().any(|name| cell.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
 }
 
+/// Like [`is_total`], but also for labels such as `Total of all titles`. `TotalEnergies` and `total:7` are keys.
+pub(crate) fn begins_with_total(cell: &[u8]) -> bool {
+    let Some((start, rest)) = cell.trim_ascii_start().split_at_checked("total".len()) else { return is_total(cell) };
+    let rest = rest.strip_prefix(b"s").or(rest.strip_prefix(b"S")).unwrap_or(rest);
+    let ends_word = matches!(rest, [] | [b':'] | [b' ', ..] | [b':', b' ', ..]);
+    (start.eq_ignore_ascii_case(b"total") && ends_word) || is_total(cell)
+}
+
 /// Whether a line or its first cell is a comment. `#rust` is not: it may be a key.
 pub(crate) fn is_comment(start: &[u8]) -> bool {
     matches!(start, [b'#'] | [b'#', b' ' | b'#' | b'-' | b'=', ..])

@@ -34,7 +34,7 @@ mod tests;
 mod uniq;
 
 use crate::args::{ColumnArgs, FileFormat, ImportArgs};
-use crate::input::columns::is_total;
+use crate::input::columns::begins_with_total;
 use crate::input::decode::{CONVERT, Decoded};
 use crate::input::sink::{InputPosition, Sink, Stopped};
 use crate::output::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
@@ -78,6 +78,8 @@ impl From<anyhow::Error> for ReadError {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadOptions<'a> {
     pub(crate) format: FileFormat,
+    /// The format comes from `--format`, not from the file's extension.
+    pub(crate) is_format_given: bool,
     pub(crate) columns: &'a ColumnArgs,
     /// Backslashes in keys are plain characters, even if they look like escapes.
     pub(crate) plain: bool,
@@ -90,12 +92,25 @@ pub(crate) struct ReadOptions<'a> {
 impl ReadOptions<'_> {
     /// As the command line says.
     pub(crate) fn of(args: &ImportArgs) -> ReadOptions<'_> {
-        ReadOptions { columns: &args.columns, plain: args.plain, trim: args.trim, ..ReadOptions::new(args.format()) }
+        ReadOptions {
+            is_format_given: args.format.is_some(),
+            columns: &args.columns,
+            plain: args.plain,
+            trim: args.trim,
+            ..ReadOptions::new(args.format())
+        }
     }
 
     /// A format without options.
     pub(crate) fn new(format: FileFormat) -> ReadOptions<'static> {
-        ReadOptions { format, columns: ColumnArgs::NONE, plain: false, trim: false, legacy: false }
+        ReadOptions {
+            format,
+            is_format_given: false,
+            columns: ColumnArgs::NONE,
+            plain: false,
+            trim: false,
+            legacy: false,
+        }
     }
 }
 
@@ -148,7 +163,9 @@ enum Note {
     LineBreak,
     Separator,
     Quotes,
-    Total,
+    OtherReading,
+    FirstTotal,
+    LastTotal,
     Empty,
 }
 
@@ -225,13 +242,18 @@ struct Rows<'a, S> {
     /// Number of rows so far.
     number: u64,
     sum: i128,
+    first: Option<TotalRow>,
     last: Option<TotalRow>,
+    /// The first cell of the next row, if it looks like the label of a total.
+    label: Option<Vec<u8>>,
     skipped: Skipped,
 }
 
-/// The last row, if it looks like a total.
+/// A row that looks like a total.
+#[derive(Clone)]
 struct TotalRow {
-    key: Vec<u8>,
+    /// Its first cell, or its key.
+    label: Vec<u8>,
     count: i64,
 }
 
@@ -245,7 +267,9 @@ impl<'a, S: Sink> Rows<'a, S> {
             findings: Findings::default(),
             number: 0,
             sum: 0,
+            first: None,
             last: None,
+            label: None,
             skipped: Skipped::default(),
         }
     }
@@ -256,6 +280,11 @@ impl<'a, S: Sink> Rows<'a, S> {
             self.sink.select_columns(columns);
         }
         self.findings.columns = columns;
+    }
+
+    /// Looks at the first cell of the next row. A total has its label there, whichever column has the keys.
+    fn note_first_cell(&mut self, cell: &[u8]) {
+        self.label = begins_with_total(cell).then(|| cell.to_vec());
     }
 
     /// Adds a key that may be in escaped form.
@@ -328,9 +357,16 @@ impl<'a, S: Sink> Rows<'a, S> {
         if length > KEY_BYTES_MAX {
             return Err(anyhow!("{record} {line}: a key of {length} bytes; 1 to {KEY_BYTES_MAX} are allowed").into());
         }
+
+        // Reports have their total in the first or in the last row.
         self.number += 1;
         self.sum += i128::from(count);
-        self.last = is_total(key).then(|| TotalRow { key: key.to_vec(), count });
+        let label = self.label.take().or_else(|| begins_with_total(key).then(|| key.to_vec()));
+        self.last = label.map(|label| TotalRow { label, count });
+        if self.number == 1 {
+            self.first.clone_from(&self.last);
+        }
+
         self.sink.begin_line(InputPosition { file: 0, line });
         Ok(self.sink.add_row(key, row)?)
     }
@@ -359,12 +395,21 @@ impl<'a, S: Sink> Rows<'a, S> {
         if self.number == 0 {
             self.note(Note::Empty, || "the file contains no keys".to_owned());
         }
-        if let Some(TotalRow { key, count }) = self.last.take()
+
+        // Reports that begin with their total often list only a part of the rows, so the sums are not compared.
+        if let Some(TotalRow { label, count }) = self.first.take()
+            && self.number > 1
+        {
+            self.note(Note::FirstTotal, || {
+                format!("the first row, {}, looks like a total, but its count {count} is added, too", excerpt(&label))
+            });
+        }
+        if let Some(TotalRow { label, count }) = self.last.take()
             && self.number > 2
             && self.sum == 2 * i128::from(count)
         {
-            self.note(Note::Total, || {
-                format!("the last row, {}, has the sum of all others, but is read as a key, too", excerpt(&key))
+            self.note(Note::LastTotal, || {
+                format!("the last row, {}, has the sum of all others, but is read as a key, too", excerpt(&label))
             });
         }
         Ok(self.findings)

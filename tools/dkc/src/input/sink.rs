@@ -1,6 +1,6 @@
 //! The interface between the readers of `dkc count` and `dkc import`, which find keys, and the sinks that send them.
 
-use crate::args::ResolveId;
+use crate::args::{FileFormat, ResolveId};
 use crate::input::key_reader::ReadState;
 use dkc::client::ClientError;
 use dkc::client::batch::{Batch, BatchError};
@@ -30,6 +30,8 @@ pub(crate) trait Sink {
     fn begin_line(&mut self, _: InputPosition) {}
     /// Tells which columns or fields the keys are from, if options select them. Called before the first key.
     fn select_columns(&mut self, _identity: &str) {}
+    /// Tells that this format finds other keys or counts in the same columns. Called before the first key.
+    fn note_other_format(&mut self, _: FileFormat) {}
 }
 
 /// Adds a row of an import or a restore to a batch. Its deadline goes only to a key that it creates, and the shard
@@ -98,6 +100,8 @@ pub(crate) struct Outcome {
     pub(crate) error: Option<ClientError>,
     /// How the input differs from that of earlier runs, if that is the error.
     pub(crate) difference: Option<Difference>,
+    /// A format that reads the input in another way. An earlier run with it would explain the difference.
+    pub(crate) other_format: Option<FileFormat>,
     /// Requests with an unknown outcome.
     pub(crate) unknown: Vec<ResolveId>,
 }
@@ -122,6 +126,8 @@ pub(crate) enum Difference {
     Shorter,
     /// The session may have been begun by a version before 0.1, which found other keys in this input.
     ReadOtherwise,
+    /// The name of the session proves that the file is the same. So earlier runs have read it in another way.
+    SameFile,
 }
 
 /// Whether an error concerns only the count of one key, so that other keys can still be counted.

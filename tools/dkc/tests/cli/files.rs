@@ -106,6 +106,47 @@ fn a_named_session_refuses_other_columns_even_with_the_same_values() {
 }
 
 #[test]
+fn a_file_that_was_counted_in_another_reading_is_refused_until_that_is_undone() {
+    let log =
+        "a \"GET /a HTTP/1.1\" 200 -5120 410 5400\nb \"GET /b HTTP/1.1\" 304 - 520 180\nc \"GET / x\" 200 7 1 2\n";
+    for session in ["", " --session s"] {
+        let site = Site::with_files(&[("t.csv", log.as_bytes())]);
+        let import = format!("import{session} --separator space --key-column 1 --count-column 6 t.csv");
+        site.assert_says(0, &import, "2 rows counted");
+        let said = site.pipe("", 4, &format!("{import} --format csv"));
+        assert!(
+            said.contains("took quotes for plain characters") && said.contains("import with --format text"),
+            "{said}"
+        );
+        assert_eq!(said.contains("free the name to count all of it"), !session.is_empty(), "{said}");
+        site.assert_counts("c,7\na,-5120\n");
+
+        // The steps, with the commands of the message.
+        let step = |start: &str| said.lines().find_map(|line| line.split_once(start)).expect(start).1;
+        let earlier = format!("{import} --format text");
+        site.assert_says(0, &earlier, "has counted all of this");
+        let script = format!("\"$0\" {earlier} {}", step("at its end: "));
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_dkc")]).current_dir(&site.folder);
+        assert!(shell.output().expect("sh runs").status.success());
+        site.pipe("", 0, step("same period: dkc "));
+        site.pipe("", 0, step("free the name: dkc "));
+        site.assert_says(0, &format!("{import} --format csv"), "3 rows counted");
+        site.assert_counts("a,5400\nb,180\nc,2\n");
+        site.assert_says(4, &import, "took a quoted text for one column");
+    }
+}
+
+#[test]
+fn only_the_same_file_gets_the_advice_to_undo() {
+    let site = Site::with_files(&[("t.csv", b"a ,1\n"), ("u.csv", b"b,1\n")]);
+    site.pipe("", 0, "import t.csv");
+    site.assert_says(4, "import --trim t.csv", "or other options, such as --trim");
+    site.pipe("", 0, "import --session s t.csv");
+    assert!(!site.pipe("", 4, "import --session s u.csv").contains("undo"));
+}
+
+#[test]
 fn a_file_without_the_field_is_refused_before_any_file_is_counted() {
     let brotli = b"\x0f\x02\x80x\ny\n\x03";
     let site = Site::with_files(&[("t.csv", TABLE.as_bytes()), ("e.jsonl", b"{\"drink\":1}\n"), ("t.br", brotli)]);

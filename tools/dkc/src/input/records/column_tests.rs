@@ -352,6 +352,97 @@ fn a_quoted_text_between_spaces_is_one_column() {
     }
     let text = "\"hot water\" sencha 14 1\n\"cold milk\" assam 6 2\n";
     assert_read("--separator space --key-column 2 --count-column 3 t.csv", text, &TEAS, &[]);
-    assert_read("--separator space --key-column 3 --count-column 4 t.txt", text, &TEAS, &[]);
-    assert_read("--separator space --key-column 3 --count-column 4 t.csv", text, &TEAS, &[]);
+    assert_read("--separator space --key-column 3 --count-column 4 t.txt", text, &TEAS, &["with --format csv"]);
+    assert_read("--separator space --key-column 3 --count-column 4 t.csv", text, &TEAS, &["with --format csv"]);
+}
+
+const REQUESTS: &str = "a \"GET /a HTTP/1.1\" 200 5120 410 5400\nb \"GET /b HTTP/1.1\" 304 - 520 180\n";
+
+#[test]
+fn only_the_option_decides_for_quotes_if_both_readings_fit() {
+    let read = |column: u8, file: &str| format!("--separator space --key-column 1 --count-column {column} {file}");
+    let note = concat!(
+        r#"line 1 is read with the key "a" and the count "410"; with --format text, quotes are plain characters, "#,
+        r#"and the line has the key "a" and the count "200""#
+    );
+    assert_read(&read(5, "--format csv t.log"), REQUESTS, &[("a", 410), ("b", 520)], &[note]);
+    assert_read(&read(6, "--format csv t.log"), REQUESTS, &[("a", 5400), ("b", 180)], &[r#"the count "5120""#]);
+    for file in ["t.csv", "t.log", "--format text t.csv"] {
+        let note = r#"--format csv, a quoted text is one column, and the line has the key "a" and the count "410""#;
+        assert_read(&read(5, file), REQUESTS, &[("a", 200), ("b", 304)], &[note]);
+        assert_read(&read(6, file), REQUESTS, &[("a", 5120)], &["with --format csv", "1 row has no count"]);
+    }
+
+    // A bad row does not select another column, and neither does a column without counts.
+    assert_refused(&read(4, "--format csv t.log"), "a \"x y\" 1 -\n", &["no row has a count"]);
+    assert_refused(&read(5, "--format csv t.log"), &REQUESTS.replace("520", "n/a"), &["line 2: a count is"]);
+    assert_refused(&read(5, "--format csv t.log"), &REQUESTS.replace("1\" 304", "1 304"), &["line 2"]);
+}
+
+#[test]
+fn readings_may_differ_in_a_later_row_in_the_key_or_between_tabs() {
+    let later = "a \"x y\" 1 1\nb \"x y\" 2 -\n";
+    assert_read("--key-column 1 --count-column 4 t.log", later, &[("a", 1), ("b", 2)], &["line 2 is read with"]);
+    let keys = "14 \"x y\" sencha green\n";
+    assert_read("--key-column 4 --count-column 1 t.log", keys, &TEAS[..1], &[r#"the line has the key "green""#]);
+    let tabs = "sencha\t\"x\ty\"\t14\t250\n";
+    assert_read("--key-column 1 --count-column 4 t.tsv", tabs, &TEAS[..1], &[r#"the count "250""#]);
+}
+
+#[test]
+fn a_file_with_one_reading_or_two_equal_ones_keeps_its_counts() {
+    for file in ["--format csv t.log", "t.csv", "t.log"] {
+        let read = |column: u8| format!("--separator space --key-column 1 --count-column {column} {file}");
+        assert_read(&read(2), "sencha 14 \"hot water\"\nassam 6 \"cold milk\"\n", &TEAS, &[]);
+
+        // These fit only without quotes.
+        let notes: &[&str] = if file.starts_with("--format") { &["each word is a column"] } else { &[] };
+        assert_read(&read(2), "sencha 14 \"hot\nassam 6 cold\n", &TEAS, notes);
+        assert_read(&read(8), REQUESTS, &[("a", 5400), ("b", 180)], notes);
+        assert_read(&read(4), "sencha \"hot water\" 14 /green\nassam \"cold milk\" 6 -\n", &TEAS, notes);
+    }
+    assert_read("--format csv --key-column 2 --count-column 1 t", "14 \"a b\"\n", &[("a b", 14)], &[]);
+}
+
+#[test]
+fn both_readings_have_the_same_session() {
+    let text = "tea \"the pot\" cups\nsencha \"very hot\" 14\n";
+    for file in ["--format csv t.log", "t.csv", "t.log"] {
+        let (_, findings) = import(&format!("--key-column tea --count-column cups {file}"), text).expect(file);
+        assert_eq!(findings.session_suffix(), format!("-{:016x}", xxh3_64(b"separator 32 key 1 count 4")));
+    }
+}
+
+#[test]
+fn a_row_that_hides_others_is_not_skipped() {
+    let options = "--key-column tea --count-column cups t.csv";
+    let table = |rows: &str| format!("tea,pot,cups\nsencha,small,14\n{rows}\nassam,small,6\n");
+    for rows in
+        ["mate,\"2 l,40\nchai,small,300\nrooibos,27\",", "\"mate,big,40\nchai\",small,", "# a,\"b,c\nchai,big,3\nd\""]
+    {
+        assert_refused(options, &table(rows), &["line 3 has no count", "is a quote missing?"]);
+    }
+    for footer in ["\"Only two teas\nare shown\",,", "\"Green, black, and white\nteas\",,"] {
+        assert_read(options, &table(footer), &TEAS, &["1 row has no count"]);
+    }
+}
+
+#[test]
+fn a_total_in_the_first_or_last_row_is_counted_with_a_note() {
+    let options = "--key-column shop --count-column cups t.csv";
+    let rows = [("North", 25), ("North", 20)];
+    for label in ["Total of all teas", "TOTAL", "Totals:", "Gesamt"] {
+        let text = format!("tea,shop,cups\n{label},North,25\nassam,North,20\n");
+        assert_read(options, &text, &rows, &[&format!("the first row, \"{label}\", looks like a total")]);
+    }
+    for label in ["TotalEnergies", "total:7", "total_cups", "tea"] {
+        assert_read(options, &format!("tea,shop,cups\n{label},North,25\nassam,North,20\n"), &rows, &[]);
+    }
+
+    let last = "tea,shop,cups\nmate,North,5\nassam,North,20\nTotal of all teas,North,25\n";
+    assert_read(options, last, &[("North", 5), rows[1], rows[0]], &["the last row, \"Total of all teas\""]);
+    let objects = r#"[{"key":"Total","count":9},{"key":"a","count":1}]"#;
+    assert_read("t.json", objects, &[("Total", 9), ("a", 1)], &["the first row"]);
+    assert_read("t.csv", "Total,9\n", &[("Total", 9)], &[]);
+    assert_read("t.csv", "a,1\nTotal,9\nb,2\n", &[("a", 1), ("Total", 9), ("b", 2)], &[]);
 }

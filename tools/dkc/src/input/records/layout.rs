@@ -3,10 +3,13 @@
 //! Each dialect is tried, with each row at the top as the header. A layout must fit all rows of the sample. Without
 //! options, the usual dialects of the format have priority, in their order: what `dkc` writes fits the first. In all
 //! other cases exactly one separator must fit. If no layout fits all rows, the closest one gives the error message.
+//!
+//! A log may fit both with and without quotes, and have its count in another column each way. Only the option
+//! `--format csv` decides for the quotes. A note shows both readings.
 
 use super::dialect::{Dialect, Row};
-use super::selection::Selection;
-use super::{Note, SAMPLE_BYTES, Sample};
+use super::selection::{Pair, Selection};
+use super::{Note, ReadOptions, SAMPLE_BYTES, Sample};
 use crate::args::{Column, ColumnArgs, FileFormat, Separator};
 use crate::input::columns::{
     column_name, is_comment, is_name, is_year, list_cells, looks_like_number, named, separator_hint, separator_name,
@@ -46,6 +49,8 @@ pub(super) struct Layout {
     /// Lists the columns and the options, if the sample does not confirm the layout.
     pub(super) advice: Option<String>,
     pub(super) notes: Vec<(Note, String)>,
+    /// The value of `--format` that finds other keys or counts, because it has the other rule for quotes.
+    pub(super) other_format: Option<FileFormat>,
 }
 
 impl Layout {
@@ -54,10 +59,11 @@ impl Layout {
     ///
     /// # Errors
     /// The file has several possible readings, or lacks the selected columns.
-    pub(super) fn find(format: FileFormat, args: &ColumnArgs, start: Sample<'_>) -> anyhow::Result<Layout> {
+    pub(super) fn find(reading: ReadOptions<'_>, start: Sample<'_>) -> anyhow::Result<Layout> {
+        let args = reading.columns;
         let hint = separator_hint(start.first_line());
         let first_line = if hint.is_some() { 2 } else { 1 };
-        let usual = if format == FileFormat::Csv { CSV } else { TEXT };
+        let usual = if reading.format == FileFormat::Csv { CSV } else { TEXT };
         let dialects = dialects(usual, args, hint, start);
         let tables: Vec<Table> = dialects.into_iter().map(|dialect| Table::read(dialect, start, first_line)).collect();
         let fits: Vec<Fit<'_>> = tables.iter().filter_map(|table| table.best_fit(args)).collect();
@@ -65,11 +71,23 @@ impl Layout {
             return closest(&tables, &fits, args);
         };
 
-        // Version 0.1 read no quotes between spaces. Where its keys were right, the columns keep their numbers.
-        let unquoted = fits
-            .iter()
-            .find(|other| fit.table.dialect == QUOTED_SPACES && other.table.dialect == SPACES && other.is_complete());
-        let fit = unquoted.filter(|unquoted| !has_quoted_key(unquoted)).unwrap_or(fit);
+        // The same separator may fit with and without quotes. Only selected columns can be others then.
+        let in_dialect = |has_quotes| {
+            let dialect = Dialect { has_quotes, ..fit.table.dialect };
+            fits.iter().find(|other| other.table.dialect == dialect)
+        };
+        let quoted = in_dialect(true);
+        let unquoted = in_dialect(false).filter(|unquoted| unquoted.is_complete());
+        let (fit, difference) = match quoted.zip(unquoted) {
+            Some((quoted, unquoted)) => {
+                let difference = args.selected().next().and_then(|_| QuoteDifference::find(quoted, unquoted));
+                (
+                    if follows_quotes(reading, quoted, unquoted, difference.is_some()) { quoted } else { unquoted },
+                    difference,
+                )
+            }
+            None => (fit, None),
+        };
         let dialect = fit.table.dialect;
         let is_usual = usual.contains(&dialect);
         let is_given = hint.is_some() || args.separator.is_some();
@@ -86,10 +104,18 @@ impl Layout {
             bail!("both columns have numbers, and either may be the count: {}; {CHOOSE}", fit.describe());
         }
 
+        // Both readings have the session of the one without quotes, as in version 0.1. So a file that was counted in
+        // one reading is refused in the other, and does not count again.
         let mut layout = fit.layout(args, None);
-        // A file that version 0.1 could import keeps its session, or it would count again.
         if let Some(unquoted) = unquoted {
             layout.identity = unquoted.layout(args, None).identity;
+        }
+        if let Some(difference) = difference {
+            layout.other_format = Some(if dialect.has_quotes { FileFormat::Text } else { FileFormat::Csv });
+            layout.notes.push((Note::OtherReading, difference.note(dialect.has_quotes)));
+        } else if dialect == SPACES && reading.format == FileFormat::Csv && reading.is_format_given {
+            let text = "the columns do not fit with quotes, so each word is a column, as with --format text";
+            layout.notes.push((Note::OtherReading, text.to_owned()));
         }
 
         if !is_usual && !is_given && args.selected().next().is_none() {
@@ -102,6 +128,62 @@ impl Layout {
             layout.notes.extend(decimal_comma_note(fit, &tables));
         }
         Ok(layout)
+    }
+}
+
+/// Whether to read with quotes, although all rows of the sample fit without them.
+fn follows_quotes(reading: ReadOptions<'_>, quoted: &Fit<'_>, unquoted: &Fit<'_>, do_differ: bool) -> bool {
+    match reading.format {
+        // A row that does not fit with quotes must give an error, and not select another column for all rows.
+        FileFormat::Csv if reading.is_format_given => quoted.is_complete() || do_differ,
+        // Version 0.1 read no quotes between spaces. Where its keys were right, the columns keep their numbers.
+        FileFormat::Csv => quoted.is_complete() && has_quoted_key(unquoted),
+        FileFormat::Text | FileFormat::Json => false,
+    }
+}
+
+/// A row that has another key or count if quotes are plain characters.
+struct QuoteDifference {
+    line: u64,
+    /// What each reading finds in it, for the note.
+    quoted: String,
+    unquoted: String,
+}
+
+impl QuoteDifference {
+    /// The first such row of the sample. Rows that do not fit with quotes show nothing.
+    fn find(quoted: &Fit<'_>, unquoted: &Fit<'_>) -> Option<QuoteDifference> {
+        let shown = |pair: Option<Pair<'_>>| match pair {
+            Some(Pair { key, count, .. }) => format!("the key {} and the count {}", excerpt(&key), excerpt(count)),
+            None => "no count".to_owned(),
+        };
+
+        // A column that has only text with quotes is not meant. One that lacks its counts may have some later.
+        if quoted.fitting == 0 && quoted.misfits() > 0 {
+            return None;
+        }
+        quoted.table.rows.iter().find_map(|row| {
+            let [with, without] = [quoted, unquoted].map(|fit| fit.pair_in(row.line));
+            let differs = match (&with, &without) {
+                // A key with a quote is the same column, only cut or not unquoted.
+                (Some(with), Some(without)) => {
+                    trim(with.count) != trim(without.count) || (with.key != without.key && !without.key.contains(&b'"'))
+                }
+                (Some(_), None) => true,
+                (None, Some(_)) => quoted.selection.lacks_count(row),
+                (None, None) => false,
+            };
+            differs.then(|| QuoteDifference { line: row.line, quoted: shown(with), unquoted: shown(without) })
+        })
+    }
+
+    fn note(&self, has_quotes: bool) -> String {
+        let QuoteDifference { line, quoted, unquoted } = self;
+        let (read, other, option) = match has_quotes {
+            true => (quoted, unquoted, "--format text, quotes are plain characters"),
+            false => (unquoted, quoted, "--format csv, a quoted text is one column"),
+        };
+        format!("line {line} is read with {read}; with {option}, and the line has {other}")
     }
 }
 
@@ -387,6 +469,13 @@ impl<'a> Fit<'a> {
         Some((row.line, excerpt(&self.selection.pair(row, self.table.dialect)?.key)))
     }
 
+    /// The key and the count of the row that begins in this line, if it is data and fits.
+    fn pair_in(&self, line: u64) -> Option<Pair<'a>> {
+        let row = self.data[self.data.binary_search_by_key(&line, |row| row.line).ok()?];
+        let dialect = self.table.dialect;
+        if self.selection.fits(row, dialect) { self.selection.pair(row, dialect) } else { None }
+    }
+
     fn layout(&self, args: &ColumnArgs, advice: Option<String>) -> Layout {
         let dialect = self.table.dialect;
         let selection = self.selection.clone();
@@ -402,6 +491,7 @@ impl<'a> Fit<'a> {
             selection,
             advice,
             notes: self.notes(args),
+            other_format: None,
         }
     }
 

@@ -8,12 +8,14 @@ use super::layout::{COMMAS, Layout, SPACES};
 use super::selection::Pair;
 use super::{LegacyResult, Note, ReadError, ReadOptions, Rows, Sample, count};
 use crate::args::{ColumnArgs, FileFormat, Separator};
-use crate::input::columns::{separator_name, unquote};
+use crate::input::columns::{looks_like_number, separator_name, unquote};
 use crate::input::sink::Sink;
 use crate::output::keys::excerpt;
 use anyhow::{Context, anyhow};
 use std::cell::Cell;
 use std::io::Read;
+
+const HIDDEN_ROWS: &str = "a quoted cell contains lines that look like rows; is a quote missing?";
 
 /// Reads a table of text or CSV: detects its layout in the sample `start`, and adds each row to `rows`.
 pub(super) fn read(
@@ -22,12 +24,15 @@ pub(super) fn read(
     start: Sample<'_>,
     rows: &mut Rows<'_, impl Sink>,
 ) -> Result<(), ReadError> {
-    let mut layout = Layout::find(reading.format, reading.columns, start)?;
+    let mut layout = Layout::find(reading, start)?;
     compare_with_legacy(&layout, reading.format, start, rows);
     for (note, text) in std::mem::take(&mut layout.notes) {
         rows.note(note, || text);
     }
     rows.select(layout.identity.clone());
+    if let Some(format) = layout.other_format {
+        rows.sink.note_other_format(format);
+    }
 
     let left = Cell::new(0);
     let mut reader = layout.dialect.rows(source, &left);
@@ -83,14 +88,22 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
     let width = layout.selection.width;
     // An unquoted separator in a cell moves the later cells, even if the last one is empty.
     let is_shifted = args != ColumnArgs::NONE && width > 2 && row.width > width.max(layout.row_width);
-    if layout.selection.is_comment(row, dialect) {
+    let is_comment = layout.selection.is_comment(row, dialect);
+    let lacks_count = !is_shifted && layout.selection.lacks_count(row);
+    let hides_rows = || row.cells.iter().any(|cell| hides_a_row(cell, layout));
+
+    // The counts of the hidden rows would be skipped, too.
+    if (is_comment || lacks_count) && hides_rows() {
+        return Err(anyhow!("line {line} has no count, and {HIDDEN_ROWS}").into());
+    }
+    if is_comment {
         rows.note_legacy(LegacyResult::Refused);
         rows.note(Note::Comment, || {
             format!("line {line} is skipped as a comment: {}", excerpt(&dialect.join(&row.cells)))
         });
         return Ok(());
     }
-    if !is_shifted && layout.selection.lacks_count(row) {
+    if lacks_count {
         let reason = || anyhow!("line {line}: {} has no count", excerpt(&dialect.join(&row.cells)));
         if args.count_column.is_none() {
             return Err(anyhow!("{}; with --count-column, such rows are skipped", reason()).into());
@@ -122,11 +135,10 @@ fn add(rows: &mut Rows<'_, impl Sink>, row: &Row<&[u8]>, layout: &Layout, args: 
             format!("line {line}: the quotes are part of the key {}; {advice}", excerpt(&key))
         });
     }
-    if width > 2 && row.cells.iter().any(|cell| hides_a_row(cell, layout)) {
-        rows.note(Note::LineBreak, || {
-            format!("line {line}: a quoted cell contains lines that look like rows; is a quote missing?")
-        });
+    if width > 2 && hides_rows() {
+        rows.note(Note::LineBreak, || format!("line {line}: {HIDDEN_ROWS}"));
     }
+    rows.note_first_cell(row.cells[0]);
     rows.add_field(line, &key, count)
 }
 
@@ -147,7 +159,11 @@ fn selects_part_of_a_quote(row: &Row<&[u8]>, layout: &Layout) -> bool {
 /// Whether a cell seems to contain other rows. That happens if a quote is only closed by one in a later row.
 fn hides_a_row(cell: &[u8], layout: &Layout) -> bool {
     let separator = layout.dialect.separator.byte();
-    memchr::memchr2(b'\n', b'\r', cell).is_some_and(|end| cell[end..].contains(&separator))
+    let Some(end) = memchr::memchr2(b'\n', b'\r', cell) else { return false };
+    // If the quote opens in the first column, the hidden row is the cell's first line.
+    let has_count =
+        cell[..end].split(|&byte| byte == separator).nth(layout.selection.count).is_some_and(looks_like_number);
+    (has_count || cell[end..].contains(&separator))
         && cell.iter().filter(|&&byte| byte == separator).count() + 1 >= layout.selection.width
 }
 
