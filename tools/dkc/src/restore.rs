@@ -117,14 +117,39 @@ impl Restore<'_> {
     }
 
     /// Looks up the namespaces. A single namespace is created, because the name of the session has its number.
-    fn target(&self, client: &mut Client) -> anyhow::Result<Target> {
+    /// Also returns whether this run has created it.
+    fn target(&self, client: &mut Client) -> anyhow::Result<(Target, bool)> {
         let mut target = Target::find(client, &self.part)?;
         if !target.namespaces.is_empty() {
-            return Ok(target);
+            return Ok((target, false));
         }
         self.check_sources(None)?;
         target.create_namespaces(client, &self.part)?;
-        Target::find(client, &self.part)
+        Ok((Target::find(client, &self.part)?, true))
+    }
+
+    /// Checks the keys and the event ids that the cluster has before a new restore.
+    fn check_contents(&self, client: &mut Client, target: &Target, is_created: bool) -> anyhow::Result<()> {
+        if self.mode == Mode::Empty && !is_created {
+            target.check_empty(client, &self.part)?;
+        }
+        if self.mode != Mode::Empty || !is_created {
+            return known_ids::check(client, &self.part, target, self.mode);
+        }
+
+        // Clients count as soon as the namespace exists. Their counts are newer than the backup, so the sums are right,
+        // unless they come from events that were delivered again.
+        let has_keys = target.has_keys(client, &self.part)?;
+        if has_keys || self.part.prefix.as_ref().is_none_or(Vec::is_empty) {
+            known_ids::check_new_namespace(client, &self.part, target)?;
+        }
+        if has_keys {
+            warn(
+                "clients have counted in the namespace since this restore created it; the saved counts are added to \
+                 theirs",
+            );
+        }
+        Ok(())
     }
 
     /// Checks the cluster, and creates the namespaces. Returns `None` if the restore has finished before.
@@ -141,7 +166,7 @@ impl Restore<'_> {
         if self.mode == Mode::Missing && ids.is_none() {
             earlier.check_none_is_adding()?;
         }
-        let mut target = self.target(client)?;
+        let (mut target, is_created) = self.target(client)?;
         let name_with =
             |preference| names::of_restore(self.sources.summaries, preference, &self.part, &target, self.mode);
         let name = name_with(self.sources.preference);
@@ -190,10 +215,7 @@ impl Restore<'_> {
         // A restore that resumes has added keys and ids itself, so only a new one checks for those.
         if state.is_none() {
             self.check_sources(target.period)?;
-            if self.mode == Mode::Empty {
-                target.check_empty(client, &self.part)?;
-            }
-            known_ids::check(client, &self.part, &target, self.mode)?;
+            self.check_contents(client, &target, is_created)?;
         }
 
         target.create_namespaces(client, &self.part)?;

@@ -15,7 +15,7 @@ use dkc::client::blocking::Client;
 /// Refuses tables that must be empty, but have ids. Any other restore only warns: the ids may belong to other keys.
 pub(super) fn check(client: &mut Client, part: &Part, target: &Target, mode: Mode) -> anyhow::Result<()> {
     const LOSS: &str = "events between the backup and the delete do not count if they are delivered again";
-    if !event_ids::exist(client, Walk::new(target.tables(part), Vec::new()), |_| true)? {
+    if !exist(client, part, target)? {
         return Ok(());
     }
     if mode == Mode::Empty && part.prefix.as_ref().is_none_or(Vec::is_empty) {
@@ -29,4 +29,21 @@ pub(super) fn check(client: &mut Client, part: &Part, target: &Target, mode: Mod
          or a cleared namespace"
     ));
     Ok(())
+}
+
+/// Refuses a namespace that this run has created, if clients have counted events in it since.
+pub(super) fn check_new_namespace(client: &mut Client, part: &Part, target: &Target) -> anyhow::Result<()> {
+    if exist(client, part, target)? {
+        bail!(refused(
+            "clients have counted events with ids since this restore created the namespace; stop them, run `dkc \
+             namespace clear`, restore again, and deliver their events again; or use --add, but then each event that \
+             is also in the backup counts twice"
+                .to_owned()
+        ));
+    }
+    Ok(())
+}
+
+fn exist(client: &mut Client, part: &Part, target: &Target) -> anyhow::Result<bool> {
+    event_ids::exist(client, Walk::new(target.tables(part), Vec::new()), |_| true)
 }

@@ -2,8 +2,12 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
 
-use dkc::types::ids::UnixSeconds;
+use dkc::client::blocking::Client;
+use dkc::client::{ClientError, EventOptions, Scope};
+use dkc::types::ids::{NamespaceId, UnixSeconds};
+use dkc::wire::frame::FrameKind;
 
 use super::{DAY, START, Site};
 
@@ -160,5 +164,56 @@ fn a_lower_retention_drops_periods_only_with_partial_or_missing() {
         to.run_all(&["namespace drop daily", create]);
         to.assert_says(0, &format!("{restore} -n daily {option}"), "is not kept any more: 1 key left out");
         assert_eq!(to.printed("-n daily list"), "present\t700\n");
+    }
+}
+
+/// Drops `shop`, in which `a` has counted 5, and restores it. A client counts right after the restore has created it.
+/// Returns the exit code and the messages of the restore.
+fn restore_behind_client(
+    site: &Site,
+    options: &str,
+    count: fn(&mut Client) -> Result<(), ClientError>,
+) -> (Option<i32>, String) {
+    site.run_all(&["namespace create shop", "-n shop incr a 5 --id old", "backup b"]);
+    let mut client = site.client();
+    let dropped = client.namespaces().unwrap()[0].id;
+    site.printed("namespace drop shop");
+    client.select(Scope { namespace: NamespaceId(dropped.0 + 1), at: None });
+
+    // The restore gets the list of namespaces, and then waits for the reply to its creation.
+    site.server.hold_answers_after(FrameKind::Namespaces, 1);
+    let mut restore = site.command(&format!("restore b -n shop{options}")).stderr(Stdio::piped()).spawn().unwrap();
+    while count(&mut client).is_err() && restore.try_wait().unwrap().is_none() {}
+    site.server.hold_answers(false);
+    let output = restore.wait_with_output().unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn a_restore_adds_to_a_client_that_was_faster_in_the_namespace_that_it_has_created() {
+    for options in ["", " --prefix a"] {
+        let site = Site::start();
+        let (code, said) = restore_behind_client(&site, options, |client| client.increment("a", 2).map(drop));
+        assert!(code == Some(0) && said.contains("the saved counts are added to theirs"), "{said}");
+        site.assert_says(0, &format!("restore b -n shop{options}"), "has finished before");
+        assert_eq!(site.printed("-n shop get a"), "7\n");
+
+        // Without a client there is no warning, and a namespace that another run has created must be empty.
+        site.printed("namespace drop shop");
+        assert!(!site.run(0, "restore b -n shop").1.contains("clients"));
+        site.run_all(&["namespace drop shop", "namespace create shop", "-n shop incr a"]);
+        site.assert_says(4, "restore b -n shop", "namespace shop has keys");
+    }
+}
+
+#[test]
+fn events_of_a_faster_client_still_stop_a_restore() {
+    for options in ["", " --prefix a"] {
+        let site = Site::start();
+        let deliver = |client: &mut Client| client.increment_once("a", 5, "old", EventOptions::default()).map(drop);
+        let (code, said) = restore_behind_client(&site, options, deliver);
+        assert!(code == Some(4) && said.contains("--add, but then each event that is also in the backup"), "{said}");
+        site.assert_says(4, &format!("restore b -n shop{options}"), "--add");
+        assert_eq!(site.printed("-n shop get a"), "5\n");
     }
 }

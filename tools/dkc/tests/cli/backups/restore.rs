@@ -36,7 +36,7 @@ impl Site {
         self.folder.path().join(name).display().to_string()
     }
 
-    fn client(&self) -> Client {
+    pub(super) fn client(&self) -> Client {
         Client::connect(self.server.endpoints(), Duration::from_secs(120)).unwrap()
     }
 
