@@ -164,7 +164,10 @@ fn parse_nodes(text: &str) -> Result<NewNodes, String> {
         Some(NewNodes { count, memory_bytes })
     });
     parsed.ok_or_else(|| {
-        format!("expected 1 to {PLANNED_NODES_MAX} nodes and the memory of each in MiB, GiB or TiB, such as 2x8GiB")
+        format!(
+            "expected 1 to {PLANNED_NODES_MAX} nodes and the memory of each as a whole number of MiB, GiB or TiB, such \
+             as 2x8GiB"
+        )
     })
 }
 

@@ -206,6 +206,10 @@ pub(crate) fn plan(client: &mut Client, out: &mut impl Write, format: Format, ar
         .collect();
     let plan = client.plan_cluster(&leaving, &joining)?;
     nodes::write_plan(out, format, &plan)?;
+    if plan.replicas > 0 {
+        out.flush()?;
+        quotas::warn_of_moves(client);
+    }
     Ok(if plan.problems.is_empty() { 0 } else { EXIT_OTHER })
 }
 

@@ -1,11 +1,14 @@
-//! The part of `dkc cluster set` that changes memory quotas, and points out likely mistakes.
+//! The parts of `dkc cluster set` and `dkc cluster plan` that change memory quotas, and point out likely mistakes.
 
 use crate::args::UsageError;
+use crate::commands::rates::SURVEY_TIMEOUT;
 use crate::output::nodes::name_of;
+use crate::output::quotas::describe_use;
 use crate::requests::quotas;
 use crate::warn;
 use anyhow::{bail, ensure};
-use dkc::client::blocking::Client;
+use dkc::client::blocking::health::QUOTA_REMEDY;
+use dkc::client::blocking::{Client, QuotaReport, Surveyor};
 use dkc::client::{ClientError, Quota, QuotaChange};
 use dkc::types::cluster::{ClusterStatus, NodeState, NodeStatus};
 use dkc::types::error::ErrorCode;
@@ -45,8 +48,71 @@ pub(super) fn set(client: &mut Client, changes: &[QuotaChange], status: &Cluster
             warn(&format!("there was no quota for {pattern}; `dkc status` shows all quotas"));
         }
     }
+
+    // Only the quotas that this command has set are news.
+    let is_set = |quota: &Quota| changes.iter().any(|change| change.pattern == quota.pattern);
+    covering(&after, is_set).iter().for_each(|text| warn(text));
     excess(&after, &status.nodes).iter().for_each(|text| warn(text));
+    if after.iter().any(is_set) {
+        warn_of_reached(client, |quota| is_set(quota) && after.contains(quota));
+    }
     Ok(after)
+}
+
+/// Warns that moves change the use of the quotas, if there are any, and shows the fullest.
+pub(super) fn warn_of_moves(client: &mut Client) {
+    // A survey waits for silent nodes, so a cluster without quotas gets none.
+    if quotas::list(client).is_ok_and(|quotas| quotas.unwrap_or_default().is_empty()) {
+        return;
+    }
+    let fuller =
+        |one: QuotaReport, other: QuotaReport| if other.usage.is_fuller_than(&one.usage) { other } else { one };
+    if let Some(fullest) = read_uses(client).into_iter().reduce(fuller) {
+        warn(&format!(
+            "moves change the use of memory quotas, and this plan does not check them: a node that gets more replicas \
+             can reach a quota; the fullest now is {}",
+            describe_use(&fullest)
+        ));
+    }
+}
+
+/// Warns of each new quota that is reached. Only the stores know that.
+fn warn_of_reached(client: &Client, is_new: impl Fn(&Quota) -> bool) {
+    for report in read_uses(client).iter().filter(|report| report.usage.is_reached() && is_new(&report.usage.quota)) {
+        let usage = describe_use(report);
+        warn(&format!("a quota is reached at once, so new keys and event ids are refused: {usage}. {QUOTA_REMEDY}"));
+    }
+}
+
+/// The use of each quota in its fullest store. Empty if no node replies: a warning must not fail its command.
+fn read_uses(client: &Client) -> Vec<QuotaReport> {
+    let mut surveyor = Surveyor::new(client.options().clone().timeout(client.timeout().min(SURVEY_TIMEOUT)));
+    surveyor.survey().map(|_| surveyor.quotas().to_vec()).unwrap_or_default()
+}
+
+/// Says which quotas cover others, if one of the two `is_new`. In other systems, the special limit would replace the
+/// general one.
+fn covering(quotas: &[Quota], is_new: impl Fn(&Quota) -> bool) -> Vec<String> {
+    let describe = |outer: &Quota| {
+        let is_news = |inner: &&Quota| covers(outer, inner) && (is_new(outer) || is_new(inner));
+        let mut covered = quotas.iter().filter(is_news);
+        let first = &covered.next()?.pattern;
+        let more = match covered.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "the quota of {} covers that of {first}{more}: all its namespaces share its {}, and all stop when it is \
+             reached, whatever their own quotas; to keep them apart, use patterns that do not overlap",
+            outer.pattern, outer.size
+        ))
+    };
+    quotas.iter().filter_map(describe).collect()
+}
+
+/// Whether a quota includes all namespaces of another one.
+fn covers(outer: &Quota, inner: &Quota) -> bool {
+    outer != inner && outer.pattern.covers(&inner.pattern)
 }
 
 fn check(changes: &[QuotaChange]) -> anyhow::Result<()> {
@@ -63,7 +129,7 @@ fn check(changes: &[QuotaChange]) -> anyhow::Result<()> {
 
 /// Says which node cannot hold all quotas at once. The namespaces of a quota within another one count only once.
 fn excess(quotas: &[Quota], nodes: &[NodeStatus]) -> Option<String> {
-    let is_covered = |inner: &Quota| quotas.iter().any(|outer| outer != inner && outer.pattern.covers(&inner.pattern));
+    let is_covered = |inner: &Quota| quotas.iter().any(|outer| covers(outer, inner));
     let outermost: Vec<&Quota> = quotas.iter().filter(|quota| !is_covered(quota)).collect();
 
     let mut present = nodes.iter().filter(|node| node.state != NodeState::Removed);

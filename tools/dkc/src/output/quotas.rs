@@ -32,13 +32,18 @@ pub(crate) fn json_of_use(QuotaReport { node, usage, .. }: &QuotaReport) -> Valu
     object
 }
 
+/// A quota with its use in the fullest store.
+pub(crate) fn describe_use(QuotaReport { node, usage, .. }: &QuotaReport) -> String {
+    let Quota { pattern, size, .. } = &usage.quota;
+    let bytes = format!("{} of {}", HumanBytes(usage.used_bytes), HumanBytes(usage.bytes_max));
+    let fullest = format!("{} %, {bytes} in store {} of node {node}", usage.percent(), usage.store);
+    format!("{size} for {pattern}: the fullest store uses {fullest}")
+}
+
 /// Prints each quota with its use in the fullest store, and below it what to do.
 pub(crate) fn write_uses(out: &mut impl Write, quotas: &[QuotaReport]) -> io::Result<()> {
-    for QuotaReport { node, usage, .. } in quotas {
-        let Quota { pattern, size, .. } = &usage.quota;
-        let bytes = format!("{} of {}", HumanBytes(usage.used_bytes), HumanBytes(usage.bytes_max));
-        let fullest = format!("{} %, {bytes} in store {} of node {node}", usage.percent(), usage.store);
-        writeln!(out, "quota      {size} for {pattern}: the fullest store uses {fullest}")?;
+    for report @ QuotaReport { usage, .. } in quotas {
+        writeln!(out, "quota      {}", describe_use(report))?;
         if usage.is_reached() {
             writeln!(out, "  QUOTA REACHED: new keys and event ids are refused. {QUOTA_REMEDY}")?;
         } else if usage.is_almost_reached() {

@@ -59,6 +59,50 @@ fn likely_mistakes_are_pointed_out() {
 }
 
 #[test]
+fn a_quota_that_covers_another_is_pointed_out_when_either_is_set() {
+    let site = Site::with_key(Server::start());
+    site.run_all(&["namespace create b", "namespace create misc-1"]);
+    let said =
+        |quotas: &str| site.run(0, &format!("{SET} --memory-quota {}", quotas.replace(' ', " --memory-quota "))).1;
+    assert_eq!(said("b=8MiB misc-*=20MiB =1MiB"), "");
+    assert!(
+        said("*=20MiB")
+            .contains(r#"the quota of "*" covers that of "b" and 1 more: all its namespaces share its 20MiB"#)
+    );
+    assert!(said("b=100MiB").contains(r#"the quota of "*" covers that of "b": "#));
+    assert_eq!(said("=2MiB"), "");
+    assert_eq!(said("b=none"), "");
+}
+
+#[test]
+fn a_quota_that_is_reached_at_once_is_pointed_out() {
+    let site = Site::with_key(Server::start_cluster(3, 3));
+    site.run_all(&["namespace create ads", "-n ads incr a", "incr a"]);
+    let said = |quota: &str| site.run(0, &format!("{SET} --memory-quota {quota}")).1;
+    assert_eq!(said("ads=4MiB"), "");
+    for (quota, named) in [("ads=4B", r#"4B for "ads""#), ("=4B", "4B for the default namespace")] {
+        let said = said(quota);
+        assert!(said.contains("reached at once") && said.contains(named) && said.lines().count() == 1, "{said}");
+    }
+    assert_eq!(said("ads=4MiB"), "");
+}
+
+#[test]
+fn a_plan_with_moves_shows_the_fullest_quota() {
+    const PLAN: &str = "cluster plan --without 4 -o csv";
+    let site = Site::with_key(Server::start_cluster(4, 3));
+    site.run_all(&[&format!("{SET} --balance off"), "namespace create ads", "-n ads incr a"]);
+    assert_eq!(site.run(0, PLAN).1, "");
+
+    site.printed(&format!("{SET} --memory-quota =1GiB --memory-quota ads=4MiB"));
+    let (printed, said) = site.run(0, PLAN);
+    assert!(said.contains("moves change the use of memory quotas") && said.contains(r#"is 4MiB for "ads""#), "{said}");
+    assert_eq!(printed.lines().count(), 1, "{printed}");
+    assert_eq!(site.run(0, "cluster plan").1, "", "nothing would move");
+    site.assert_says(2, "cluster plan --with 1x1.5GiB", "a whole number");
+}
+
+#[test]
 fn a_refused_quota_changes_no_setting() {
     let site = Site::with_key(Server::start());
     let most: Vec<_> = (1..=QUOTAS_MAX).map(|nth| format!("--memory-quota n{nth}=1MiB")).collect();
