@@ -8,7 +8,9 @@ use clap::parser::ValueSource;
 use dkc::client::blocking::Client;
 use dkc::client::{Credentials, Options, parse_endpoint};
 use dkc::types::operator::OperatorKey;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 /// The variable with the operator's key, or with the name of the file that has it.
 const KEY_VARIABLE: &str = "DKC_OPERATOR_KEY";
@@ -105,6 +107,17 @@ fn given_key(file: Option<&Path>) -> anyhow::Result<Option<OperatorKey>> {
     }
 }
 
+/// Reads a key. The login and each change need it, but a pipe gives it only once, so the key of a pipe is kept. A file
+/// is read again: it may get a new key while the prompt runs.
 fn read_key(path: &Path) -> anyhow::Result<OperatorKey> {
-    Ok(std::fs::read_to_string(path)?.trim().parse()?)
+    static FROM_PIPES: Mutex<BTreeMap<PathBuf, OperatorKey>> = Mutex::new(BTreeMap::new());
+    let mut from_pipes = FROM_PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(key) = from_pipes.get(path) {
+        return Ok(*key);
+    }
+    let key = std::fs::read_to_string(path)?.trim().parse()?;
+    if !path.is_file() {
+        from_pipes.insert(path.to_owned(), key);
+    }
+    Ok(key)
 }

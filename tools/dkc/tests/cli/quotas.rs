@@ -1,7 +1,7 @@
 //! Tests `dkc cluster set --memory-quota`, and the quotas in `dkc status`.
 
 use std::fs;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use dkc::sim::host::Server;
 use dkc::types::limits::QUOTAS_MAX;
@@ -100,6 +100,23 @@ fn a_plan_with_moves_shows_the_fullest_quota() {
     assert_eq!(printed.lines().count(), 1, "{printed}");
     assert_eq!(site.run(0, "cluster plan").1, "", "nothing would move");
     site.assert_says(2, "cluster plan --with 1x1.5GiB", "a whole number");
+}
+
+#[test]
+fn a_key_from_a_pipe_is_read_once() {
+    let site = Site::with_key(Server::start());
+    let key = site.server.operator_key().to_string();
+    let line = "cluster set --memory-quota a=1MiB --balance off --operator-key /dev/stdin";
+    assert_eq!(site.piped(line, key.as_bytes()), Some(0));
+
+    // Each command of a batch needs the key of the variable.
+    fs::write(site.path("lines"), "cluster set --memory-quota b=1MiB\ncluster set --balance on\n").unwrap();
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"cat "$1" | DKC_OPERATOR_KEY=/dev/fd/3 "$0" 3<&0 <"$2""#, env!("CARGO_BIN_EXE_dkc")]);
+    shell.args([site.path("key"), site.path("lines")]).env("DKC_ENDPOINTS", site.server.endpoint());
+    let output = shell.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(site.quotas(), ["a=1MiB", "b=1MiB"]);
 }
 
 #[test]
