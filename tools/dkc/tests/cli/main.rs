@@ -5,6 +5,7 @@
 mod backups;
 mod commands;
 mod files;
+mod image;
 mod interrupt;
 mod merging;
 mod named;
