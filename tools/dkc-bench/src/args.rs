@@ -9,11 +9,12 @@ use crate::memory::MemoryArgs;
 use crate::memory::large::LargeArgs;
 use crate::report::ReportArgs;
 use crate::results::output::Output;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand};
 use dkc::client::{Credentials, CredentialsError, Options};
 use dkc::types::limits::{
-    BATCH_KEYS_MAX, CLIENT_PORT_DEFAULT, CONNECTION_REQUESTS_MAX, GROUP_VOTERS_MAX, KEY_BYTES_MAX, LOCAL_NODES_MAX,
-    SHARDS_MAX, STORES_MAX, TOP_KEYS_MAX,
+    BATCH_KEYS_MAX, CLIENT_PORT_DEFAULT, CONNECTION_REQUESTS_MAX, EVENT_TTL_SECONDS_MAX, GROUP_VOTERS_MAX,
+    KEY_BYTES_MAX, LOCAL_NODES_MAX, SHARDS_MAX, STORES_MAX, TOP_KEYS_MAX,
 };
 use dkc::types::units;
 use std::path::PathBuf;
@@ -42,9 +43,11 @@ pub(crate) enum Command {
     /// Without --rate the loop is closed: each connection keeps --depth requests in flight, and latency counts from
     /// when a request is handed to its connection. With --rate the loop is open: requests follow a fixed schedule, and
     /// latency counts from the scheduled time, even if the request could only leave later. Only answered requests have
-    /// a latency; refused ones are reported by error code and not retried.
+    /// a latency; refused ones are reported by error code and not retried. Keys that a bound or a token bucket refuses
+    /// are reported as over the limit, which is no failure.
     ///
-    /// The counted keys stay in the server, with high counts: use a server of its own.
+    /// The counted keys stay in the server, with high counts: use a server of its own, or a namespace that you can
+    /// clear. The right `count` in that namespace is enough.
     #[command(after_help = EXIT_CODES)]
     Run(Box<RunArgs>),
     /// Compare dkc with Redis, Valkey and what the machine itself can do
@@ -145,6 +148,11 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) server: ServerArgs,
 
+    /// Count and read in this namespace, which must exist. Its bounds apply. If it has periods, events carry the
+    /// cluster's time, and throttles are not possible
+    #[arg(short, long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) namespace: Option<String>,
+
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) connections: u32,
@@ -169,7 +177,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CONNECTION_REQUESTS_MAX as i64))]
     pub(crate) depth: Option<u32>,
 
-    /// Keys per increment or get request
+    /// Keys per request, for all operations but top
     #[arg(
         long, value_name = "N", default_value_t = 1_024,
         value_parser = clap::value_parser!(u32).range(1..=BATCH_KEYS_MAX as i64)
@@ -208,11 +216,24 @@ pub(crate) struct RunArgs {
     #[arg(long, value_enum, default_value_t = Operation::Increment)]
     pub(crate) op: Operation,
 
-    /// Operations by weight, such as increment=90,get=9,top=1
+    /// Operations by weight, such as increment=90,get=9,top=1 or event=1,throttle=1
     #[arg(long, value_name = "OPERATION=WEIGHT,...", conflicts_with = "op")]
     pub(crate) mix: Option<Mix>,
 
-    /// Ask for the new counts, instead of acknowledgements only
+    /// How long servers keep the id of an event at least: seconds, or 90m, 7d. Ids take memory until then, and each
+    /// run has new ones [default: 60]
+    #[arg(long, value_name = "TIME", value_parser = parse_id_ttl)]
+    pub(crate) id_ttl: Option<u32>,
+
+    /// Each token bucket gains TOKENS in each TIME, evenly: 10/s, 100/m, 5/d, 3/500ms [default: 10/s]
+    #[arg(long, value_name = "TOKENS/TIME", value_parser = parse_bucket_rate)]
+    pub(crate) bucket_rate: Option<(u64, Duration)>,
+
+    /// The tokens of a full bucket [default: 10]
+    #[arg(long, value_name = "TOKENS")]
+    pub(crate) bucket_burst: Option<u64>,
+
+    /// Ask for the new counts of increments, instead of acknowledgements only
     #[arg(long)]
     pub(crate) values: bool,
 
@@ -220,7 +241,7 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pub(crate) local: bool,
 
-    /// Send increments without sessions, so that servers do not deduplicate them
+    /// Send increments, events and throttles without sessions, so that servers do not deduplicate requests
     #[arg(long)]
     pub(crate) no_sessions: bool,
 
@@ -255,8 +276,11 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
 
-    /// Afterwards read every key, and compare its count with the acknowledged increments; needs keys that were never
-    /// counted before
+    /// Afterwards read every key, and compare its count with the acknowledged increments and events; needs keys that
+    /// were never counted before
+    ///
+    /// Events without an answer are sent again first, unless they are older than --id-ttl. With periods, the counts of
+    /// all periods of the run are added, so the namespace must keep them. Token buckets are not checked.
     #[arg(long)]
     pub(crate) validate: bool,
 
@@ -407,6 +431,24 @@ fn parse_duration(text: &str, seconds_min: f64) -> Result<Duration, String> {
     }
 }
 
+/// Returns whole seconds.
+fn parse_id_ttl(text: &str) -> Result<u32, String> {
+    let seconds = units::parse_seconds(text).and_then(|micros| u32::try_from(micros.div_ceil(1_000_000)).ok());
+    let days = EVENT_TTL_SECONDS_MAX / 86_400;
+    seconds
+        .filter(|seconds| (1..=EVENT_TTL_SECONDS_MAX).contains(seconds))
+        .ok_or_else(|| format!("expected a time from 1 second to {days} days, such as 60, 90m or 7d"))
+}
+
+fn parse_bucket_rate(text: &str) -> Result<(u64, Duration), &'static str> {
+    let parse = |(tokens, time): (&str, &str)| {
+        // A unit needs no number.
+        let number = if time.starts_with(char::is_alphabetic) { "1" } else { "" };
+        Some((tokens.parse().ok()?, Duration::from_micros(units::parse_micros(&format!("{number}{time}"))?)))
+    };
+    text.split_once('/').and_then(parse).ok_or("expected tokens and a time, such as 10/s, 100/m, 5/d or 3/500ms")
+}
+
 /// A kind of load of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Load {
@@ -465,6 +507,12 @@ mod tests {
             ["--distribution", "zipf:0"],
             ["--op", "put"],
             ["--mix", "get"],
+            ["-n", ""],
+            ["--id-ttl", "0"],
+            ["--id-ttl", "36d"],
+            ["--bucket-rate", "10"],
+            ["--bucket-rate", "10/"],
+            ["--bucket-rate", "ten/s"],
         ] {
             assert!(parse(&bad).is_err(), "{bad:?}");
         }

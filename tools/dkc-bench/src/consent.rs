@@ -1,20 +1,24 @@
-//! Warns before a run about what it leaves behind: its keys stay in the server, which may already contain counts that
-//! somebody needs.
+//! Warns before a run about what it leaves behind: its keys, event ids and token buckets stay in the server, which may
+//! already contain counts that somebody needs.
 
 use crate::control;
 use crate::load::mix::Operation;
-use crate::plan::Plan;
+use crate::plan::{LoopKind, Plan, Until};
 use dkc::client::blocking::{Survey, survey_with};
+use dkc::types::units::show_micros;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Prints how many keys the run may add. If the server already has keys and a person is at the terminal, asks for
+/// The memory of an event id on one replica, whatever its length. `dkc-bench events` measures it.
+const ID_MEMORY_BYTES: u64 = 39;
+
+/// Prints what the run may add. If the server already has keys and a person is at the terminal, asks for
 /// confirmation. Scripts are not asked. Returns whether the run may start.
 ///
 /// # Errors
 /// The server cannot be reached, or does not report its status.
 pub(crate) fn ask(plan: &Plan, is_given: bool) -> anyhow::Result<bool> {
-    if !plan.mix.has(Operation::Increment) {
+    if !plan.mix.writes() {
         return Ok(true);
     }
     let endpoint = control::connect(plan, &plan.options)?.endpoint().to_owned();
@@ -22,7 +26,7 @@ pub(crate) fn ask(plan: &Plan, is_given: bool) -> anyhow::Result<bool> {
     let keys = keys_of(&survey_with(&options)?);
     let is_asked = !is_given && io::stdin().is_terminal() && io::stderr().is_terminal();
     let answers = is_asked.then(|| io::stdin().lock());
-    Ok(decide(&endpoint, keys, plan.keys, answers, &mut io::stderr())?)
+    Ok(decide(&notice(plan, &endpoint, keys), keys, answers, &mut io::stderr())?)
 }
 
 /// The number of keys in a cluster. Each shard has replicas on some of the nodes; one that lags may have fewer keys.
@@ -36,14 +40,50 @@ fn keys_of(cluster: &Survey) -> u64 {
     keys.values().sum()
 }
 
-fn decide(
-    endpoint: &str,
-    there: u64,
-    added: u64,
-    answers: Option<impl BufRead>,
-    out: &mut impl Write,
-) -> io::Result<bool> {
-    writeln!(out, "dkc-bench: up to {added} keys of this run stay in {endpoint}, which has {there} keys now")?;
+/// One line for each kind of data that stays. The cluster at `endpoint` has `there` keys now.
+fn notice(plan: &Plan, endpoint: &str, there: u64) -> Vec<String> {
+    let place = match plan.namespace.name.as_str() {
+        "" => format!("{endpoint}, which has {there} keys now"),
+        name => format!("the namespace {name:?} of {endpoint}, which has {there} keys now in all namespaces"),
+    };
+    let mut lines = Vec::new();
+    if plan.mix.counts() {
+        let periods = if plan.namespace.periods.is_some() { "in each period, " } else { "" };
+        lines.push(format!("{periods}up to {} keys of this run stay in {place}", plan.keys));
+    }
+
+    // Ids are not bounded by the keys, so they can take far more memory.
+    if plan.mix.has(Operation::Event) {
+        let ttl = show_micros(u64::from(plan.event_ids.ttl_seconds) * 1_000_000);
+        let total = match ids_kept(plan) {
+            Some(ids) => format!("{} MB for this run", (ids * ID_MEMORY_BYTES as f64 / 1e6).ceil()),
+            None => format!("{ID_MEMORY_BYTES} MB for each million events; --rate limits that"),
+        };
+        lines.push(format!(
+            "each event id takes about {ID_MEMORY_BYTES} bytes of memory on each replica, for {ttl} (--id-ttl): {total}"
+        ));
+    }
+
+    if plan.mix.has(Operation::Throttle) {
+        lines.push(format!("until they are full again, up to {} token buckets stay in {place}", plan.keys));
+    }
+    lines
+}
+
+/// About how many ids servers keep at the same time. `None` if that depends on their speed.
+fn ids_kept(plan: &Plan) -> Option<f64> {
+    let LoopKind::Open { rate, .. } = plan.loop_kind else { return None };
+    let (rate, batch, warmup) = (rate as f64, plan.batch as f64, plan.warmup.as_secs_f64());
+    let seconds = match plan.until {
+        Until::Elapsed(duration) => warmup + duration.as_secs_f64(),
+        Until::Requests(requests) => warmup + requests as f64 / rate,
+        Until::Exhausted => plan.keys as f64 / batch / rate,
+    };
+    Some(rate * batch * plan.mix.share(Operation::Event) * seconds.min(plan.event_ids.ttl_seconds.into()))
+}
+
+fn decide(notice: &[String], there: u64, answers: Option<impl BufRead>, out: &mut impl Write) -> io::Result<bool> {
+    notice.iter().try_for_each(|line| writeln!(out, "dkc-bench: {line}"))?;
     let Some(mut answers) = answers.filter(|_| there > 0) else { return Ok(true) };
     write!(out, "The server already has keys. Add test data to it anyway, and go on? [y/N]: ")?;
     out.flush()?;
@@ -87,8 +127,8 @@ mod tests {
     fn who_has_counted_something_is_asked_and_scripts_are_not() {
         let decided = |there, answer: Option<&str>| {
             let mut out = Vec::new();
-            let goes_on =
-                decide("a:1", there, 1_000, answer.map(str::as_bytes), &mut out).expect("a Vec takes everything");
+            let notice = notice(&Plan::parse(&["--keys", "1000"]).expect("valid"), "a:1", there);
+            let goes_on = decide(&notice, there, answer.map(str::as_bytes), &mut out).expect("a Vec takes everything");
             let text = String::from_utf8(out).expect("text");
             assert!(text.contains("up to 1000 keys of this run stay in a:1"), "{text}");
             (goes_on, text.contains("go on"))
@@ -98,6 +138,29 @@ mod tests {
         assert_eq!(decided(7, Some("y\n")), (true, true));
         for answer in ["n\n", "\n", ""] {
             assert_eq!(decided(7, Some(answer)), (false, true), "{answer:?}");
+        }
+    }
+
+    #[test]
+    fn the_notice_names_all_that_stays_and_the_memory_of_ids() {
+        let notice = |line: &str| notice(&Plan::parse(&line.split(' ').collect::<Vec<_>>()).expect("valid"), "a:1", 7);
+        assert_eq!(
+            notice("--mix event=1,throttle=1 --keys 5 -n a\u{1b}"),
+            [
+                "up to 5 keys of this run stay in the namespace \"a\\u{1b}\" of a:1, which has 7 keys now in all \
+                 namespaces",
+                "each event id takes about 39 bytes of memory on each replica, for 1m (--id-ttl): 39 MB for each \
+                 million events; --rate limits that",
+                "until they are full again, up to 5 token buckets stay in the namespace \"a\\u{1b}\" of a:1, which has \
+                 7 keys now in all namespaces",
+            ]
+        );
+        assert_eq!(notice("--op throttle").len(), 1);
+
+        // A million events a second.
+        for (flags, total) in [("--seconds 9", 390), ("--requests 2000", 78), ("--seconds 500 --id-ttl 20", 780)] {
+            let lines = notice(&format!("--mix event=1,get=1 --rate 2000 --batch 1000 {flags}"));
+            assert!(lines[1].ends_with(&format!(": {total} MB for this run")), "{lines:?}");
         }
     }
 }

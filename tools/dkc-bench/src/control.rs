@@ -1,7 +1,7 @@
-//! The connection for requests before and after a run.
+//! The connection and the client for requests before and after a run.
 
 use crate::plan::Plan;
-use dkc::client::blocking::Connection;
+use dkc::client::blocking::{Client, Connection};
 use dkc::client::{ClientError, Options};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +17,13 @@ pub(crate) fn connect(plan: &Plan, options: &Options) -> Result<Connection, Clie
         Connection::open(&options.clone().timeout(plan.dial_timeout * options.endpoints().len() as u32))?;
     connection.set_timeout(plan.timeout);
     Ok(connection)
+}
+
+/// A client for the plan's namespace. Unlike a connection, it retries until the plan's timeout.
+pub(crate) fn client(plan: &Plan) -> Client {
+    let mut client = Client::with_options(&plan.options.clone().timeout(plan.timeout));
+    client.select(plan.namespace.scope());
+    client
 }
 
 /// Connects again. The server may be restarting, so this retries for as long as it would wait for a reply.

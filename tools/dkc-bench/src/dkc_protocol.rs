@@ -7,14 +7,16 @@ use crate::load::mix::Operation;
 use crate::load::socket::Socket;
 use crate::plan::Plan;
 use crate::protocol::{Answer, Protocol, Request};
-use dkc::client::ClientError;
 use dkc::client::blocking::Connection;
+use dkc::client::{ClientError, Scope, Throttle};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
-use dkc::types::ids::Sequence;
+use dkc::types::ids::{NamespaceId, Sequence};
 use dkc::types::limits::SESSION_SPAN_MAX;
+use dkc::types::operation::{self, Operations, Verdict};
 use dkc::types::session::Credentials;
-use dkc::wire::client::{Encoder, GetReply, IncrementReply, Reply, SessionStamp, decode_reply};
+use dkc::types::update::Update;
+use dkc::wire::client::{Encoder, GetReply, IncrementReply, OperateOptions, Reply, SessionStamp, decode_reply};
 use dkc::wire::frame::{Decoder, Frame, FrameKind};
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -28,10 +30,32 @@ const SESSION_ID: u64 = 1;
 #[derive(Debug)]
 pub(crate) struct DkcProtocol {
     session: Option<Session>,
+    namespace: NamespaceId,
     read_consistency: ReadConsistency,
+    id_ttl_seconds: u32,
+    throttle: Throttle,
 }
 
-/// The session of a connection, which numbers its increment requests. The load generator never retries, but servers do
+impl DkcProtocol {
+    fn new(plan: &Plan, session: Option<Session>) -> DkcProtocol {
+        DkcProtocol {
+            session,
+            namespace: plan.namespace.id,
+            read_consistency: plan.read_consistency,
+            id_ttl_seconds: plan.event_ids.ttl_seconds,
+            throttle: plan.throttle,
+        }
+    }
+}
+
+/// Buffers for encoding requests.
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    encoder: Encoder,
+    throttles: Operations,
+}
+
+/// The session of a connection, which numbers its writes. The load generator never retries, but servers do
 /// not know that, and do all the work that exactly-once needs.
 #[derive(Debug)]
 struct Session {
@@ -58,7 +82,7 @@ impl Session {
         }
     }
 
-    /// Records an answer, if it is one to an increment.
+    /// Records an answer, if it is one to a write.
     fn note_answer(&mut self, id: u64) {
         // Answers arrive nearly in order, so the search is short.
         if let Some((_, answered)) = self.waiting.iter_mut().find(|(each, _)| *each == id) {
@@ -102,25 +126,39 @@ fn open_session(socket: &mut Socket, endpoint: &str, deadline: Instant) -> Resul
 }
 
 impl Protocol for DkcProtocol {
-    type Writer = Encoder;
+    type Writer = Writer;
 
     fn open(plan: &Plan, endpoint: &str, deadline: Instant) -> Result<(Socket, DkcProtocol), ClientError> {
         let options = plan.options.clone().with_endpoints(&[endpoint.to_owned()]);
         let mut socket = Connection::open(&options.timeout(deadline.saturating_duration_since(Instant::now())))?.into();
-        let has_session = plan.sessions && plan.mix.has(Operation::Increment);
+        let has_session = plan.sessions && plan.mix.writes();
         let session = has_session.then(|| open_session(&mut socket, endpoint, deadline)).transpose()?;
-        Ok((socket, DkcProtocol { session, read_consistency: plan.read_consistency }))
+        Ok((socket, DkcProtocol::new(plan, session)))
     }
 
     fn has_free_slot(&self) -> bool {
         self.session.as_ref().is_none_or(|session| (session.waiting.len() as u64) < SESSION_SPAN_MAX)
     }
 
-    fn write(&mut self, encoder: &mut Encoder, out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
+    fn write(&mut self, writer: &mut Writer, out: &mut Vec<u8>, id: u64, request: &Request<'_>) {
+        let Writer { encoder, throttles } = writer;
+        let stamp = self.session.as_mut().filter(|_| request.operation.writes()).map(|session| session.stamp(id));
+        encoder.within(Scope { namespace: self.namespace, at: request.events.and_then(|events| events.time) });
         match request.operation {
-            Operation::Increment => {
-                let stamp = self.session.as_mut().map(|session| session.stamp(id));
-                encoder.increment(out, id, request.keys, request.deltas, request.want_values, stamp.as_ref());
+            Operation::Increment | Operation::Event => match request.events {
+                None => encoder.increment(out, id, request.keys, request.deltas, request.want_values, stamp.as_ref()),
+                Some(events) => {
+                    let ids = (events.ids, self.id_ttl_seconds);
+                    encoder.events(out, id, (request.keys, request.deltas), ids, Update::Add, stamp.as_ref());
+                }
+            },
+            Operation::Throttle => {
+                throttles.clear();
+                request
+                    .keys
+                    .iter()
+                    .for_each(|key| throttles.push_any(key, operation::Operation::Throttle(self.throttle)));
+                encoder.operate(out, id, throttles, OperateOptions { stamp, ..OperateOptions::default() });
             }
             Operation::Get => encoder.get(out, id, request.keys, self.read_consistency),
             Operation::Top => {
@@ -136,6 +174,7 @@ impl Protocol for DkcProtocol {
             session.note_answer(id);
         }
         let answer = match reply {
+            Reply::Increment(reply) if !reply.operations.is_empty() => throttles(&reply),
             Reply::Increment(reply) => increments(&reply),
             Reply::Get(reply) => counts(&reply),
             Reply::TopK(reply) => Answer::Top { keys: reply.counts.len() },
@@ -171,6 +210,18 @@ fn increments(reply: &IncrementReply) -> Answer {
     Answer::Each(codes)
 }
 
+fn throttles(reply: &IncrementReply) -> Answer {
+    let code = |position| match reply.operation(position).map(|outcome| outcome.verdict) {
+        Some(Verdict::Applied(_)) => ErrorCode::Ok,
+        Some(Verdict::NoCase | Verdict::OutOfBounds) => ErrorCode::OutOfBounds,
+        Some(Verdict::Overflow) => ErrorCode::Overflow,
+        // The shard has refused its part, and should have said why.
+        None if reply.outcome(position) == ErrorCode::Ok => ErrorCode::Unknown,
+        None => reply.outcome(position),
+    };
+    Answer::Each((0..reply.len()).map(code).collect())
+}
+
 fn counts(reply: &GetReply) -> Answer {
     Answer::Counts { keys: reply.counts.len(), found: reply.found.iter().map(|&found| usize::from(found)).sum() }
 }
@@ -185,15 +236,19 @@ fn unexpected(reply: &Reply) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dkc::types::ids::{SessionEpoch, SessionId, SessionToken};
-    use dkc::wire::client::{Part, Status, TopKReply};
+    use crate::protocol::Events;
+    use dkc::types::ids::{SessionEpoch, SessionId, SessionToken, UnixMillis, UnixSeconds};
+    use dkc::types::keys::PackedKeys;
+    use dkc::types::limits::FRAME_HEADER_BYTES;
+    use dkc::types::operation::Outcome;
+    use dkc::wire::client::{self, Part, Status, TopKReply, decode_request};
 
     fn answers(write: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Result<Option<(u64, Answer)>, String> {
         let (mut received, mut bytes) = (Decoder::new(1 << 10), Vec::new());
         write(&mut Encoder::new(), &mut bytes);
         received.space(bytes.len())[..bytes.len()].copy_from_slice(&bytes);
         received.filled(bytes.len());
-        DkcProtocol { session: None, read_consistency: ReadConsistency::Linearizable }.next_answer(&mut received)
+        DkcProtocol::new(&Plan::parse(&[]).expect("valid"), None).next_answer(&mut received)
     }
 
     #[test]
@@ -220,6 +275,48 @@ mod tests {
         assert_eq!(answered(&|e, out| e.top_k_reply(out, 3, &TopKReply::default())), Answer::Top { keys: 0 });
         let refused = Answer::Refused(ErrorCode::DiskFull);
         assert_eq!(answered(&|e, out| e.error(out, 3, ErrorCode::DiskFull, "")), refused);
+    }
+
+    #[test]
+    fn a_bucket_without_tokens_is_told_from_a_refused_part() {
+        let decided = |verdict| Some(Outcome { before: None, time: UnixMillis(1), verdict });
+        let reply = IncrementReply {
+            parts: vec![Part { keys: 4, ..Part::default() }],
+            operations: vec![decided(Verdict::Applied(0)), decided(Verdict::NoCase), None, None],
+            outcomes: vec![0, 0, ErrorCode::MemoryFull as u8, 0],
+            ..IncrementReply::default()
+        };
+        let each = Answer::Each(vec![ErrorCode::Ok, ErrorCode::OutOfBounds, ErrorCode::MemoryFull, ErrorCode::Unknown]);
+        assert_eq!(answers(|e, out| e.increment_reply(out, 3, &reply)), Ok(Some((3, each))));
+    }
+
+    #[test]
+    fn events_and_throttles_have_a_session_and_events_a_short_ttl_and_their_time() {
+        let plan = Plan::parse(&["--mix", "event=1,throttle=1"]).expect("valid");
+        let credentials = Credentials { session: SessionId(5), epoch: SessionEpoch(1), token: SessionToken(7) };
+        let mut protocol = DkcProtocol::new(&plan, Some(Session::new(credentials)));
+        let keys = &PackedKeys { bytes: b"k".to_vec(), ends: vec![1] };
+        let mut payload = |operation, events| {
+            let request = Request { operation, keys, deltas: &[1], events, want_values: false, top_keys: 0 };
+            let mut frame = Vec::new();
+            protocol.write(&mut Writer::default(), &mut frame, 9, &request);
+            frame.split_off(FRAME_HEADER_BYTES)
+        };
+
+        let time = Some(UnixSeconds(77));
+        let bytes = payload(Operation::Event, Some(Events { ids: keys, time }));
+        let Ok(client::Request::Increment(sent)) = decode_request(FrameKind::Events as u8, &bytes) else {
+            panic!("it is no request with events")
+        };
+        assert_eq!((sent.events.map(|events| events.ttl_seconds), sent.scope.at), (Some(60), time));
+        assert_eq!(sent.stamp.map(|stamp| stamp.sequence), Some(Sequence(1)));
+
+        let bytes = payload(Operation::Throttle, None);
+        let Ok(client::Request::Operate(sent)) = decode_request(FrameKind::Operate as u8, &bytes) else {
+            panic!("it is no request with operations")
+        };
+        assert_eq!(sent.operations.first_throttle(), Some(plan.throttle));
+        assert_eq!(sent.options.stamp.map(|stamp| stamp.sequence), Some(Sequence(2)));
     }
 
     #[test]
@@ -253,6 +350,7 @@ mod tests {
         assert!(Answer::Acknowledged { keys: 2 }.fits(Operation::Increment, 2));
         assert!(!Answer::Acknowledged { keys: 1 }.fits(Operation::Increment, 2));
         assert!(!Answer::Acknowledged { keys: 2 }.fits(Operation::Get, 2));
+        assert!(!Answer::Acknowledged { keys: 2 }.fits(Operation::Throttle, 2), "it has no decisions");
         assert!(!Answer::Each(vec![ErrorCode::Ok]).fits(Operation::Increment, 2));
         assert!(!Answer::Counts { keys: 2, found: 2 }.fits(Operation::Top, 2));
         assert!(Answer::Refused(ErrorCode::Overloaded).fits(Operation::Top, 0));

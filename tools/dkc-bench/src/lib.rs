@@ -4,12 +4,15 @@
 //! |---|---|
 //! | `args`, `plan` | the command line, and the checked and completed plan that is made from it |
 //! | `mix`, `distribution`, `stream` | choose operations and keys from a seed, so that each run can be repeated |
+//! | `namespace` | looks the namespace up, and follows its periods |
+//! | `event_ids` | the ids of events, which differ between runs |
 //! | `schedule` | when the requests of an open loop are due |
 //! | `generator`, `connection`, `socket` | the event loop of a thread, one of its connections, and that one's socket |
-//! | `control` | the connection for requests before and after a run |
+//! | `control` | the connection and the client for requests before and after a run |
 //! | `protocol`, `dkc_protocol` | what the generator needs of a server's protocol, and its implementation for dkc |
 //! | `run`, `tally`, `timeline` | starts and joins the threads; what they measure, in all and second by second |
 //! | `validate` | reads all counts afterwards, and compares them with the acknowledged increments |
+//! | `ledger`, `resend` | what became of each increment; sends events without an answer again |
 //! | `results` | prints and saves the results, and the machine they were measured on |
 //! | `processor` | the processor time of servers on this machine |
 //! | `consent` | asks before a run adds keys to a server that has some |
@@ -34,16 +37,18 @@ mod latency;
 mod load;
 mod local_cluster;
 mod memory;
+mod namespace;
 mod plan;
 mod process;
 mod protocol;
 mod report;
+mod resend;
 mod reserved_address;
 mod results;
 mod run;
 mod validate;
 
-use args::{Args, Command};
+use args::{Args, Command, RunArgs};
 use clap::{CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind};
 use dkc::client::ClientError;
 use plan::Plan;
@@ -76,11 +81,7 @@ pub fn main() -> ExitCode {
     let matches = without_empty_variables(command()).get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match args.command {
-        Command::Run(args) => {
-            let (output, yes) = (args.output.clone(), args.yes);
-            let plan = Plan::new(*args).unwrap_or_else(|text| usage(text));
-            consent::ask(&plan, yes).and_then(|goes_on| if goes_on { execute(plan, &output) } else { Ok(false) })
-        }
+        Command::Run(args) => plan_and_execute(*args),
         Command::Compare(args) => compare::execute(&args),
         Command::Clusters(args) => clusters::execute(&args),
         Command::Memory(args) => memory::execute(&args),
@@ -106,6 +107,15 @@ fn usage(text: String) -> ! {
     Args::command().error(ErrorKind::ValueValidation, text).exit()
 }
 
+/// Makes the plan, asks for consent, and runs. Returns whether everything succeeded.
+fn plan_and_execute(args: RunArgs) -> anyhow::Result<bool> {
+    let (output, yes) = (args.output.clone(), args.yes);
+    let mut plan = Plan::new(args).unwrap_or_else(|text| usage(text));
+    namespace::look_up(&mut plan)?;
+    plan.check().unwrap_or_else(|text| usage(text));
+    if consent::ask(&plan, yes)? { execute(plan, &output) } else { Ok(false) }
+}
+
 /// Runs and reports. Returns whether everything succeeded.
 fn execute(mut plan: Plan, output: &Output) -> anyhow::Result<bool> {
     let mut outcome = run::run(&mut plan)?;
@@ -124,7 +134,7 @@ fn execute(mut plan: Plan, output: &Output) -> anyhow::Result<bool> {
         .map_err(|error| note(anyhow::Error::new(error).context("cannot read the server's status")))
         .ok();
     results::hgrm::write_files(plan, &measured.tallies).unwrap_or_else(&mut note);
-    let validate = || validate::validate(plan, &measured.records, &mut outcome.control);
+    let validate = || validate::validate(plan, &measured.records);
     let validation = plan.validate.then(validate).and_then(|validation| validation.map_err(&mut note).ok());
     let environment = Environment::new(status.as_ref());
     let addresses = &outcome.addresses;

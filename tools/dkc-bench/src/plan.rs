@@ -2,18 +2,26 @@
 
 use crate::args::{Args, Command, RunArgs};
 use crate::load::distribution::Distribution;
+use crate::load::event_ids::{EventIds, ID_BYTES};
 use crate::load::mix::{Mix, Operation};
 use crate::load::owners::Owners;
 use crate::load::schedule::Arrivals;
 use crate::load::stream::{KEY_NAME_BYTES, stream_seed};
+use crate::namespace::Clock;
 use clap::Parser;
-use dkc::client::Options;
 use dkc::client::batch::Batch;
+use dkc::client::{EventBatch, EventOptions, Namespace, Options, Throttle};
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
+
+/// Short, so that a run does not fill a cluster for a day. It outlasts a default run and a failover.
+const ID_TTL_SECONDS_DEFAULT: u32 = 60;
+/// The tokens that a bucket gains, and in which time.
+const BUCKET_RATE_DEFAULT: (u64, Duration) = (10, Duration::from_secs(1));
+const BUCKET_BURST_DEFAULT: u64 = 10;
 
 /// When a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +54,10 @@ pub(crate) struct Plan {
     pub(crate) options: Options,
     pub(crate) dial_timeout: Duration,
     pub(crate) timeout: Duration,
+    /// It has only its name until [`crate::namespace::look_up`].
+    pub(crate) namespace: Namespace,
+    /// The cluster's time, if the namespace has periods. Known once the run begins.
+    pub(crate) clock: Option<Clock>,
     pub(crate) connections: usize,
     /// At most one for each connection.
     pub(crate) threads: usize,
@@ -61,7 +73,7 @@ pub(crate) struct Plan {
     pub(crate) owners: Option<Arc<Owners>>,
     /// Requests in flight per connection, at most.
     pub(crate) depth: usize,
-    /// Keys per increment or get request.
+    /// Keys per request.
     pub(crate) batch: usize,
     /// Number of distinct keys.
     pub(crate) keys: u64,
@@ -69,8 +81,11 @@ pub(crate) struct Plan {
     pub(crate) prefix: String,
     pub(crate) distribution: Distribution,
     pub(crate) mix: Mix,
+    pub(crate) event_ids: EventIds,
+    /// What each throttle asks of its bucket.
+    pub(crate) throttle: Throttle,
     pub(crate) want_values: bool,
-    /// Whether increments have a session, so that servers deduplicate them.
+    /// Whether writes have a session, so that servers deduplicate them.
     pub(crate) sessions: bool,
     /// In the Redis protocol: for how long each pipeline of increments waits until a replica has synced it.
     pub(crate) replica_wait: Option<Duration>,
@@ -105,12 +120,24 @@ impl Plan {
             (Some(requests), _) => Until::Requests(requests),
             (None, seconds) => Until::Elapsed(seconds.unwrap_or(Duration::from_secs(10))),
         };
+
+        // A flag without its operation would have no effect, and the user would measure something else than intended.
+        let mix = args.mix.unwrap_or(Mix::only(args.op));
+        if args.id_ttl.is_some() && !mix.has(Operation::Event) {
+            return Err("--id-ttl needs events in the run; add --op event".to_owned());
+        }
+        if (args.bucket_rate.is_some() || args.bucket_burst.is_some()) && !mix.has(Operation::Throttle) {
+            return Err("--bucket-rate and --bucket-burst need throttles in the run; add --op throttle".to_owned());
+        }
+
         let loop_kind = args.rate.map_or(LoopKind::Closed, |rate| LoopKind::Open { rate, arrivals: args.arrivals });
         let depth = args.depth.map(|depth| depth as usize);
         let plan = Plan {
             options: args.server.options(),
             dial_timeout: args.server.dial_timeout,
             timeout: args.server.timeout,
+            namespace: Namespace { name: args.namespace.unwrap_or_default(), ..Namespace::default() },
+            clock: None,
             connections: args.connections as usize,
             threads: args.threads.min(args.connections) as usize,
             spread: !args.no_spread,
@@ -125,7 +152,9 @@ impl Plan {
             key_bytes: args.key_bytes as usize,
             prefix: args.prefix.map_or_else(random_prefix, Ok)?,
             distribution: args.distribution,
-            mix: args.mix.unwrap_or(Mix::only(args.op)),
+            mix,
+            event_ids: EventIds::random(args.id_ttl.unwrap_or(ID_TTL_SECONDS_DEFAULT))?,
+            throttle: throttle(args.bucket_rate, args.bucket_burst)?,
             want_values: args.values,
             sessions: !args.no_sessions,
             read_consistency: ReadConsistency::of(args.local),
@@ -154,9 +183,22 @@ impl Plan {
         Plan::new(*args).map_err(anyhow::Error::msg)
     }
 
-    fn check(&self) -> Result<(), String> {
-        if !self.mix.has(Operation::Increment) && (self.validate || self.want_values) {
-            return Err("--validate and --values need increments in the run".to_owned());
+    /// Checks that the plan's parts fit together. What depends on the namespace is checked once that is looked up.
+    ///
+    /// # Errors
+    /// They contradict each other.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.validate && !self.mix.counts() {
+            return Err("--validate needs increments or events in the run".to_owned());
+        }
+        if self.want_values && !self.mix.has(Operation::Increment) {
+            return Err("--values needs increments in the run; events and throttles always get their counts".to_owned());
+        }
+        if self.namespace.periods.is_some() && self.mix.has(Operation::Throttle) {
+            return Err(format!(
+                "the namespace {:?} has periods, so it cannot have token buckets; use another one for throttle",
+                self.namespace.name
+            ));
         }
         if self.route && matches!(self.distribution, Distribution::Sequential | Distribution::Latest) {
             return Err("--route works only with the distributions uniform, zipf and hot".to_owned());
@@ -175,19 +217,42 @@ impl Plan {
                 self.prefix.len()
             ));
         }
-        let (mut batch, key) = (Batch::new(), vec![0; self.key_bytes]);
-        while batch.len() < self.batch {
-            if batch.push(&key, 1).is_err() {
-                return Err(format!("with --key-bytes {}, at most --batch {} fits", self.key_bytes, batch.len()));
+        for operation in self.mix.operations() {
+            let fitting = self.keys_that_fit(operation);
+            if fitting < self.batch {
+                let (key_bytes, name) = (self.key_bytes, operation.name());
+                return Err(format!("with --key-bytes {key_bytes}, at most --batch {fitting} fits for {name}"));
             }
         }
         Ok(())
+    }
+
+    /// How many keys of a batch fit into one request.
+    fn keys_that_fit(&self, operation: Operation) -> usize {
+        let (mut batch, key) = (Batch::new(), vec![0; self.key_bytes]);
+        let mut events = EventBatch::new(EventOptions::default()).expect("the default options are valid");
+        let fits = |_: &usize| match operation {
+            Operation::Increment | Operation::Get | Operation::Top => batch.push(&key, 1).is_ok(),
+            Operation::Event => events.push(&key, 1, &[0; ID_BYTES]).is_ok(),
+            Operation::Throttle => batch.push_throttle(&key, self.throttle).is_ok(),
+        };
+        (0..self.batch).take_while(fits).count()
     }
 
     /// The seed for a random stream.
     pub(crate) fn seed_of(&self, stream: u64) -> u64 {
         stream_seed(self.seed, stream)
     }
+}
+
+/// A throttle that takes one token from a bucket with this rate and burst, or with the default ones.
+///
+/// # Errors
+/// A number is 0 or too large.
+pub(crate) fn throttle(rate: Option<(u64, Duration)>, burst: Option<u64>) -> Result<Throttle, String> {
+    let (tokens, period) = rate.unwrap_or(BUCKET_RATE_DEFAULT);
+    Throttle::new(tokens, period, burst.unwrap_or(BUCKET_BURST_DEFAULT))
+        .map_err(|error| format!("check --bucket-rate and --bucket-burst: {error}"))
 }
 
 /// A random prefix, so that each run has new keys.
@@ -238,5 +303,25 @@ mod tests {
         assert!(Plan::parse(&["--batch", "1000", "--key-bytes", "1024"]).is_ok());
         let refusal = Plan::parse(&["--batch", "1024", "--key-bytes", "1024"]).expect_err("over a megabyte");
         assert!(refusal.contains("at most --batch 1011 fits"), "{refusal}");
+    }
+
+    #[test]
+    fn the_flags_of_events_and_throttles_are_read_and_need_their_operation() {
+        let parse = |line: &str| Plan::parse(&line.split(' ').collect::<Vec<_>>());
+        let plan = parse("--mix event=1,throttle=1 --validate").expect("valid");
+        assert_eq!((plan.event_ids.ttl_seconds, plan.throttle.numbers()), (60, [10, 1_000, 10, 1]));
+        let plan = parse("--mix event=1,throttle=1 --id-ttl 2h --bucket-rate 3/m --bucket-burst 7").expect("valid");
+        assert_eq!((plan.event_ids.ttl_seconds, plan.throttle.numbers()), (7_200, [3, 60_000, 7, 1]));
+        for (line, expected) in [
+            ("--id-ttl 5", "needs events"),
+            ("--op event --bucket-burst 5", "need throttles"),
+            ("--op throttle --bucket-rate 0/500ms", "the rate of a token bucket"),
+            ("--op throttle --validate", "needs increments or events"),
+            ("--op event --values", "needs increments"),
+            ("--op event --batch 1000 --key-bytes 1024", "fits for event"),
+            ("--mix get=1,throttle=1 --batch 16384", "fits for throttle"),
+        ] {
+            assert!(parse(line).is_err_and(|error| error.contains(expected)), "{line}");
+        }
     }
 }

@@ -8,6 +8,7 @@ use crate::load::socket::Socket;
 use crate::plan::Plan;
 use dkc::client::ClientError;
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
 use dkc::types::keys::PackedKeys;
 use dkc::wire::frame::Decoder;
 use std::time::Instant;
@@ -18,20 +19,31 @@ pub(crate) struct Request<'a> {
     pub(crate) operation: Operation,
     /// Empty for a top request.
     pub(crate) keys: &'a PackedKeys,
-    /// One for each key of an increment.
+    /// One for each key of an increment or event.
     pub(crate) deltas: &'a [i64],
+    /// Only for the operation `event`.
+    pub(crate) events: Option<Events<'a>>,
     /// Whether the answer to an increment has the new counts.
     pub(crate) want_values: bool,
     /// Number of keys that a top request asks for.
     pub(crate) top_keys: u32,
 }
 
+/// What events have besides their keys and deltas.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Events<'a> {
+    /// One for each key.
+    pub(crate) ids: &'a PackedKeys,
+    /// When they happened, if the namespace has periods.
+    pub(crate) time: Option<UnixSeconds>,
+}
+
 /// The answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// All increments were acknowledged.
+    /// All increments or events were acknowledged.
     Acknowledged { keys: usize },
-    /// A code for each increment.
+    /// A code for each increment, event or throttle. A bucket that lacks tokens gives `OutOfBounds`, like a bound.
     Each(Vec<ErrorCode>),
     /// Number of counts that were read, and how many of these keys exist.
     Counts { keys: usize, found: usize },
@@ -45,8 +57,8 @@ impl Answer {
     /// Whether this can be the answer to a request with this operation and number of keys.
     pub(crate) fn fits(&self, operation: Operation, asked: usize) -> bool {
         match self {
-            Answer::Acknowledged { keys } => operation == Operation::Increment && *keys == asked,
-            Answer::Each(codes) => operation == Operation::Increment && codes.len() == asked,
+            Answer::Acknowledged { keys } => operation.counts() && *keys == asked,
+            Answer::Each(codes) => operation.writes() && codes.len() == asked,
             Answer::Counts { keys, .. } => operation == Operation::Get && *keys == asked,
             Answer::Top { .. } => operation == Operation::Top,
             Answer::Refused(_) => true,

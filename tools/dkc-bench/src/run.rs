@@ -7,6 +7,7 @@ use crate::load::distribution::{Distribution, Share};
 use crate::load::generator::{Generator, Lateness, ThreadResults};
 use crate::load::owners::Owners;
 use crate::load::tally::Tallies;
+use crate::namespace::Clock;
 use crate::plan::Plan;
 use crate::protocol::Protocol;
 use dkc::client::blocking::Connection;
@@ -62,7 +63,7 @@ pub(crate) struct Outcome {
     pub(crate) control: Connection,
 }
 
-/// Runs a plan, after completing it with the server's map.
+/// Runs a plan, after completing it with the server's map and time.
 ///
 /// # Errors
 /// A connection could not be opened; then nothing was sent. Connections that fail later are part of the outcome.
@@ -80,7 +81,7 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
             .retain(|store| map.shards.iter().any(|range| (range.node, range.store) == (store.node, store.store)));
         // A server that has just started may still name a leader on a node that was removed.
         if let Ok(owners) = Owners::of(&map) {
-            (plan.owners, plan.by_shard) = (Some(Arc::new(owners)), true);
+            (plan.owners, plan.by_shard) = (Some(Arc::new(owners.within(plan.namespace.id))), true);
             addresses = map.stores.into_iter().map(|store| store.address).take(plan.connections).collect();
         }
     } else if plan.route {
@@ -88,13 +89,14 @@ pub(crate) fn run(plan: &mut Plan) -> anyhow::Result<Outcome> {
             control = control::connect(plan, &plan.options)?;
             Ok(control.welcome().clone())
         })?;
-        plan.owners = Some(Arc::new(owners));
+        plan.owners = Some(Arc::new(owners.within(plan.namespace.id)));
         addresses = self::addresses(plan, &control);
         anyhow::ensure!(
             addresses.len() >= control.welcome().stores.len().min(plan.connections) || !plan.spread,
             "--route needs the address of each store, but the server advertises another address than the one given"
         );
     }
+    plan.clock = Clock::read(plan)?;
     let measured = measure::<DkcProtocol>(plan, &addresses)?;
     Ok(Outcome { addresses, measured, control })
 }
@@ -168,6 +170,7 @@ mod tests {
     use crate::compare::redis::Redis;
     use crate::load::mix::Operation;
     use crate::load::socket::TIMED_OUT;
+    use dkc::client::Namespace;
     use dkc::client::blocking::Client;
     use dkc::client::core::{Answer as ClientAnswer, Op};
     use dkc::sim::host::{ClosedPort, Server};
@@ -210,6 +213,22 @@ mod tests {
         let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("served");
         let listed = client.call(Op::ListSessions { after: Vec::new(), limit: 1 }).expect("served");
         assert!(matches!(&listed, ClientAnswer::Sessions(sessions) if sessions.open == 0), "{listed:?}");
+    }
+
+    #[test]
+    fn keys_are_routed_as_their_namespace_hashes_them() {
+        let server = Server::start_cluster(1, 4);
+        let mut client = Client::connect(&[server.endpoint()], Duration::from_secs(60)).expect("served");
+        let namespace = Namespace { name: "a".to_owned(), ..Namespace::default() };
+        let namespace = client.create_namespace(namespace).expect("new");
+        client.select(namespace.scope());
+        let mut plan = Plan { namespace, ..plan(&["--endpoints", &server.endpoint(), "--route", "--requests", "1"]) };
+        run(&mut plan).expect("reachable");
+
+        let owners = plan.owners.expect("routed");
+        let keys = (0..100).map(|number| (number.to_string(), 1));
+        let of_one_shard: Vec<_> = keys.filter(|(key, _)| owners.of_key(key.as_bytes()).0 == 0).collect();
+        assert_eq!(client.increment_many(&of_one_shard).expect("counted").parts.len(), 1);
     }
 
     #[test]
@@ -288,7 +307,8 @@ mod tests {
         let measured = measure::<Redis>(&plan(&shape), &server).expect("reachable");
         let tally = measured.tallies.of(Operation::Increment);
         assert_eq!((tally.requests, tally.unknown), (2 * 3, 3 * 4 * 5), "two answered and four in flight on each");
-        assert!(measured.records.iter().all(|record| record.sent == 6 && record.exceptions.len() == 4));
+        let unknown = |record: &Record| (0..100).filter(|&serial| record.ledger.fate(serial).is_unknown).eq(10..30);
+        assert!(measured.records.iter().all(|record| record.sent == 6 && unknown(record)));
         assert_eq!(measured.failures().count(), 3);
     }
 

@@ -20,6 +20,7 @@ use crate::args::{CompareArgs, Load, options_for};
 use crate::control;
 use crate::dkc_protocol::DkcProtocol;
 use crate::load::distribution::Distribution;
+use crate::load::event_ids::EventIds;
 use crate::load::mix::{Mix, Operation};
 use crate::load::owners::Owners;
 use crate::plan::{LoopKind, Plan, Until, random_prefix};
@@ -244,6 +245,8 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         options: args.server.options(),
         dial_timeout: args.server.dial_timeout,
         timeout: args.server.timeout,
+        namespace: dkc::client::Namespace::default(),
+        clock: None,
         connections,
         threads: 1,
         spread: true,
@@ -258,6 +261,8 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         prefix: prefix.to_owned(),
         distribution: Distribution::Uniform,
         mix: Mix::only(if load == Load::Top { Operation::Top } else { Operation::Increment }),
+        event_ids: EventIds::default(),
+        throttle: crate::plan::throttle(None, None).expect("the defaults are valid"),
         want_values: false,
         sessions: true,
         replica_wait: None,

@@ -313,8 +313,14 @@ mod tests {
     fn ask(redis: &mut Redis, id: u64, keys: &[&[u8]], deltas: &[i64]) -> Vec<u8> {
         let (mut packed, mut out) = (PackedKeys::default(), Vec::new());
         keys.iter().for_each(|key| packed.push(key));
-        let request =
-            Request { operation: Operation::Increment, keys: &packed, deltas, want_values: false, top_keys: 0 };
+        let request = Request {
+            operation: Operation::Increment,
+            keys: &packed,
+            deltas,
+            events: None,
+            want_values: false,
+            top_keys: 0,
+        };
         redis.write(&mut Header::default(), &mut out, id, &request);
         out
     }
@@ -360,7 +366,8 @@ mod tests {
     fn a_top_request_ends_with_its_whole_list() {
         let (mut redis, mut received) = (Redis::default(), Decoder::new(0));
         let keys = &PackedKeys::default();
-        let request = Request { operation: Operation::Top, keys, deltas: &[], want_values: false, top_keys: 2 };
+        let request =
+            Request { operation: Operation::Top, keys, deltas: &[], events: None, want_values: false, top_keys: 2 };
         [7, 8].into_iter().for_each(|id| redis.write(&mut Header::default(), &mut Vec::new(), id, &request));
         fill(&mut received, b"*4\r\n$1\r\n\n\r\n$1\r\n9\r\n$1\r\nb\r\n$1\r\n");
         assert_eq!(redis.next_answer(&mut received), Ok(None));

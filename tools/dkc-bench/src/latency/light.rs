@@ -131,7 +131,8 @@ mod tests {
         let mut protocol = SingleCommands::default();
         let mut sent = Vec::new();
         for (id, operation) in (1..).zip([Operation::Get, Operation::Increment].repeat(2)) {
-            let request = Request { operation, keys: &keys, deltas: &[1], want_values: false, top_keys: 0 };
+            let request =
+                Request { operation, keys: &keys, deltas: &[1], events: None, want_values: false, top_keys: 0 };
             protocol.write(&mut (), &mut sent, id, &request);
         }
         assert_eq!(sent, b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n".repeat(2));

@@ -3,51 +3,30 @@
 //! The next request is always encoded in advance, while earlier ones are in flight. So encoding is not part of any
 //! latency, and the server does not wait for it.
 
+use crate::load::ledger::{Attempt, Ledger};
 use crate::load::mix::Operation;
 use crate::load::socket::Socket;
 use crate::load::stream::{KeyColumn, RequestStream};
 use crate::load::tally::Tallies;
 use crate::plan::Plan;
-use crate::protocol::{Answer, Protocol, Request};
+use crate::protocol::{Answer, Events, Protocol, Request};
 use dkc::types::error::ErrorCode;
+use dkc::types::ids::UnixSeconds;
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;
-use std::collections::BTreeMap;
+use std::iter::repeat_n;
 use std::time::Instant;
 
-/// How many requests of one connection that were not fully acknowledged are remembered for the validation.
-const EXCEPTIONS_MAX: usize = 1 << 20;
 /// How many requests have an id at the same time: those in flight, and the next one.
 const SLOTS_MAX: u64 = (CONNECTION_REQUESTS_MAX as u64 + 1).next_power_of_two();
-
-/// The result of a request that was not acknowledged completely.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Exception {
-    /// One code for all increments.
-    Whole(ErrorCode),
-    /// A code for each increment.
-    Each(Vec<ErrorCode>),
-}
-
-impl Exception {
-    /// The result of the increment at this position in the request.
-    pub(crate) fn code(&self, position: usize) -> ErrorCode {
-        match self {
-            Exception::Whole(code) => *code,
-            Exception::Each(codes) => codes[position],
-        }
-    }
-}
 
 /// What one connection did.
 #[derive(Debug, Default)]
 pub(crate) struct Record {
     /// Requests given to the socket, including those of the warm-up.
     pub(crate) sent: u64,
-    /// Results of increment requests that were not fully acknowledged, by request number. Only kept for a validation.
-    pub(crate) exceptions: BTreeMap<u64, Exception>,
-    /// Whether there were too many exceptions to remember.
-    pub(crate) exceptions_lost: bool,
+    /// What became of its increments and events. Only kept for a validation.
+    pub(crate) ledger: Ledger,
     /// Why the connection failed, if it did.
     pub(crate) failure: Option<String>,
 }
@@ -59,6 +38,8 @@ struct InFlight {
     number: u64,
     operation: Operation,
     keys: usize,
+    /// The time of its events, if the namespace has periods.
+    time: Option<UnixSeconds>,
     /// When its latency starts.
     since: Instant,
     measured: bool,
@@ -103,6 +84,7 @@ struct Next {
     slot: usize,
     operation: Operation,
     keys: usize,
+    time: Option<UnixSeconds>,
 }
 
 /// Buffers for encoding requests, shared by all connections of a thread.
@@ -111,6 +93,7 @@ pub(crate) struct EncodeBuffers<W> {
     writer: W,
     column: KeyColumn,
     deltas: Vec<i64>,
+    ids: PackedKeys,
     /// For top requests.
     no_keys: PackedKeys,
 }
@@ -118,7 +101,7 @@ pub(crate) struct EncodeBuffers<W> {
 impl<W: Default> EncodeBuffers<W> {
     pub(crate) fn new(plan: &Plan) -> EncodeBuffers<W> {
         let (writer, column) = (W::default(), KeyColumn::new(plan));
-        EncodeBuffers { writer, column, deltas: Vec::new(), no_keys: PackedKeys::default() }
+        EncodeBuffers { writer, column, deltas: Vec::new(), ids: PackedKeys::default(), no_keys: PackedKeys::default() }
     }
 }
 
@@ -171,22 +154,31 @@ impl<P: Protocol> LoadConnection<P> {
         if self.next.is_some() || !self.protocol.has_free_slot() {
             return self.next.is_some();
         }
-        let EncodeBuffers { writer, column, deltas, no_keys } = buffers;
+        let EncodeBuffers { writer, column, deltas, ids, no_keys } = buffers;
         column.clear();
         let Some(operation) = self.stream.next(|number| column.push(number)) else { return false };
         let keys = if operation == Operation::Top { no_keys } else { column.keys() };
         deltas.resize(keys.len(), 1);
+
+        let events = if operation == Operation::Event {
+            plan.event_ids.fill(ids, self.number, self.record.sent, keys.len());
+            Some(Events { ids, time: plan.clock.map(|clock| clock.event_time(Instant::now())) })
+        } else {
+            None
+        };
+
         let slot = self.slots.reserve();
-        let request = Request { operation, keys, deltas, want_values: plan.want_values, top_keys: plan.top_keys };
+        let request =
+            Request { operation, keys, deltas, events, want_values: plan.want_values, top_keys: plan.top_keys };
         self.protocol.write(writer, &mut self.frame, Slots::id(slot, self.record.sent), &request);
-        self.next = Some(Next { slot, operation, keys: keys.len() });
+        self.next = Some(Next { slot, operation, keys: keys.len(), time: events.and_then(|events| events.time) });
         true
     }
 
     /// Gives the next request to the socket, which still has to send it.
     pub(crate) fn submit(&mut self, since: Instant, now: Instant, measured: bool) {
-        let Next { slot, operation, keys } = self.next.take().expect("prepared");
-        self.slots.slots[slot] = Some(InFlight { number: self.record.sent, operation, keys, since, measured });
+        let Next { slot, operation, keys, time } = self.next.take().expect("prepared");
+        self.slots.slots[slot] = Some(InFlight { number: self.record.sent, operation, keys, time, since, measured });
         if self.slots.in_flight == 0 {
             self.last_progress = now;
         }
@@ -254,12 +246,12 @@ impl<P: Protocol> LoadConnection<P> {
             tallies.note_keys(operation, now, ErrorCode::Ok, keys as u64);
             match &answer {
                 Answer::Counts { found, .. } => tallies.of_mut(operation).found += *found as u64,
-                Answer::Each(codes) => codes.iter().for_each(|&code| tallies.note_keys(operation, now, code, 1)),
+                Answer::Each(codes) => tallies.note_each(operation, now, codes),
                 _ => {}
             }
         }
         if let Answer::Each(codes) = answer {
-            self.remember(plan, request, Exception::Each(codes));
+            self.remember(plan, request, codes.iter().copied());
         }
     }
 
@@ -268,17 +260,17 @@ impl<P: Protocol> LoadConnection<P> {
         if request.measured {
             tallies.note_keys(request.operation, Instant::now(), code, request.keys.max(1) as u64);
         }
-        self.remember(plan, request, Exception::Whole(code));
+        self.remember(plan, request, repeat_n(code, request.keys));
     }
 
-    fn remember(&mut self, plan: &Plan, request: &InFlight, exception: Exception) {
-        if !plan.validate || request.operation != Operation::Increment {
+    fn remember(&mut self, plan: &Plan, request: &InFlight, mut codes: impl Iterator<Item = ErrorCode> + Clone) {
+        if !plan.validate || !request.operation.counts() {
             return;
         }
-        if self.record.exceptions.len() < EXCEPTIONS_MAX {
-            self.record.exceptions.insert(request.number, exception);
-        } else {
-            self.record.exceptions_lost = true;
+        let ledger = &mut self.record.ledger;
+        ledger.note(request.number * plan.batch as u64, codes.clone());
+        if request.operation == Operation::Event && codes.any(|code| code == ErrorCode::Unknown) {
+            ledger.note_unanswered(request.number, Attempt { since: request.since, time: request.time });
         }
     }
 }
@@ -293,8 +285,14 @@ mod tests {
         let mut ids = Vec::new();
         for number in 0..3 {
             let slot = slots.reserve();
-            let request =
-                InFlight { number, operation: Operation::Get, keys: 1, since: Instant::now(), measured: true };
+            let request = InFlight {
+                number,
+                operation: Operation::Get,
+                keys: 1,
+                time: None,
+                since: Instant::now(),
+                measured: true,
+            };
             slots.slots[slot] = Some(request);
             slots.in_flight += 1;
             ids.push(Slots::id(slot, number));

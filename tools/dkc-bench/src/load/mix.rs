@@ -17,16 +17,33 @@ pub(crate) enum Operation {
     Get,
     /// Read the highest counts
     Top,
+    /// Add 1 to each key of a batch, each time with a new event id
+    Event,
+    /// Take a token from the bucket of each key of a batch. Buckets have other keys than counters
+    Throttle,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Operation; 3] = [Operation::Increment, Operation::Get, Operation::Top];
+    pub(crate) const ALL: [Operation; 5] =
+        [Operation::Increment, Operation::Get, Operation::Top, Operation::Event, Operation::Throttle];
+
+    /// Whether it adds to counts, which a validation can check.
+    pub(crate) fn counts(self) -> bool {
+        matches!(self, Operation::Increment | Operation::Event)
+    }
+
+    /// Whether it changes anything.
+    pub(crate) fn writes(self) -> bool {
+        self.counts() || self == Operation::Throttle
+    }
 
     pub(crate) fn name(self) -> &'static str {
         match self {
             Operation::Increment => "increment",
             Operation::Get => "get",
             Operation::Top => "top",
+            Operation::Event => "event",
+            Operation::Throttle => "throttle",
         }
     }
 }
@@ -69,6 +86,21 @@ impl Mix {
 
     pub(crate) fn has(&self, operation: Operation) -> bool {
         self.weights[operation as usize] > 0
+    }
+
+    /// Whether any operation adds to counts.
+    pub(crate) fn counts(&self) -> bool {
+        self.operations().any(Operation::counts)
+    }
+
+    /// Whether any operation changes anything.
+    pub(crate) fn writes(&self) -> bool {
+        self.operations().any(Operation::writes)
+    }
+
+    /// The share of the requests that have this operation, from 0 to 1.
+    pub(crate) fn share(&self, operation: Operation) -> f64 {
+        self.weights[operation as usize] as f64 / self.total as f64
     }
 }
 
@@ -123,7 +155,7 @@ mod tests {
 
     #[test]
     fn mixes_are_read_and_printed() {
-        for text in ["increment=90,get=9,top=1", "increment=1,top=2"] {
+        for text in ["increment=90,get=9,top=1", "increment=1,top=2", "get=1,event=8,throttle=3"] {
             assert_eq!(text.parse::<Mix>().expect("valid").to_string(), text);
         }
         assert_eq!("top=1,increment=5".parse::<Mix>().expect("valid").to_string(), "increment=5,top=1");

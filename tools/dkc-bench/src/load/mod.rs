@@ -2,7 +2,9 @@
 
 pub(crate) mod connection;
 pub(crate) mod distribution;
+pub(crate) mod event_ids;
 pub(crate) mod generator;
+pub(crate) mod ledger;
 pub(crate) mod mix;
 pub(crate) mod owners;
 pub(crate) mod schedule;

@@ -1,6 +1,6 @@
 //! Which shard and store own a key, for connections that only send keys of their own store.
 
-use dkc::types::ids::KeyHash;
+use dkc::types::ids::{KeyHash, NamespaceId};
 use dkc::wire::client::Welcome;
 use std::time::{Duration, Instant};
 
@@ -54,6 +54,11 @@ impl Owners {
                 result => return result,
             }
         }
+    }
+
+    /// The owners of a namespace's keys. Each namespace hashes them with a seed of its own.
+    pub(crate) fn within(self, namespace: NamespaceId) -> Owners {
+        Owners { routing_seed: namespace.routing_seed(self.routing_seed), ..self }
     }
 
     /// Number of stores. Each of them owns some keys.

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 /// After this many keys of other stores, a connection concludes that its store owns none.
 const OWNED_DRAWS_MAX: usize = 1 << 20;
+/// The keys of token buckets have numbers from here on. A counter's key cannot be a bucket.
+const BUCKET_NUMBERS_MIN: u64 = 1 << 63;
 
 /// The operations of one connection, and the numbers of their keys.
 #[derive(Clone, Debug)]
@@ -23,8 +25,8 @@ pub(crate) struct RequestStream {
     sampler: Sampler,
     batch: usize,
     store_filter: Option<StoreFilter>,
-    /// With batches by shard: the numbers that were drawn for each shard and not sent yet.
-    by_shard: Option<BTreeMap<usize, Vec<u64>>>,
+    /// With batches by shard: the numbers that were drawn for each shard and not sent yet, by whether they are buckets.
+    by_shard: Option<BTreeMap<(usize, bool), Vec<u64>>>,
 }
 
 /// The filter of a connection that only sends keys of its own store.
@@ -69,28 +71,28 @@ impl RequestStream {
         }
     }
 
-    fn draw(&mut self, may_add: bool) -> Option<u64> {
+    fn draw(&mut self, operation: Operation) -> Option<u64> {
         match self.store_filter {
-            None => self.sampler.draw(&mut self.prng, may_add),
-            Some(_) => self.draw_owned(may_add).map(|(_, number)| number),
+            None => draw_number(&mut self.sampler, &mut self.prng, operation),
+            Some(_) => self.draw_owned(operation).map(|(_, number)| number),
         }
     }
 
     /// Draws a key that passes the filter. Returns the position of its shard, and its number.
-    fn draw_owned(&mut self, may_add: bool) -> Option<(usize, u64)> {
+    fn draw_owned(&mut self, operation: Operation) -> Option<(usize, u64)> {
         let store_filter = self.store_filter.as_mut()?;
         // If there are very few keys, the store may own none of them.
         (0..OWNED_DRAWS_MAX).find_map(|_| {
-            let number = self.sampler.draw(&mut self.prng, may_add)?;
+            let number = draw_number(&mut self.sampler, &mut self.prng, operation)?;
             Some((store_filter.shard_of(number)?, number))
         })
     }
 
     /// Draws keys until one shard has a whole batch, as a producer does.
-    fn draw_shard_batch(&mut self, may_add: bool) -> Option<Vec<u64>> {
+    fn draw_shard_batch(&mut self, operation: Operation) -> Option<Vec<u64>> {
         loop {
-            let (shard, number) = self.draw_owned(may_add)?;
-            let numbers = self.by_shard.as_mut()?.entry(shard).or_default();
+            let (shard, number) = self.draw_owned(operation)?;
+            let numbers = self.by_shard.as_mut()?.entry((shard, operation == Operation::Throttle)).or_default();
             numbers.push(number);
             if numbers.len() == self.batch {
                 return Some(std::mem::take(numbers));
@@ -106,13 +108,12 @@ impl RequestStream {
         if operation == Operation::Top {
             return Some(operation);
         }
-        let may_add = operation == Operation::Increment;
         if self.by_shard.is_some() {
-            self.draw_shard_batch(may_add)?.into_iter().for_each(each);
+            self.draw_shard_batch(operation)?.into_iter().for_each(each);
             return Some(operation);
         }
         for position in 0..self.batch {
-            match self.draw(may_add) {
+            match self.draw(operation) {
                 Some(number) => each(number),
                 // The last batch may be incomplete.
                 None => return (position > 0).then_some(operation),
@@ -120,6 +121,13 @@ impl RequestStream {
         }
         Some(operation)
     }
+}
+
+/// The number of the next key of an operation.
+#[inline]
+fn draw_number(sampler: &mut Sampler, prng: &mut Prng, operation: Operation) -> Option<u64> {
+    let first = if operation == Operation::Throttle { BUCKET_NUMBERS_MIN } else { 0 };
+    sampler.draw(prng, operation.writes()).map(|number| first + number)
 }
 
 /// The seed for a random stream. It is mixed twice, so that neighbouring seeds and streams begin at unrelated points of
@@ -302,5 +310,19 @@ mod tests {
         }
         let increment = Operation::Increment;
         assert_eq!(requests, [(increment, vec![1, 3, 5, 7]), (increment, vec![9])]);
+    }
+
+    #[test]
+    fn buckets_and_counters_have_different_keys_also_in_batches_by_shard() {
+        let owners = Arc::new(crate::load::owners::tests::halves());
+        let plain = Plan::parse(&["--mix", "event=1,throttle=1", "--keys", "9", "--batch", "5"]).expect("valid");
+        for plan in [Plan { by_shard: true, owners: Some(owners), ..plain.clone() }, plain] {
+            let mut stream = RequestStream::new(&plan, 0);
+            for _ in 0..50 {
+                let mut are_counters = Vec::new();
+                let operation = stream.next(|number| are_counters.push(number < 9));
+                assert_eq!(are_counters, [operation == Some(Operation::Event); 5]);
+            }
+        }
     }
 }

@@ -29,11 +29,13 @@ pub(crate) fn record(histogram: &mut Histogram<u64>, time: Duration) {
 pub(crate) struct Tally {
     /// Requests that were answered and not refused as a whole.
     pub(crate) requests: u64,
-    /// Increments acknowledged, or keys read.
+    /// Increments or events acknowledged, tokens taken, or keys read.
     pub(crate) keys: u64,
     /// How many of the keys read exist.
     pub(crate) found: u64,
-    /// Refused keys or increments, by the number of their [`ErrorCode`]. A top request counts as one key.
+    /// Keys that a bound or a token bucket has refused. That is an answer, and no failure.
+    pub(crate) over_limit: u64,
+    /// Other refused keys or increments, by the number of their [`ErrorCode`]. A top request counts as one key.
     pub(crate) refused: BTreeMap<u8, u64>,
     /// Increments with an unknown outcome, or reads without an answer.
     pub(crate) unknown: u64,
@@ -43,7 +45,15 @@ pub(crate) struct Tally {
 
 impl Tally {
     pub(crate) fn new() -> Tally {
-        Tally { requests: 0, keys: 0, found: 0, refused: BTreeMap::new(), unknown: 0, latency: histogram() }
+        Tally {
+            requests: 0,
+            keys: 0,
+            found: 0,
+            over_limit: 0,
+            refused: BTreeMap::new(),
+            unknown: 0,
+            latency: histogram(),
+        }
     }
 
     /// Records an answered request.
@@ -58,6 +68,7 @@ impl Tally {
     pub(crate) fn note_keys(&mut self, code: ErrorCode, count: u64) {
         match code {
             ErrorCode::Ok => self.keys += count,
+            ErrorCode::OutOfBounds => self.over_limit += count,
             ErrorCode::Unknown => self.unknown += count,
             code => *self.refused.entry(code as u8).or_default() += count,
         }
@@ -68,6 +79,7 @@ impl Tally {
         self.requests += other.requests;
         self.keys += other.keys;
         self.found += other.found;
+        self.over_limit += other.over_limit;
         self.unknown += other.unknown;
         for (&code, &count) in &other.refused {
             *self.refused.entry(code).or_default() += count;
@@ -167,6 +179,18 @@ impl Tallies {
         self.of_mut(operation).note_keys(code, count);
         self.timeline.at(now).note_keys(code, count);
     }
+
+    /// Records the result of each key of a request. The common results are summed first, because recording a key
+    /// costs more than making it.
+    pub(crate) fn note_each(&mut self, operation: Operation, now: Instant, codes: &[ErrorCode]) {
+        const COMMON: [ErrorCode; 2] = [ErrorCode::Ok, ErrorCode::OutOfBounds];
+        for common in COMMON {
+            self.note_keys(operation, now, common, codes.iter().filter(|&&code| code == common).count() as u64);
+        }
+        for &code in codes.iter().filter(|code| !COMMON.contains(code)) {
+            self.note_keys(operation, now, code, 1);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -186,11 +210,21 @@ mod tests {
         other.of_mut(Operation::Get).note_answer(Duration::MAX);
         tallies.merge(&other);
         let of = |operation| (tallies.of(operation).requests, tallies.of(operation).keys);
-        assert_eq!(Operation::ALL.map(of), [(2, 14), (1, 0), (0, 0)]);
+        assert_eq!(Operation::ALL.map(of), [(2, 14), (1, 0), (0, 0), (0, 0), (0, 0)]);
         let total = tallies.total();
         assert_eq!((total.requests, total.keys, total.unknown, total.latency.len()), (3, 14, 2, 3));
         let refused: Vec<_> = total.refused_by_name().collect();
         assert_eq!(refused, [("Overflow".to_owned(), 3), ("Overloaded".to_owned(), 4)]);
+    }
+
+    #[test]
+    fn keys_over_a_limit_are_counted_apart_from_failures() {
+        use ErrorCode::{MemoryFull, Ok, OutOfBounds, Unknown};
+        let mut tallies = Tallies::new(Instant::now());
+        tallies.note_each(Operation::Event, Instant::now(), &[OutOfBounds, Ok, MemoryFull, OutOfBounds, Unknown]);
+        let total = tallies.total();
+        assert_eq!((total.keys, total.over_limit, total.unknown), (1, 2, 1));
+        assert_eq!(total.refused_by_name().collect::<Vec<_>>(), [("MemoryFull".to_owned(), 1)]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ const LATENCY_DIGITS: u8 = 2;
 pub(crate) struct Interval {
     requests: u64,
     keys: u64,
+    over_limit: u64,
     refused: u64,
     unknown: u64,
     latency: Histogram<u32>,
@@ -30,7 +31,7 @@ impl Interval {
     fn new() -> Interval {
         let latency = Histogram::new_with_bounds(LATENCY_NANOS.0, LATENCY_NANOS.1, LATENCY_DIGITS);
         let latency = latency.expect("constant bounds, in order, with a valid number of digits");
-        Interval { requests: 0, keys: 0, refused: 0, unknown: 0, latency, latency_nanos_max: 0 }
+        Interval { requests: 0, keys: 0, over_limit: 0, refused: 0, unknown: 0, latency, latency_nanos_max: 0 }
     }
 
     /// Records a reply.
@@ -47,6 +48,7 @@ impl Interval {
     pub(crate) fn note_keys(&mut self, code: ErrorCode, count: u64) {
         match code {
             ErrorCode::Ok => self.keys += count,
+            ErrorCode::OutOfBounds => self.over_limit += count,
             ErrorCode::Unknown => self.unknown += count,
             _ => self.refused += count,
         }
@@ -55,6 +57,7 @@ impl Interval {
     fn merge(&mut self, other: &Interval) {
         self.requests += other.requests;
         self.keys += other.keys;
+        self.over_limit += other.over_limit;
         self.refused += other.refused;
         self.unknown += other.unknown;
         self.latency.add(&other.latency).expect("all histograms have the same bounds");
@@ -70,6 +73,7 @@ impl Interval {
             "seconds": seconds,
             "requests": self.requests,
             "keys": self.keys,
+            "over_limit": self.over_limit,
             "refused": self.refused,
             "unknown": self.unknown,
             "p50_micros": micros(self.latency.value_at_percentile(50.0)),

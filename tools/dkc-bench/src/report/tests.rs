@@ -32,6 +32,7 @@ fn measured(stall: Duration) -> Measured {
             if millis < 4_990 { ErrorCode::Ok } else { ErrorCode::DiskFull },
             3,
         );
+        tallies.note_keys(Operation::Increment, now, ErrorCode::OutOfBounds, 2);
     }
     let cost = Cost { cpu_time: Duration::ZERO, elapsed, requests: 0 };
     Measured { elapsed, tallies, records: Vec::new(), cost, lateness: None }
@@ -72,19 +73,22 @@ fn the_numbers_of_a_run_equal_those_of_its_json() {
             assert_row(&html, &format!("a, {name}"), &[&[&totals["requests"]][..], &latencies].concat());
             let refused = json!(totals["refused"]["DiskFull"].as_u64().unwrap_or(0));
             let rates = ["requests", "requests_per_second", "keys_per_second"].map(|at| &totals[at]);
-            assert_row(&html, name, &[&rates[..], &[&refused, &totals["unknown"]]].concat());
+            let over_limit = json!(totals["over_limit"].as_u64().unwrap_or(0));
+            assert_row(&html, name, &[&rates[..], &[&refused, &totals["unknown"], &over_limit]].concat());
         }
         assert_eq!(html.contains("older dkc-bench"), json["timeline"].is_null());
+        assert_eq!(html.contains("Keys over the limit"), json["total"]["over_limit"] == 9_400);
     }
     let json = run_json(300);
     let [html, _] = report("a", &json.to_string()).expect("valid");
     let seconds = json["timeline"].as_array().expect("a list");
     for (at, second) in seconds.iter().enumerate() {
-        let fields = ["requests", "refused", "unknown", "p50_micros", "p99_micros", "max_micros"];
+        let fields = ["requests", "refused", "unknown", "over_limit", "p50_micros", "p99_micros", "max_micros"];
         assert_row(&html, &format!("{at} to {} s", at + 1), &fields.map(|name| &second[name]));
     }
     let sum = |name| seconds.iter().filter_map(|second| second[name].as_u64()).sum::<u64>();
     assert_eq!((sum("requests"), sum("refused"), json!(sum("keys"))), (4_700, 30, json["total"]["keys"].clone()));
+    assert_eq!(sum("over_limit"), 9_400);
 }
 
 #[test]
@@ -119,8 +123,8 @@ fn a_stall_is_shaded_and_named_although_the_p99_hides_it() {
     let json = run_json(300);
     assert!(json["timeline"][2]["p99_micros"].as_f64() < Some(1_000.0));
     assert_eq!(json["timeline"][2]["max_micros"], json["total"]["latency_micros"]["max"]);
-    // Each of the three plots shades each second of the stall.
-    for (json, shaded, text) in [(json, 3, "300 ms"), (run_json(1_800), 6, "1.8 s"), (run_json(20), 0, "20.3 ms")] {
+    // Each of the four plots shades each second of the stall.
+    for (json, shaded, text) in [(json, 4, "300 ms"), (run_json(1_800), 8, "1.8 s"), (run_json(20), 0, "20.3 ms")] {
         for page in report("a", &json.to_string()).expect("valid") {
             assert_eq!(page.matches("class=\"stall\"").count(), shaded, "{text}");
             assert_eq!(page.contains("One stall"), shaded > 0, "{text}");

@@ -45,7 +45,8 @@ pub(super) fn section(input: &Input, run: &Run) -> Section {
                 "Closed loop: a slow server gets fewer requests."
             };
             section.summary = format!("{} {pace}", timeline.verdict());
-            section.panels = vec![timeline.rate(), timeline.latency(), timeline.refusals()];
+            section.panels = vec![timeline.rate(), timeline.latency()];
+            section.panels.extend(timeline.over_limit().into_iter().chain([timeline.refusals()]));
             section.tables.push(intervals_table(intervals));
         }
     }
@@ -155,9 +156,15 @@ impl Timeline<'_> {
         }
     }
 
+    fn over_limit(&self) -> Option<Panel> {
+        let title = "Keys over the limit of a bound or bucket, per second. That is no failure";
+        let has_any = self.intervals.iter().any(|interval| interval.over_limit > 0.0);
+        has_any.then(|| self.columns(title, 160.0, [("c2", |at| at.over_limit)]).panel)
+    }
+
     fn refusals(&self) -> Panel {
         if self.intervals.iter().all(|interval| interval.refused + interval.unknown == 0.0) {
-            let text = "No refusals, and no unknown outcomes";
+            let text = "No failed keys, and no unknown outcomes";
             let mut panel = Panel::new(WIDTH, 28.0, text);
             panel.text("strong", (0.0, 18.0), text);
             return panel;
@@ -174,11 +181,12 @@ type Latency = fn(&Interval) -> Option<f64>;
 
 fn totals_table(operations: &[Totals]) -> Table {
     let row = |totals: &Totals| {
-        let Totals { requests_per_second, keys_per_second, refused, unknown, .. } = *totals;
-        let numbers = [totals.latency.requests, requests_per_second, keys_per_second, refused, unknown];
+        let Totals { requests_per_second, keys_per_second, refused, unknown, over_limit, .. } = *totals;
+        let numbers = [totals.latency.requests, requests_per_second, keys_per_second, refused, unknown, over_limit];
         [totals.operation.clone()].into_iter().chain(numbers.map(whole)).collect()
     };
-    let header = ["", "requests", "requests per second", "keys per second", "refused keys", "unknown outcomes"];
+    let header =
+        ["", "requests", "requests per second", "keys per second", "refused keys", "unknown outcomes", "over a limit"];
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows: operations.iter().map(row).collect() }
 }
 
@@ -186,12 +194,12 @@ fn intervals_table(intervals: &[Interval]) -> Table {
     let row = |interval: &Interval| {
         let time =
             format!("{} to {:.2} s", whole(interval.start), interval.start + interval.seconds).replace(".00", "");
-        let counts = [interval.requests, interval.refused, interval.unknown].map(whole);
+        let counts = [interval.requests, interval.refused, interval.unknown, interval.over_limit].map(whole);
         let latencies =
             [interval.p50, interval.p99, interval.max].map(|micros| micros.map(|at| Unit::Micros.exact(at)));
         [time].into_iter().chain(counts).chain(latencies.map(Option::unwrap_or_default)).collect()
     };
-    let header = ["", "requests", "refused keys", "unknown outcomes", "p50", "p99", "slowest reply"];
+    let header = ["", "requests", "refused keys", "unknown outcomes", "over a limit", "p50", "p99", "slowest reply"];
     Table {
         folded_title: Some("The numbers of each second".to_owned()),
         header: header.map(str::to_owned).into(),

@@ -8,6 +8,7 @@ use crate::results::environment::Environment;
 use crate::run::{Cost, Measured};
 use crate::validate::Validation;
 use dkc::types::consistency::ReadConsistency;
+use dkc::types::units::show_micros;
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
@@ -100,6 +101,15 @@ impl Report<'_> {
             )?;
         }
         for (name, tally) in rows.iter().filter(|(name, _)| *name != "total") {
+            if tally.over_limit > 0 {
+                let (count, per_second) = (grouped(tally.over_limit), grouped(rate(tally.over_limit, seconds)));
+                let limit = if *name == Operation::Throttle.name() { "bucket" } else { "bound" };
+                writeln!(
+                    out,
+                    "{name}: {count} more keys ({per_second} per second) were over the limit of their {limit}; that is \
+                     no failure"
+                )?;
+            }
             for (code, count) in tally.refused_by_name() {
                 writeln!(out, "{name}: {} refused with {code}", grouped(count))?;
             }
@@ -152,6 +162,7 @@ impl Report<'_> {
                 "valid": validation.is_ok(),
                 "acknowledged": validation.acknowledged,
                 "unknown": validation.unknown,
+                "resent": validation.resent,
                 "wrong": validation.wrong,
                 "wrong_shown": validation.shown,
                 "verdict": validation.verdict(),
@@ -169,6 +180,8 @@ fn tally_json(tally: &Tally, seconds: f64) -> Value {
         "keys": tally.keys,
         "keys_per_second": per_second(tally.keys),
         "keys_found": tally.found,
+        "over_limit": tally.over_limit,
+        "over_limit_per_second": per_second(tally.over_limit),
         "refused": refused,
         "unknown": tally.unknown,
         "latency_micros": latency_json(&tally.latency),
@@ -187,8 +200,13 @@ fn plan_json(plan: &Plan, addresses: &[String]) -> Value {
         LoopKind::Closed => (None, None),
         LoopKind::Open { rate, arrivals } => (Some(rate), Some(arrivals.name())),
     };
+    let [tokens, period_millis, burst, _] = plan.throttle.numbers();
+    let bucket = json!({ "tokens": tokens, "period_millis": period_millis, "burst": burst });
     json!({
         "addresses": addresses,
+        "namespace": Some(&plan.namespace.name).filter(|name| !name.is_empty()),
+        "id_ttl_seconds": plan.mix.has(Operation::Event).then_some(plan.event_ids.ttl_seconds),
+        "bucket": plan.mix.has(Operation::Throttle).then_some(bucket),
         "connections": plan.connections,
         "threads": plan.threads,
         "depth": plan.depth,
@@ -218,15 +236,31 @@ fn describe(plan: &Plan) -> String {
         LoopKind::Closed => format!("depth {}", plan.depth),
         LoopKind::Open { rate, arrivals } => format!("{} requests a second, {}", grouped(rate), arrivals.name()),
     };
-    let mut text = format!("{}: connections {}, {loop_}", plan.mix, plan.connections);
-    if plan.mix.has(Operation::Increment) || plan.mix.has(Operation::Get) {
+    let mut text = plan.mix.to_string();
+    if !plan.namespace.name.is_empty() {
+        text += &format!(" in {:?}", plan.namespace.name);
+    }
+    text += &format!(": connections {}, {loop_}", plan.connections);
+    if plan.mix.writes() || plan.mix.has(Operation::Get) {
         let (batch, keys) = (grouped(plan.batch as u64), grouped(plan.keys));
         text += &format!(", batch {batch}, {keys} keys of {} bytes, {}", plan.key_bytes, plan.distribution);
         text += if plan.by_shard { ", batches by shard" } else { "" };
     }
+    if plan.mix.writes() && plan.route {
+        text += ", each sent to its owner";
+    }
     if plan.mix.has(Operation::Increment) {
-        text += if plan.route { ", each sent to its owner" } else { "" };
         text += if plan.want_values { ", answered with new counts" } else { ", acknowledged only" };
+    }
+    if plan.mix.has(Operation::Event) {
+        text += &format!(", ids kept for {}", show_micros(u64::from(plan.event_ids.ttl_seconds) * 1_000_000));
+    }
+    if plan.mix.has(Operation::Throttle) {
+        let [tokens, period_millis, burst, _] = plan.throttle.numbers();
+        let period = show_micros(period_millis.cast_unsigned() * 1_000);
+        text += &format!(", buckets of {burst} tokens that gain {tokens} in {period}");
+    }
+    if plan.mix.writes() {
         text += if plan.sessions { ", exactly once" } else { ", without sessions" };
     }
     if plan.mix.has(Operation::Top) {
@@ -309,6 +343,11 @@ mod tests {
             described(&["--distribution", "zipf:0.99", "--values"]),
             "increment: connections 4, depth 8, batch 1,024, 1,000,000 keys of 16 bytes, \
              zipf:0.99, answered with new counts, exactly once"
+        );
+        assert_eq!(
+            described(&["--mix", "event=2,throttle=1", "-n", "a\n", "--keys", "9"]),
+            "event=2,throttle=1 in \"a\\n\": connections 4, depth 8, batch 1,024, 9 keys of 16 bytes, uniform, ids \
+             kept for 1m, buckets of 10 tokens that gain 10 in 1s, exactly once"
         );
         assert_eq!(described(&["--op", "top", "--k", "5"]), "top: connections 4, depth 8, top 5");
         assert_eq!(

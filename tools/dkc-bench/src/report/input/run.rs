@@ -20,6 +20,8 @@ pub(crate) struct Totals {
     pub(crate) operation: String,
     pub(crate) requests_per_second: f64,
     pub(crate) keys_per_second: f64,
+    /// Keys that a bound or a token bucket has refused.
+    pub(crate) over_limit: f64,
     pub(crate) refused: f64,
     pub(crate) unknown: f64,
     pub(crate) latency: Distribution,
@@ -30,6 +32,8 @@ pub(crate) struct Interval {
     pub(crate) start: f64,
     pub(crate) seconds: f64,
     pub(crate) requests: f64,
+    /// Keys that a bound or a token bucket has refused.
+    pub(crate) over_limit: f64,
     pub(crate) refused: f64,
     pub(crate) unknown: f64,
     /// Latencies in microseconds, if there was a reply.
@@ -76,10 +80,16 @@ fn totals(operation: &str, field: &Field<'_>) -> Result<Totals> {
         operation: operation.to_owned(),
         requests_per_second: field.get("requests_per_second").number()?,
         keys_per_second: field.get("keys_per_second").number()?,
+        over_limit: over_limit(field)?,
         refused: field.get("refused").each_named(|_, count| count.number())?.iter().fold(0.0, |sum, count| sum + count),
         unknown: field.get("unknown").number()?,
         latency: Distribution { requests, curve, percentiles: Some(percentiles), max },
     })
+}
+
+/// Older versions do not record it: they met no bounds and no buckets.
+fn over_limit(field: &Field<'_>) -> Result<f64> {
+    Ok(field.get("over_limit").optional_number()?.unwrap_or(0.0))
 }
 
 fn interval(field: &Field<'_>) -> Result<Interval> {
@@ -87,6 +97,7 @@ fn interval(field: &Field<'_>) -> Result<Interval> {
         start: field.get("start_seconds").number()?,
         seconds: field.get("seconds").number()?.max(1e-9),
         requests: field.get("requests").number()?,
+        over_limit: over_limit(field)?,
         refused: field.get("refused").number()?,
         unknown: field.get("unknown").number()?,
         p50: field.get("p50_micros").optional_number()?,

@@ -1,6 +1,8 @@
-//! The command line: the exit codes that `--help` promises.
+//! The command line: the exit codes that `--help` promises, and runs against a server in this process.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes, and listen")]
+
+mod operations;
 
 use dkc::sim::host::{ClosedPort, Server};
 use std::io::{BufRead, BufReader, Write};
@@ -14,9 +16,11 @@ fn bench(args: &[&str]) -> Output {
 #[test]
 fn a_missing_server_is_exit_code_3_and_named() {
     let closed = ClosedPort::new();
-    let output = bench(&["run", "--endpoints", closed.endpoint()]);
-    assert_eq!(output.status.code(), Some(3), "{output:?}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains(closed.endpoint()), "{output:?}");
+    for flags in [&[][..], &["-n", "a"]] {
+        let output = bench(&[&["run", "--endpoints", closed.endpoint()], flags].concat());
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(closed.endpoint()), "{output:?}");
+    }
 }
 
 #[test]
