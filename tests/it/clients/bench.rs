@@ -1,10 +1,13 @@
 //! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
 
-use crate::harness::server::{Server, bare_command_of, bench, dkc_bench, run_dkc, stdout};
+use crate::harness::cluster::Cluster;
+use crate::harness::operator::SECURE;
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command_of, bench, dkc_bench, run_dkc, stdout};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
+use std::process::Stdio;
 use std::thread;
 
 #[test]
@@ -39,6 +42,39 @@ fn validation_detects_increments_of_other_clients() {
     let second = bench(&server, &args);
     assert_eq!(second.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&second.stdout).contains("NOT VALID"), "{second:?}");
+}
+
+#[test]
+fn a_team_validates_its_events_although_a_leader_is_killed() {
+    let mut cluster = Cluster::with_admin(3, SECURE);
+    cluster.login = Some(cluster.credentials("admin.pem"));
+    stdout(&cluster.dkc(&["namespace", "create", "ads", "--max", "3"]));
+    let team = cluster.save("ads.pem", &cluster.dkc(&["user", "create", "ads", "--may", "count", "-n", "ads"]));
+
+    // All connections go to the leader, so its death ends the run, with events in flight.
+    let leader = (0..3).max_by_key(|&node| cluster.led_by(node).len()).expect("there are nodes");
+    let mut endpoints = cluster.endpoints();
+    endpoints.swap(0, leader);
+    let load = "run -n ads --mix event=8,throttle=1,get=1 --keys 2000 --batch 20 --no-spread --seconds 86400 \
+                --warmup 0 --id-ttl 1d --validate --json";
+    let patience = TEST_TIMEOUT.as_secs().to_string();
+    let mut command = bare_command_of(dkc_bench());
+    command.args(load.split(' ')).args(["--dial-timeout", &patience, "--timeout", &patience]);
+    command.args(["--endpoints", &endpoints.join(",")]).arg("--credentials").arg(team);
+    let run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("dkc-bench runs");
+
+    let mut admin = cluster.admin();
+    let ads = admin.namespace("ads").expect("created");
+    admin.select(ads.scope());
+    await_that("keys reach their bound", || admin.top_k(100).expect("read").counts.get(99) >= Some(&3));
+    cluster.kill(leader);
+
+    let output = run.wait_with_output().expect("it ends");
+    assert_eq!(output.status.code(), Some(1), "connections broke: {output:?}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let validation = &report["validation"];
+    assert!(validation["valid"] == true && validation["unknown"] == 0, "{output:?}");
+    assert!(validation["resent"].as_u64() > Some(0), "{validation}");
 }
 
 #[test]
