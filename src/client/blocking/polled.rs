@@ -60,7 +60,7 @@ impl Polled {
     /// # Errors
     /// Too much is in flight, or the operation is invalid. It was not sent.
     pub fn submit(&mut self, op: Op, scope: Scope, deadline: Micros) -> Result<OpId, SubmitError> {
-        self.start(scope, deadline, |core, now, deadline| core.submit(now, op, deadline))
+        self.start(scope, deadline, |core, now, deadline| core.submit(now, op, deadline)).inspect(|_| self.flush())
     }
 
     /// Like [`Polled::submit`], also for calls that are no [`Op`].
@@ -69,7 +69,22 @@ impl Polled {
     /// As for [`Polled::submit`].
     #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
     pub fn submit_any(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
+        self.queue(op, scope, deadline).inspect(|_| self.flush())
+    }
+
+    /// Like [`Polled::submit_any`], but sends nothing: the next [`flush`](Polled::flush), submit or turn sends all
+    /// queued operations together. Make that call in the same round, because their timers are running.
+    ///
+    /// # Errors
+    /// As for [`Polled::submit`].
+    #[expect(clippy::result_large_err, reason = "the caller gets its operation back")]
+    pub fn queue(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Rejected> {
         self.start(scope, deadline, |core, now, deadline| core.submit_any(now, op, deadline))
+    }
+
+    /// Sends as much as the sockets take, without waiting. With nothing to send, it makes no system call.
+    pub fn flush(&mut self) {
+        self.0.send();
     }
 
     fn start<E>(
@@ -85,7 +100,6 @@ impl Polled {
         let now = client.now();
         let id = submit(&mut client.core, now, deadline.max(now.plus(1)))?;
         client.take_output();
-        client.send();
         Ok(id)
     }
 
@@ -274,6 +288,22 @@ mod tests {
             client.cancel(id);
             let (_, result) = client.try_done().expect("it was cancelled");
             assert!(matches!(result, Err(ClientError::Unreachable { .. })), "{result:?}");
+        }
+    }
+
+    #[test]
+    fn queued_operations_leave_with_the_next_flush_or_submit() {
+        let has_unsent = |client: &Polled| client.0.core.links().any(|link| !client.0.core.unsent(link).is_empty());
+        let server = Server::start();
+        let mut client = Polled::new(&Options::new(&[server.endpoint()]).timeout(TIMEOUT));
+        assert_eq!(client.0.increment("a", 1), Ok(1));
+
+        let senders: [fn(&mut Polled); 2] = [Polled::flush, |client| _ = submit_one(client)];
+        for send in senders {
+            client.queue(increment().into(), Scope::default(), client.deadline(None)).expect("there is room");
+            assert!(has_unsent(&client));
+            send(&mut client);
+            assert!(!has_unsent(&client));
         }
     }
 

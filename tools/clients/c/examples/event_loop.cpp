@@ -43,7 +43,11 @@ public:
     bool try_increment(std::string_view key, int64_t delta, Handler handler) {
         const auto end = static_cast<uint32_t>(key.size());
         const dkc_batch batch{sizeof batch, 1, key.data(), &end, &delta};
-        const int32_t status = dkc_increment(client_.get(), &batch, nullptr, next_tag_);
+        // The requests of one pass through the loop are sent together, by on_readable().
+        dkc_request request{};
+        request.size = sizeof request;
+        request.flags = DKC_MORE;
+        const int32_t status = dkc_increment(client_.get(), &batch, &request, next_tag_);
         if (status == DKC_FULL) return false;
         if (status != DKC_OK) fail();
         handlers_.emplace(next_tag_++, std::move(handler));

@@ -10,7 +10,7 @@
 //! | `request` | checks arguments, and turns them into work |
 //! | `work` | the operation or the report of a request |
 //! | `outcome` | turns a reply or an error into a result |
-//! | `client` | tags, backpressure, namespace lookups, fork and panics |
+//! | `client` | tags, backpressure, gathering, namespace lookups, fork and panics |
 //!
 //! Build it with `--profile clib`. In the `release` profile, a panic would abort the host process.
 

@@ -39,6 +39,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) ttl: Option<Duration>,
     pub(crate) last_seconds: Option<u64>,
     pub(crate) timeout: Option<Duration>,
+    pub(crate) has_more: bool,
 }
 
 /// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
@@ -58,6 +59,8 @@ pub(crate) struct Request<'a> {
     pub(crate) timeout: Option<Duration>,
     /// Its size, for backpressure.
     pub(crate) bytes: usize,
+    /// Whether it may wait to be sent with later requests.
+    pub(crate) has_more: bool,
 }
 
 impl Columns<'_> {
@@ -317,6 +320,7 @@ impl<'a> Parameters<'a> {
     }
 
     fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {
-        Request { work, kind, namespace: self.namespace, at: self.at, timeout: self.timeout, bytes }
+        let Parameters { namespace, at, timeout, has_more, .. } = *self;
+        Request { work, kind, namespace, at, timeout, bytes, has_more }
     }
 }

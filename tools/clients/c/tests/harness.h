@@ -11,6 +11,7 @@
 #define EXPECT(status, result) expect(__FILE__, __LINE__, status, result)
 /* Submits a request with the client `client`, waits for it, and expects a status. */
 #define CALL(status, submit) EXPECT(status, wait_for(client, submit))
+#define REQUEST(...) (&(dkc_request){.size = sizeof(dkc_request), __VA_ARGS__})
 #define RUN(test) (announce(#test), test())
 
 /* Whether the tests run against the secure cluster. */
@@ -46,6 +47,7 @@ void end_control(int connection);
 void control(const char *command);
 
 void test_requests(void);
+void test_gathering(void);
 void test_hosts(void);
 void test_faults(void);
 

@@ -100,7 +100,8 @@ static void the_largest_batches_pass_through_an_event_loop(void) {
     const int set = watch(client);
     CALL(DKC_REFUSED, dkc_get(client, &(dkc_batch){sizeof(dkc_batch), COUNT + 1, bytes, ends, NULL}, NULL, 0));
     for (int i = 0; i < BATCHES; i++) {
-        CHECK(dkc_get(client, &(dkc_batch){sizeof(dkc_batch), COUNT, bytes, ends, NULL}, NULL, 0) == DKC_OK);
+        const dkc_request *request = REQUEST(.flags = i % 2 == 1 ? DKC_MORE : 0);
+        CHECK(dkc_get(client, &(dkc_batch){sizeof(dkc_batch), COUNT, bytes, ends, NULL}, request, 0) == DKC_OK);
     }
     bool is_draining = false;
     for (int i = 0; i < BATCHES; i++) CHECK(EXPECT(DKC_OK, next_event(client, set, &is_draining))->count == COUNT);

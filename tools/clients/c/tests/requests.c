@@ -6,7 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define REQUEST(...) (&(dkc_request){.size = sizeof(dkc_request), __VA_ARGS__})
 #define NUMBERS(...) ((int64_t[]){__VA_ARGS__})
 #define IDS(text, ...) (&(dkc_event_ids){sizeof(dkc_event_ids), 0, text, (uint32_t[]){__VA_ARGS__}})
 #define HAS(column, type, ...) (memcmp(column, (type[]){__VA_ARGS__}, sizeof((type[]){__VA_ARGS__})) == 0)

@@ -26,12 +26,13 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
         fixture.run("valgrind", &[&VALGRIND[..], &[&compile(fixture, compiler, &source, SHARED)?]].concat(), &[])?;
     }
 
-    let tests = ["harness", "requests", "hosts", "faults"].map(|name| format!("{SOURCES}/tests/{name}.c")).join(" ");
+    let tests = ["harness", "requests", "gathering", "hosts", "faults"];
+    let tests = tests.map(|name| format!("{SOURCES}/tests/{name}.c")).join(" ");
     let compiler = format!("{C99} -D_DEFAULT_SOURCE -pthread");
     let sanitized = compile(fixture, &format!("{compiler} {SANITIZED}"), &tests, SHARED)?;
-    fixture.run(&sanitized, &["plain", "requests", "hosts", "faults"], &[])?;
+    fixture.run(&sanitized, &["plain", "requests", "gathering", "hosts", "faults"], &[])?;
     let linked_statically = compile(fixture, &compiler, &tests, STATIC)?;
-    fixture.run(&linked_statically, &["tls", "requests", "hosts", "faults"], &[])?;
+    fixture.run(&linked_statically, &["tls", "requests", "gathering", "hosts", "faults"], &[])?;
     // ASan does not see the accesses of the library itself.
     fixture.run("valgrind", &[&VALGRIND[..], &[&linked_statically, "plain", "requests"]].concat(), &[])
 }

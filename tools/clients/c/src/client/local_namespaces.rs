@@ -76,7 +76,7 @@ mod tests {
     fn run(client: &mut Client, request: Result<Request<'_>, Failure>) -> (Status, bool) {
         let mut has_looked_up = false;
         client.enter(|client| {
-            assert!(request.and_then(|request| client.submit(request, 0)).is_ok());
+            assert!(client.submit(request, 0).is_ok());
             while client.ready.is_empty() {
                 has_looked_up |= client.lookup.is_some();
                 client.polled.turn(None);

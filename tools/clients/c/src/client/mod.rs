@@ -1,15 +1,18 @@
 //! The state behind a `dkc_client`: requests in flight, results that were not taken, and the ids of namespaces.
 //!
 //! ```text
-//! submit ─► deferred, until the id of its namespace is known ─► in flight ─► ready ─► take_result
+//! submit ─┬─► deferred, until the id of its namespace is known ─┬─► in flight ─► ready ─► take_result
+//!         ├─► gathered, while more requests follow ─────────────┤
+//!         └─────────────────────────────────────────────────────┘
 //! ```
 //!
 //! If a cached id belongs to a dropped namespace, the request is deferred once more: the name may have a new id.
 //! A local read first asks one node for the id (`local_namespaces`), which needs no majority.
 //! A report stays in flight until its last operation has ended.
 //!
-//! Each accepted request is in one of these three until its result is taken, also after a fork or a panic.
+//! Each accepted request is in one of these four until its result is taken, also after a fork or a panic.
 
+mod gathering;
 mod local_namespaces;
 mod namespaces;
 
@@ -23,6 +26,7 @@ use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
 use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
+use gathering::Gathered;
 use namespaces::{Cached, Deferred, Lookup, Named, find_compatible, scope_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -33,6 +37,7 @@ use std::time::{Duration, Instant};
 /// Turns after its timeout in which `wait` goes on while connections have events. A server cannot keep it longer.
 const LATE_TURNS_MAX: usize = 16;
 
+const CANCELLED: &str = "cancelled before it was sent";
 const FORKED: &str = "the process was forked while the request was in flight: only the parent gets its result";
 
 pub(crate) struct Client {
@@ -41,8 +46,11 @@ pub(crate) struct Client {
     deferred: VecDeque<Deferred>,
     /// In flight whenever a request is deferred.
     lookup: Option<Lookup>,
+    gathered: VecDeque<Gathered>,
+    /// Whether the descriptor was made readable for the gathered requests.
+    is_announced: bool,
     in_flight: BTreeMap<OpId, Pending>,
-    /// The bytes of the requests that are deferred or in flight.
+    /// The bytes of the requests that are deferred, gathered or in flight.
     bytes: usize,
     ready: VecDeque<(u64, Outcome)>,
     /// The result that `call` waits for.
@@ -92,6 +100,8 @@ impl Client {
             requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT),
             deferred: VecDeque::new(),
             lookup: None,
+            gathered: VecDeque::new(),
+            is_announced: false,
             in_flight: BTreeMap::new(),
             bytes: 0,
             ready: VecDeque::new(),
@@ -113,8 +123,8 @@ impl Client {
         client
     }
 
-    /// Runs the body of an exported function. Before it, notices a fork; after it, updates the descriptor. A panic
-    /// breaks the client. The result is `None` if the body did not end.
+    /// Runs the body of an exported function. Before it, notices a fork. After it, sends all that it has queued, and
+    /// updates the descriptor. A panic breaks the client. The result is `None` if the body did not end.
     pub(crate) fn enter<T>(&mut self, body: impl FnOnce(&mut Client) -> T) -> Option<T> {
         let mut value = None;
         let result = catch_unwind(AssertUnwindSafe(|| {
@@ -122,12 +132,30 @@ impl Client {
                 self.end_all(FORKED, Status::Unreachable);
             }
             value = Some(body(self));
-            self.polled.suspend(self.wake);
+            self.polled.flush();
+            self.update_descriptor();
         }));
         if let Err(panic) = result {
             self.break_down(&describe_panic(panic.as_ref()));
         }
         value
+    }
+
+    /// Gathered requests make the descriptor readable, so that an event loop comes to send them.
+    fn update_descriptor(&mut self) {
+        // It stays readable while they wait. To announce each of them would cost the system call that gathering saves.
+        let has_gathered = !self.gathered.is_empty();
+        if !(has_gathered && self.is_announced) {
+            self.polled.suspend(self.wake || has_gathered);
+        }
+        self.is_announced = has_gathered && self.polled.has_descriptor();
+    }
+
+    /// Sends the gathered requests, unless they belong to the parent process, and frees the client.
+    pub(crate) fn close(mut self) {
+        if !self.gathered.is_empty() {
+            self.enter(Client::start_gathered);
+        }
     }
 
     #[cold]
@@ -148,7 +176,8 @@ impl Client {
     #[cold]
     fn end_all(&mut self, text: &str, status: Status) {
         let deferred = std::mem::take(&mut self.deferred).into_iter().map(|deferred| deferred.pending);
-        for pending in std::mem::take(&mut self.in_flight).into_values().chain(deferred) {
+        let gathered = std::mem::take(&mut self.gathered).into_iter().map(|gathered| gathered.pending);
+        for pending in std::mem::take(&mut self.in_flight).into_values().chain(deferred).chain(gathered) {
             let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
             self.finish(&pending, Failure::new(status, text).into());
         }
@@ -166,7 +195,7 @@ impl Client {
     }
 
     pub(crate) fn pending(&self) -> usize {
-        self.deferred.len() + self.in_flight.len() + self.ready.len()
+        self.deferred.len() + self.gathered.len() + self.in_flight.len() + self.ready.len()
     }
 
     pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
@@ -182,8 +211,13 @@ impl Client {
         self.polled.descriptor().map(|file| file.as_raw_fd()).map_err(failed)
     }
 
-    /// Accepts a request, unless too many are pending.
-    pub(crate) fn submit(&mut self, request: Request<'_>, tag: u64) -> Result<(), Failure> {
+    /// Accepts a request, unless it is invalid or too many are pending.
+    pub(crate) fn submit(&mut self, request: Result<Request<'_>, Failure>, tag: u64) -> Result<(), Failure> {
+        // After a refusal, the caller may never submit the request that was to end the gathering.
+        request.and_then(|request| self.accept(request, tag)).inspect_err(|_| self.start_gathered())
+    }
+
+    fn accept(&mut self, request: Request<'_>, tag: u64) -> Result<(), Failure> {
         if self.pending() >= self.requests_max || self.bytes + request.bytes > CLIENT_REQUEST_BYTES_DEFAULT {
             return Err(Failure::new(Status::Full, "too many requests are pending; take a result first"));
         }
@@ -221,8 +255,14 @@ impl Client {
         };
         let until = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
 
-        let mut late_turns = 0;
+        // While results are ready, the caller may submit a further request for each. Those are gathered too.
         self.collect();
+        if self.ready.is_empty() {
+            self.start_gathered();
+            self.collect();
+        }
+
+        let mut late_turns = 0;
         while self.ready.is_empty() {
             let wakeup = self.polled.turn(until);
             self.collect();
@@ -245,19 +285,22 @@ impl Client {
         let tagged = self.in_flight.iter().filter(|(_, pending)| pending.tag == Some(tag));
         let ids: Vec<OpId> = tagged.map(|(id, _)| *id).collect();
         ids.iter().for_each(|id| self.polled.cancel(*id));
-        let cancelled = ids.len() + self.cancel_deferred(tag);
+        let cancelled = ids.len() + self.cancel_deferred(tag) + self.cancel_gathered(tag);
         self.collect();
         self.wake |= !self.ready.is_empty();
         cancelled
     }
 
-    /// Sends a request, or defers it until its namespace has been looked up.
+    /// Queues or gathers a request, or defers it until its namespace has been looked up.
     fn start(&mut self, request: Request<'_>, tag: Option<u64>) -> Result<(), Failure> {
         if let Some(text) = &self.broken {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
 
-        let Request { work, kind, namespace: name, at, timeout, bytes } = request;
+        let Request { work, kind, namespace: name, at, timeout, bytes, has_more } = request;
+        if !has_more {
+            self.start_gathered();
+        }
         let deadline = self.polled.deadline(timeout);
         let mut pending =
             Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None, is_finding_namespace: false };
@@ -289,14 +332,22 @@ impl Client {
             }
         };
 
+        let pending = Pending { report, ..pending };
+        if has_more {
+            self.bytes += bytes;
+            self.gather(pending, op, scope);
+            return Ok(());
+        }
+
         let id = self.send(op, scope, deadline)?;
-        self.in_flight.insert(id, Pending { report, ..pending });
+        self.in_flight.insert(id, pending);
         self.bytes += bytes;
         Ok(())
     }
 
+    /// The operation leaves with the next turn, or at the end of `enter`. So those of one call share a system call.
     fn send(&mut self, op: AnyOp, scope: Scope, deadline: Micros) -> Result<OpId, Failure> {
-        self.polled.submit_any(op, scope, deadline).map_err(|error| match error {
+        self.polled.queue(op, scope, deadline).map_err(|error| match error {
             Rejected::Refused(error) => error.into(),
             _ => unreachable!("the options set no limit"),
         })
@@ -414,14 +465,14 @@ mod tests {
     use dkc::types::ids::UnixSeconds;
     use dkc::wire::frame::FrameKind;
 
-    const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
+    pub(super) const KEY: Columns<'_> = Columns { keys: b"a", ends: &[1], deltas: None };
 
-    fn submit(client: &mut Client, request: Result<Request<'_>, Failure>, tag: u64) -> Status {
-        let result = client.enter(|client| client.submit(request?, tag)).expect("no panic");
+    pub(super) fn submit(client: &mut Client, request: Result<Request<'_>, Failure>, tag: u64) -> Status {
+        let result = client.enter(|client| client.submit(request, tag)).expect("no panic");
         result.map_or_else(|failure| failure.status, |()| Status::Ok)
     }
 
-    fn next(client: &mut Client) -> Option<(u64, Status)> {
+    pub(super) fn next(client: &mut Client) -> Option<(u64, Status)> {
         client.enter(|client| client.wait(None)).expect("no panic");
         client.take_result().map(|result| (result.tag, result.status))
     }

@@ -4,7 +4,7 @@
 //! The lookup has the earliest deadline of these requests. When it ends, another one begins for the requests that are
 //! left.
 
-use super::{Client, Pending};
+use super::{CANCELLED, Client, Pending};
 use crate::abi::Status;
 use crate::outcome::{Failure, Outcome, PeriodLength};
 use crate::request::At;
@@ -125,7 +125,7 @@ impl Client {
         while let Some(index) = self.deferred.iter().position(|deferred| deferred.pending.tag == Some(tag))
             && let Some(deferred) = self.deferred.remove(index)
         {
-            self.finish(&deferred.pending, Failure::new(Status::Unreachable, "cancelled before it was sent").into());
+            self.finish(&deferred.pending, Failure::new(Status::Unreachable, CANCELLED).into());
         }
         if self.deferred.is_empty() {
             self.restart_lookup();

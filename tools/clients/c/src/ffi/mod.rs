@@ -64,7 +64,9 @@ unsafe fn submit<'a>(
     build: impl FnOnce(&Parameters<'a>) -> Result<Request<'a>, Failure>,
 ) -> Status {
     // SAFETY: the caller passes a client and a request.
-    unsafe { with_status(client, |client| Ok(client.submit(build(&parameters(request)?)?, tag)?)) }
+    unsafe {
+        with_status(client, |client| Ok(client.submit(parameters(request).and_then(|given| build(&given)), tag)?))
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -106,7 +108,7 @@ unsafe extern "C" fn dkc_open(options: *const DkcOptions, client: *mut *mut Clie
 unsafe extern "C" fn dkc_close(client: *mut Client) {
     if !client.is_null() {
         // SAFETY: the pointer comes from `Box::into_raw`, and the caller does not use it again.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(unsafe { Box::from_raw(client) })));
+        let _ = catch_unwind(AssertUnwindSafe(|| unsafe { Box::from_raw(client) }.close()));
     }
 }
 

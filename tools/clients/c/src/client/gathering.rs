@@ -1,0 +1,138 @@
+//! Requests with `DKC_MORE`. They wait here, and then leave together: with one system call for each connection.
+//!
+//! They do not wait in the buffers of their connections, because their timers would run there. A caller that pauses
+//! would then make them time out with an unknown outcome, and would make the client avoid a healthy server.
+
+use super::{CANCELLED, Client, Pending};
+use crate::abi::Status;
+use crate::outcome::Failure;
+use dkc::client::Scope;
+use dkc::client::core::AnyOp;
+
+/// Requests leave when this many are gathered. More would save little, and servers would idle meanwhile.
+const GATHERED_REQUESTS_MAX: usize = 64;
+/// The same for their bytes.
+const GATHERED_BYTES_MAX: usize = 64 << 10;
+
+pub(super) struct Gathered {
+    pub(super) pending: Pending,
+    /// `None` while it is being started.
+    op: Option<AnyOp>,
+    scope: Scope,
+}
+
+impl Client {
+    pub(super) fn gather(&mut self, pending: Pending, op: AnyOp, scope: Scope) {
+        self.gathered.push_back(Gathered { pending, op: Some(op), scope });
+        let bytes: usize = self.gathered.iter().map(|gathered| gathered.pending.bytes).sum();
+        if self.gathered.len() >= GATHERED_REQUESTS_MAX || bytes >= GATHERED_BYTES_MAX {
+            self.start_gathered();
+        }
+    }
+
+    /// Starts all gathered requests, in order. Their timeouts begin now.
+    pub(super) fn start_gathered(&mut self) {
+        // A request stays in the queue until it has started, so that a panic cannot lose it.
+        while let Some(first) = self.gathered.front_mut() {
+            let op = first.op.take().expect("it is started once");
+            let scope = first.scope;
+            let deadline = self.polled.deadline(first.pending.timeout);
+            let started = self.send(op, scope, deadline);
+
+            let pending = self.gathered.pop_front().expect("it was found").pending;
+            match started {
+                Ok(id) => drop(self.in_flight.insert(id, Pending { deadline, ..pending })),
+                Err(failure) => {
+                    self.finish(&pending, failure.into());
+                    self.wake = true;
+                }
+            }
+        }
+    }
+
+    /// Ends the gathered requests with this tag, and returns how many there were.
+    pub(super) fn cancel_gathered(&mut self, tag: u64) -> usize {
+        let before = self.gathered.len();
+        while let Some(index) = self.gathered.iter().position(|gathered| gathered.pending.tag == Some(tag))
+            && let Some(gathered) = self.gathered.remove(index)
+        {
+            self.finish(&gathered.pending, Failure::new(Status::Unreachable, CANCELLED).into());
+        }
+        before - self.gathered.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{KEY, next, submit};
+    use super::*;
+    use crate::request::{Parameters, Request};
+    use dkc::client::Options;
+    use dkc::sim::host::Server;
+    use dkc::types::ids::Micros;
+    use std::time::Duration;
+
+    fn client_of(server: &Server) -> Client {
+        Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), None)
+    }
+
+    fn more() -> Parameters<'static> {
+        Parameters { has_more: true, ..Parameters::default() }
+    }
+
+    #[test]
+    fn gathering_ends_at_its_limits() {
+        let server = Server::start();
+        for (bytes, limit) in [(1, GATHERED_REQUESTS_MAX), (GATHERED_BYTES_MAX / 4, 4)] {
+            let mut client = client_of(&server);
+            for submitted in 1..=2 * limit {
+                let request = more().increment(&KEY).map(|request| Request { bytes, ..request });
+                assert_eq!(submit(&mut client, request, 0), Status::Ok);
+                assert_eq!((client.gathered.len(), client.pending()), (submitted % limit, submitted));
+            }
+            (0..2 * limit).for_each(|_| assert_eq!(next(&mut client), Some((0, Status::Ok))));
+            assert_eq!(client.bytes, 0);
+        }
+    }
+
+    #[test]
+    fn gathering_goes_on_while_results_are_ready() {
+        let server = Server::start();
+        let mut client = client_of(&server);
+        for tag in [1, 2] {
+            assert_eq!(submit(&mut client, more().increment(&KEY), tag), Status::Ok);
+        }
+        assert_eq!(client.enter(|client| client.cancel(1)), Some(1));
+        assert_eq!((next(&mut client), client.gathered.len()), (Some((1, Status::Unreachable)), 1));
+        assert_eq!([(); 2].map(|()| next(&mut client)), [Some((2, Status::Ok)), None]);
+    }
+
+    #[test]
+    fn the_timeout_begins_when_the_request_leaves() {
+        let server = Server::start();
+        let mut client = client_of(&server);
+        assert_eq!(submit(&mut client, more().increment(&KEY), 1), Status::Ok);
+        client.gathered[0].pending.deadline = Micros(0);
+        assert_eq!(next(&mut client), Some((1, Status::Ok)));
+    }
+
+    #[test]
+    fn a_request_that_cannot_start_fails_alone() {
+        let server = Server::start();
+        let mut client = client_of(&server);
+        let empty_window = Parameters { last_seconds: Some(0), ..more() };
+        assert_eq!(submit(&mut client, empty_window.top(1), 1), Status::Ok);
+        assert_eq!(submit(&mut client, more().increment(&KEY), 2), Status::Ok);
+        assert_eq!([(); 3].map(|()| next(&mut client)), [Some((1, Status::Refused)), Some((2, Status::Ok)), None]);
+    }
+
+    #[test]
+    fn a_panic_ends_the_gathered_requests() {
+        let server = Server::start();
+        let mut client = client_of(&server);
+        assert_eq!(submit(&mut client, more().get(&KEY), 1), Status::Ok);
+        assert_eq!(client.enter(|_| panic!("a bug")), None::<()>);
+        assert_eq!(submit(&mut client, more().get(&KEY), 2), Status::Failed);
+        assert_eq!([(); 2].map(|()| next(&mut client)), [Some((1, Status::Failed)), None]);
+    }
+}
