@@ -103,8 +103,10 @@ func (d *driver) takeCalls() {
 	}
 	d.finished = 0
 	count := d.queue.len()
+	// A lone call leaves at once. Several are sent together, by receive at the latest.
+	more := count > 1
 	var open map[destination]group
-	if count > 1 && time.Now().After(d.aloneUntil) {
+	if more && time.Now().After(d.aloneUntil) {
 		open = map[destination]group{}
 	}
 	for ; count > 0 && !d.full; count-- {
@@ -113,35 +115,35 @@ func (d *driver) takeCalls() {
 			break
 		}
 		if open == nil || !c.shareable || !d.routed[c.scope.namespace] {
-			d.send(group{c})
+			d.send(group{c}, more)
 			continue
 		}
 		to := destination{c.scope, d.library.shardOf(&c.request)}
 		if open[to] = append(open[to], c); len(open[to]) == maxSharedKeys {
-			d.send(open[to])
+			d.send(open[to], more)
 			delete(open, to)
 		}
 	}
 	for _, g := range open {
-		d.send(g)
+		d.send(g, more)
 	}
 }
 
-func (d *driver) send(g group) {
-	if d.full || !d.submit(g) {
+func (d *driver) send(g group, more bool) {
+	if d.full || !d.submit(g, more) {
 		d.ready = append(d.ready, g)
 	}
 }
 
 func (d *driver) submitReady() {
-	for len(d.ready) > 0 && !d.full && d.submit(d.ready[0]) {
+	for len(d.ready) > 0 && !d.full && d.submit(d.ready[0], len(d.ready) > 1) {
 		d.ready[0] = nil
 		d.ready = d.ready[1:]
 	}
 }
 
 // submit returns false if the library is full, and the group must be submitted again.
-func (d *driver) submit(g group) bool {
+func (d *driver) submit(g group, more bool) bool {
 	r := g[0].request
 	if len(g) > 1 {
 		b := batch{d.shared.keys[:0], d.shared.ends[:0], d.shared.deltas[:0]}
@@ -153,7 +155,7 @@ func (d *driver) submit(g group) bool {
 		r.batch, d.shared = b, b
 	}
 	d.lastTag++
-	failure, full := d.library.submit(&r, d.lastTag)
+	failure, full := d.library.submit(&r, d.lastTag, more)
 	switch {
 	case full:
 		d.full = true
@@ -166,7 +168,8 @@ func (d *driver) submit(g group) bool {
 	return true
 }
 
-// receive delivers all replies that the library has. Their errors get this cause.
+// receive sends the gathered requests, and delivers all replies that the library has. Their
+// errors get this cause.
 func (d *driver) receive(cause error) {
 	for {
 		tag, r, ok := d.library.next()

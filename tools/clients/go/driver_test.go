@@ -39,6 +39,32 @@ func TestIncrementsShareABatchForEachShard(t *testing.T) {
 	}
 }
 
+// A write that is cancelled shows whether it was sent: only then is its outcome unknown.
+func TestSeveralCallsAreGatheredAndALoneCallIsNot(t *testing.T) {
+	for _, calls := range []int{1, 3} {
+		m, key := openManual(t, plain(t)), unique()
+		m.warmUp(m.Counters)
+		resume := pause(t)
+		var results []<-chan outcome
+		for i := 0; i < calls; i++ {
+			results = append(results, m.enqueue(background, m.Counters, key, 1, Unshared()))
+		}
+		m.driver.takeCalls()
+		for tag := range m.driver.inFlight {
+			m.driver.library.cancel(tag)
+		}
+		m.run()
+		want := ErrUnknown
+		if calls > 1 && canGather {
+			want = ErrUnreachable
+		}
+		for _, result := range results {
+			matches(t, (<-result).err, want)
+		}
+		resume()
+	}
+}
+
 func TestCallersOfASharedBatchGetTheirOwnOutcomes(t *testing.T) {
 	name := newNamespace(t, open(t, plain(t)), Min(0)).scope.namespace
 	m, key := openManual(t, plain(t)), unique()

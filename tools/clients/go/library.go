@@ -115,6 +115,15 @@ const (
 	codeUnauthenticated = C.DKC_CODE_UNAUTHENTICATED
 )
 
+// flagMore is DKC_MORE, and versionOfMore the first version that has it. Older headers lack the name.
+const (
+	flagMore      = 256
+	versionOfMore = 6000
+)
+
+// canGather is true if the library can send many requests together. Older ones refuse the flag.
+var canGather = C.dkc_version() >= versionOfMore
+
 // operation names a function of the library.
 type operation int
 
@@ -203,7 +212,8 @@ func (l library) events() (*os.File, error) {
 }
 
 // submit starts a request. Unless it fails or the library is full, next will return its reply.
-func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
+// With more, the library may gather it with later ones, until next has no reply left.
+func (l library) submit(r *request, tag uint64, more bool) (failure *Error, full bool) {
 	options := C.dkc_request{
 		flags:        C.uint32_t(r.flags),
 		at:           C.uint64_t(r.scope.at),
@@ -211,6 +221,9 @@ func (l library) submit(r *request, tag uint64) (failure *Error, full bool) {
 		maximum:      C.int64_t(r.maximum),
 		ttl_ms:       C.uint64_t(r.ttlMillis),
 		last_seconds: C.uint64_t(r.lastSeconds),
+	}
+	if more && canGather {
+		options.flags |= flagMore
 	}
 	bucket := C.dkc_bucket{
 		rate:      C.uint64_t(r.bucket.Rate),
