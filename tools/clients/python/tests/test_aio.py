@@ -10,6 +10,7 @@ from cluster import PATIENCE, PLAIN
 
 import dkc
 import dkc.aio
+from dkc._native import lib
 
 
 def test_it_has_the_methods_of_the_blocking_client() -> None:
@@ -57,6 +58,37 @@ def test_1000_tasks_share_a_client(key: str, requests_max: int) -> None:
 
             counts = await asyncio.gather(*(count() for _ in range(1000)))
             assert sorted(count for three in counts for count in three) == list(range(1, 3001))
+
+    asyncio.run(main())
+
+
+def test_a_call_is_gathered_only_beside_others(key: str) -> None:
+    async def main() -> None:
+        async with PLAIN.aio_client() as client:
+            await client.increment(key)
+            multiplexer = client._driver._multiplexer
+            assert multiplexer is not None
+            with PLAIN.paused():
+                calls = asyncio.gather(*(client.increment(key) for _ in range(3)), return_exceptions=True)
+                await asyncio.sleep(0)
+                # A write that is cancelled shows whether it was sent: only then is its outcome unknown.
+                for tag in list(multiplexer._futures):
+                    multiplexer._handle.cancel(tag)
+                later = dkc.Unreachable if lib.dkc_version() >= 6_000 else dkc.Unknown
+                assert [type(error) for error in await calls] == [dkc.Unknown, later, later]
+
+    asyncio.run(main())
+
+
+def test_aclose_sends_the_gathered_calls(key: str) -> None:
+    async def main() -> None:
+        client = PLAIN.aio_client()
+        await client.increment(key)
+        with PLAIN.paused():
+            calls = asyncio.gather(*(client.increment(key) for _ in range(3)), return_exceptions=True)
+            await asyncio.sleep(0)
+            await client.aclose()
+            assert [type(error) for error in await calls] == [dkc.Unknown] * 3
 
     asyncio.run(main())
 

@@ -3,7 +3,7 @@
 import asyncio
 import os
 
-from dkc._native import ABANDONED, CLOSED, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
+from dkc._native import ABANDONED, CLOSED, MORE, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
 from dkc._types import T
 
@@ -35,8 +35,8 @@ class Multiplexer:
     def detach(self) -> None:
         """Ends all calls, and stops watching the descriptor."""
         if self._handle.is_usable:
-            if self._handle.interrupted:
-                self._drain()
+            # This sends the gathered requests, and completes an interrupted delivery.
+            self._drain()
             for tag in list(self._futures):
                 self._handle.cancel(tag)
             self._drain()
@@ -63,6 +63,12 @@ class Multiplexer:
             return True
         if self._handle.interrupted:
             self._drain()
+
+        # A lone request leaves at once. Beside others it is gathered: that makes the descriptor readable, so the loop
+        # sends it when all tasks that are ready have run. An operation may submit the same request again.
+        options = request.options
+        options.flags = options.flags | MORE if self._futures else options.flags & ~MORE
+
         tag = next(tags)
         rejection = self._handle.submit(request, tag)
         if rejection is None:
