@@ -38,7 +38,7 @@ pub(super) fn run(fixture: &Fixture) -> Result<()> {
     table::check_runner(fixture, "go", &mut in_module(&["run", &checked, "./internal/tablerunner"]))?;
     let errors = String::from_utf8(in_module(&["build", "."]).env("CGO_ENABLED", "0").output()?.stderr)?;
     ensure!(errors.contains("needs cgo") && !errors.contains("undefined"), "a build without cgo prints: {errors}");
-    go(BENCHMARK, &["vet", "."])?;
+    go(BENCHMARK, &["vet", "./..."])?;
     go(MODULE, &["test", &checked, "-race", "-vet=off", "-count=1", "-failfast", "-timeout=5m", "-v", "."])?;
     let folder = std::env::temp_dir().join(format!("dkc-go-{}", std::process::id()));
     fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;

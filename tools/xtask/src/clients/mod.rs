@@ -41,11 +41,12 @@ pub(crate) struct Flags {
     /// Runs this command with the clusters instead, in the root of the repository.
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", conflicts_with = "languages")]
     exec: Vec<String>,
-    /// Measures the CPU time of each client instead, on release builds. DKC_PROGRAMS then needs `examples/client_cpu` too.
+    /// Measures each client instead, with one caller and with many, on release builds. DKC_PROGRAMS then needs
+    /// `dkc-server`, `client_cpu` and `client_callers`.
     #[arg(long, conflicts_with_all = ["languages", "exec"])]
     bench: bool,
-    /// How long the benchmark measures, after its builds.
-    #[arg(long, default_value_t = 60, requires = "bench")]
+    /// How long the benchmark measures, not counting its builds.
+    #[arg(long, default_value_t = 120, requires = "bench")]
     seconds: u64,
 }
 

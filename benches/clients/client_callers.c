@@ -1,0 +1,76 @@
+/* Many requests in flight on one C client, for `cargo xtask clients --bench`, which describes the arguments and the output. */
+
+#define _POSIX_C_SOURCE 200809L
+
+#include <dkc.h>
+#include <stdbool.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+
+enum { KEYS = 1024, KEY_BYTES = 16, ID_TTL_SECONDS = 60, BURST = 1000000 };
+
+static char keys[KEYS][KEY_BYTES + 1];
+static dkc_client *client;
+static dkc_request request = {.size = sizeof request};
+static bool is_event;
+static const char *run;
+
+static void fail(const char *text) {
+    fprintf(stderr, "%s\n", text);
+    exit(1);
+}
+
+static void submit(long number) {
+    const dkc_batch batch = {.size = sizeof batch, .count = 1, .keys = keys[number % KEYS], .ends = (uint32_t[]){KEY_BYTES}};
+    int32_t status;
+    if (is_event) {
+        char id[DKC_ID_BYTES_MAX];
+        const uint32_t end = (uint32_t)snprintf(id, sizeof id, "%.200s:%ld", run, number);
+        const dkc_event_ids ids = {.size = sizeof ids, .ttl_seconds = ID_TTL_SECONDS, .ids = id, .ends = &end};
+        status = dkc_increment_once(client, &batch, &ids, &request, 0);
+    } else {
+        const dkc_bucket bucket = {.size = sizeof bucket, .rate = 1, .period_ms = 1000, .burst = BURST};
+        status = dkc_throttle(client, &batch, &bucket, &request, 0);
+    }
+    if (status != DKC_OK) fail(dkc_error(client)->text);
+}
+
+/* Each result makes room for the next request. */
+static void call_all(long callers, long from, long to) {
+    for (long submitted = from, ended = from; ended < to; ended++) {
+        while (submitted < to && submitted < ended + callers) submit(submitted++);
+        const dkc_result *result = dkc_next(client, -1);
+        if (result == NULL || result->status != DKC_OK) fail(result ? result->text : "interrupted");
+        if (!is_event && result->waits_ms[0] != 0) fail("a bucket is empty");
+    }
+}
+
+static long long nanos(clockid_t clock) {
+    struct timespec time;
+    clock_gettime(clock, &time);
+    return time.tv_sec * 1000000000LL + time.tv_nsec;
+}
+
+int main(int argc, char **argv) {
+    if (argc != 6 || (strcmp(argv[1], "event") != 0 && strcmp(argv[1], "throttle") != 0)) {
+        fail("usage: client_callers event|throttle HOST:PORT CALLERS CALLS RUN");
+    }
+    const long callers = atol(argv[3]), calls = atol(argv[4]), warm_up = calls / 10 + 1;
+    is_event = strcmp(argv[1], "event") == 0;
+    run = argv[5];
+    for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", is_event ? "bench" : "limit", i);
+
+    /* An older library can be measured too. */
+    if (dkc_version() >= 6000) request.flags = DKC_MORE;
+    const dkc_options options = {.size = sizeof options, .endpoints = argv[2]};
+    if (dkc_open(&options, &client) != DKC_OK) fail(dkc_error(client)->text);
+    call_all(callers, 0, warm_up);
+
+    const long long start = nanos(CLOCK_MONOTONIC), cpu_start = nanos(CLOCK_PROCESS_CPUTIME_ID);
+    call_all(callers, warm_up, warm_up + calls);
+    printf("%lld %lld\n", nanos(CLOCK_MONOTONIC) - start, nanos(CLOCK_PROCESS_CPUTIME_ID) - cpu_start);
+    dkc_close(client);
+    return 0;
+}

@@ -1,0 +1,151 @@
+//! `cargo xtask clients --bench`: measures the client of each language, with [one caller](cpu) and with [many](callers).
+//!
+//! The programs take turns against one server with one store, so that all meet the same noise.
+
+mod callers;
+mod cpu;
+
+use super::fixture::prebuilt_or;
+use super::{go, install_packages, python};
+use crate::libdkc::{self, Profile, SOURCES};
+use crate::package::target_folder;
+use crate::process::{cargo, run as run_program};
+use crate::reserved_address::ReservedAddress;
+use crate::server::{Server, empty_folder};
+use anyhow::{Context, Result, ensure};
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const KEYS: u64 = 1_024;
+/// Debian's package of go-redis, and its folder.
+const GO_REDIS: (&str, &str) = ("/usr/share/gocode/src/gopkg.in/redis.v5", "golang-gopkg-redis.v5-dev");
+
+/// What the loads share.
+struct Bench {
+    folder: PathBuf,
+    /// The prefix of the installed library.
+    library: PathBuf,
+    /// The folder with the server and the Rust programs.
+    programs: PathBuf,
+    /// An interpreter that has the client.
+    python: PathBuf,
+    server: Server,
+}
+
+/// Measures for about this long, not counting the builds.
+pub(super) fn run(duration: Duration) -> Result<()> {
+    install_packages(&[go::TOOLS[0], go::TOOLS[1], GO_REDIS])?;
+    let folder = empty_folder("clients-bench")?;
+    let library = prebuilt_or("DKC_LIBRARY", || {
+        libdkc::install(&folder.join("libdkc"), Profile::Release).map(|()| folder.join("libdkc"))
+    })?;
+    let programs = prebuilt_or("DKC_PROGRAMS", || {
+        // Built together, the server and the clients would get each other's features.
+        cargo(&["build", "--locked", "--release", "--bin", "dkc-server"])?;
+        cargo(&["build", "--locked", "--release", "--package", "dkc-client-benches"])?;
+        Ok(target_folder().join("release"))
+    })?;
+    let python = python::install(&folder, &library)?;
+
+    let reserved = ReservedAddress::new()?;
+    let (mut command, address) = (Command::new(programs.join("dkc-server")), reserved.address);
+    command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
+    let server = Server::start(command.arg("--data-dir").arg(folder.join("data")), address, &folder.join("dkc.log"))?;
+    let bench = Bench { folder, library, programs, python, server };
+
+    let sent = cpu::run(&bench, duration / 2)? + callers::run(&bench, duration / 2)?;
+    let counted = sum_of_counts(address)?;
+    ensure!(counted == sent, "the clients should have sent {sent} increments, but the server has counted {counted}");
+
+    drop(bench.server);
+    std::fs::remove_dir_all(&bench.folder).with_context(|| format!("cannot remove {}", bench.folder.display()))
+}
+
+impl Bench {
+    /// Builds a program of `benches/clients`. It gets the header of this checkout, because the library may be older.
+    fn build_c(&self, name: &str) -> Result<PathBuf> {
+        let program = self.folder.join(name);
+        let source = format!("benches/clients/{name}.c");
+        let include = format!("-I{SOURCES}/include");
+        let lib = format!("-L{}/lib", self.library.display());
+        run_program(
+            "cc",
+            &["-std=c99", "-O2", &include, &source, &lib, "-ldkc", "-o", &program.to_string_lossy()],
+            &[],
+        )?;
+        Ok(program)
+    }
+
+    /// Builds the Go program in the folder `package`.
+    fn build_go(&self, name: &str, package: &str, tags: &str, environment: &[(&str, &str)]) -> Result<PathBuf> {
+        let program = self.folder.join(name);
+        let mut command = Command::new("go");
+        command.args(["build", "-tags", tags, "-o"]).arg(&program).current_dir(package);
+        command.envs(go::settings(&self.folder)).envs(environment.iter().copied());
+        command.env("PKG_CONFIG_PATH", self.library.join("lib/pkgconfig"));
+        let status = command.status().context("cannot run go")?;
+        ensure!(status.success(), "cannot build {}: {status}", program.display());
+        Ok(program)
+    }
+
+    /// Runs a program with further arguments, and returns the numbers that it prints.
+    fn measure<const N: usize>(&self, program: &[PathBuf], arguments: &[String]) -> Result<[f64; N]> {
+        let mut command = Command::new(&program[0]);
+        command.args(&program[1..]).args(arguments);
+        command.env("LD_LIBRARY_PATH", self.library.join("lib")).env_remove("DKC_CREDENTIALS");
+        let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot run {command:?}"))?;
+        ensure!(output.status.success(), "{command:?} failed: {}", output.status);
+
+        let printed = String::from_utf8_lossy(&output.stdout);
+        let numbers: Option<Vec<f64>> = printed.split_whitespace().map(|word| word.parse().ok()).collect();
+        let numbers = numbers.and_then(|numbers| numbers.try_into().ok());
+        numbers.with_context(|| format!("{command:?} should print {N} numbers, not {printed:?}"))
+    }
+}
+
+/// Gives each contestant a turn under each load, in rounds, for about this long. Returns the number of rounds.
+fn take_turns(
+    duration: Duration,
+    loads: usize,
+    contestants: usize,
+    mut measure: impl FnMut(usize, usize) -> Result<()>,
+) -> Result<u32> {
+    let (start, mut rounds) = (Instant::now(), 0);
+    // Another round begins only if it should end in time.
+    while rounds == 0 || start.elapsed() + start.elapsed() / rounds < duration {
+        for load in 0..loads {
+            for turn in 0..contestants {
+                // No client always follows the same one.
+                measure(load, if rounds % 2 == 0 { turn } else { contestants - 1 - turn })?;
+            }
+        }
+        rounds += 1;
+    }
+    Ok(rounds)
+}
+
+/// How many requests a program sends if it measures this many.
+fn with_warm_up(requests: u64) -> u64 {
+    requests + requests / 10 + 1
+}
+
+/// Reads all counters of the benchmark through the Redis protocol.
+fn sum_of_counts(server: SocketAddr) -> Result<u64> {
+    let mut stream = TcpStream::connect(server)?;
+    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    let keys: String = (0..KEYS).map(|number| format!("$16\r\nbench:{number:010}\r\n")).collect();
+    stream.write_all(format!("*{}\r\n$4\r\nMGET\r\n{keys}", KEYS + 1).as_bytes())?;
+    // After the array's length, each count has a line with its length and one with its digits.
+    let counts = BufReader::new(stream).lines().skip(2).step_by(2).take(KEYS as usize);
+    counts.map(|line| line?.parse::<u64>().context("the server has not replied with a count")).sum()
+}
+
+/// The minimum, the median and the maximum of at least one value.
+fn spread(mut values: Vec<f64>) -> [f64; 3] {
+    values.sort_by(f64::total_cmp);
+    let last = values.len() - 1;
+    [values[0], values[last / 2].midpoint(values[last.div_ceil(2)]), values[last]]
+}
