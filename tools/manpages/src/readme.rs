@@ -55,7 +55,9 @@ fn the_commands_in_the_documents_exist() {
             ["cargo", "run", "--release", "-p", program, "--", ..] => check(&[&[program], &words[6..]].concat()),
             ["cargo", "run", "--release"] => check(&["dkc-server"]),
             ["cargo", "run", "--release", "--", ..] => check(&[&["dkc-server"], &words[4..]].concat()),
-            ["dkc" | "dkc-bench" | "dkc-server", ..] => check(&words),
+            ["dkc" | "dkc-bench" | "dkc-server", ..] => {
+                check(words.split(|word| *word == "|").next().unwrap_or_default());
+            }
             ["cargo", "bench", "--bench", name] => {
                 assert!(MANIFEST.contains(&format!("[[bench]]\nname = \"{name}\"")), "{command}");
             }
@@ -113,7 +115,7 @@ fn may_have_flag(code: &str, flag: &str) -> bool {
 fn the_flags_in_the_documents_exist() {
     let pages = pages();
     let lines = pages.lines().filter(|line| !line.starts_with('$'));
-    let other_programs = ["cargo ", "UPDATE_GOLDENFILES=1 cargo ", "cp ", "docker "];
+    let other_programs = ["cargo ", "UPDATE_GOLDENFILES=1 cargo ", "cp ", "curl ", "docker "];
     let is_ours = |code: &&str| !other_programs.iter().any(|program| code.starts_with(program));
     for code in lines.flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_ours) {
         let flags = code.split_whitespace().filter_map(|word| word.strip_prefix("--"));
