@@ -65,6 +65,8 @@ use std::time::Duration;
 const COMMANDS_MAX: usize = 256;
 /// Reads from one socket before the others get their turn.
 const READS_MAX: usize = 16;
+/// How often the task yields to callers before it sends their requests, at most.
+const YIELDS_MAX: u32 = 2;
 /// Timers are set at most this far ahead, because tokio's timers have a limit.
 const TIMER_MAX: Duration = Duration::from_secs(3_600);
 
@@ -128,6 +130,7 @@ impl Client {
             process,
             origin: Instant::now(),
             commands: receiver,
+            yields: 0,
             waiting: None,
             closed: false,
             replies: BTreeMap::new(),
@@ -581,6 +584,8 @@ struct Driver {
     process: Process,
     origin: Instant,
     commands: mpsc::Receiver<Command>,
+    /// How often the task has yielded since it last did I/O.
+    yields: u32,
     /// A command that the core has no room for yet.
     waiting: Option<Command>,
     closed: bool,
@@ -602,7 +607,16 @@ impl Driver {
         }
 
         loop {
+            // The first caller wakes this task, and tokio runs it before the other callers. So yield while their
+            // commands keep coming, or most requests would have a system call of their own. A lone one leaves at once.
             let mut busy = self.take_commands(context);
+            if busy && self.replies.len() > 1 && self.yields < YIELDS_MAX {
+                self.yields += 1;
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            self.yields = 0;
+
             busy |= self.take_output();
             busy |= self.dial(context);
             let links: Vec<LinkId> = self.sockets.keys().copied().collect();
