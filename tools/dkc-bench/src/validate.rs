@@ -77,7 +77,7 @@ impl Validation {
 /// Compares every count with the acknowledged increments.
 ///
 /// # Errors
-/// The counts could not be read, or so many increments were refused that not all were recorded.
+/// Reading the counts failed, or the list of refused increments reached its limit and is incomplete.
 pub(crate) fn validate(plan: &Plan, records: &[Record]) -> anyhow::Result<Validation> {
     let (mut client, mut resent) = (control::client(plan), 0);
     let expected = expected(plan, records, |unanswered, fates| {

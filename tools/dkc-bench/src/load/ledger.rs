@@ -26,7 +26,7 @@ pub(crate) struct Fate {
 
 impl Fate {
     pub(crate) fn of(code: ErrorCode) -> Fate {
-        // No other event has the id of a duplicate, so an earlier attempt of this one was counted.
+        // Each event has a unique id. So `Duplicate` means that this is a retry, and that the event was already counted.
         let is_acknowledged = matches!(code, ErrorCode::Ok | ErrorCode::Duplicate);
         Fate { is_acknowledged, is_unknown: code == ErrorCode::Unknown }
     }
