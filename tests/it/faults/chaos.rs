@@ -37,7 +37,7 @@ use rustix::process::Signal;
 
 use crate::faults::chaos::splits::Splitter;
 use crate::faults::wrong_disks;
-use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
 use crate::harness::faulty_disk::Fault;
 use crate::harness::proxy::LinkFault;
 use crate::harness::server::{TEST_TIMEOUT, await_that, faketime, older_server, variable};
@@ -55,8 +55,6 @@ const WINDOW_INTERVAL: Duration = Duration::from_secs(1);
 const JOINED_MAX: usize = 2;
 /// The shortest time after which an unreachable node can count as dead.
 const DEAD_AFTER_MICROS: u64 = 5_000_000;
-/// A node can be replaced after it was unreachable for this long.
-const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 
 /// What happened in all rounds.
 #[derive(Debug, Default)]

@@ -31,6 +31,8 @@ use crate::harness::slow_link::LinkSpeed;
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
+/// A node can be replaced after it was unreachable for this long.
+pub(crate) const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 
 /// The configuration of a test cluster.
 #[derive(Clone, Copy)]
@@ -380,12 +382,16 @@ impl Cluster {
     }
 
     /// Adds a node as an operator does, with an invitation, and returns its number in this cluster, from 0 on. A node
-    /// that replaces another one gets its addresses.
+    /// that replaces another one gets its addresses, and first waits until the cluster allows that.
     pub(crate) fn join(&mut self, invited_by: usize, replaces: Option<usize>) -> usize {
         let number = self.nodes.len();
         let mut command = bare_command();
         command.arg("invite").arg("--data-dir").arg(self.data_dir(invited_by));
         if let Some(replaced) = replaces {
+            let mut client = self.client(TEST_TIMEOUT);
+            await_that("the node can be replaced", || {
+                client.cluster_status().is_ok_and(|status| status.nodes[replaced].silent_micros > REPLACED_AFTER_MICROS)
+            });
             command.args(["--replaces", &(replaced + 1).to_string()]);
         }
         let invitation = command.output().expect("the server's binary runs");

@@ -12,7 +12,7 @@ use dkc::types::cluster::{ClusterChange, ClusterSettings, ClusterStatus, NodeSta
 use dkc::types::ids::{NodeNumber, ShardId};
 use dkc::types::operator::{OperatorKey, PlannedNode};
 
-use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::cluster::{Cluster, REPLACED_AFTER_MICROS, Setup};
 use crate::harness::server::{TEST_TIMEOUT, await_that, variable};
 use crate::harness::writers::{Noticed, Writers, print_beside_limit};
 use crate::resizing::moves::{Moves, StatusWatch};
@@ -21,8 +21,6 @@ use crate::resizing::moves::{Moves, StatusWatch};
 const SHARDS: u32 = 12;
 /// Their replicas and those of the meta shard, with three copies.
 const REPLICAS: u32 = 3 * (SHARDS + 1);
-/// A node can be replaced after it was unreachable for this long.
-const REPLACED_AFTER_MICROS: u64 = 10_000_000;
 /// For how long latencies are measured before and after each step, at least.
 const CALM_MIN: Duration = Duration::from_millis(200);
 /// Keys in a request.
