@@ -55,11 +55,11 @@ fn a_team_validates_its_events_although_a_leader_is_killed() {
     let leader = (0..3).max_by_key(|&node| cluster.led_by(node).len()).expect("there are nodes");
     let mut endpoints = cluster.endpoints();
     endpoints.swap(0, leader);
-    let load = "run -n ads --mix event=8,throttle=1,get=1 --keys 2000 --batch 20 --no-spread --seconds 86400 \
-                --warmup 0 --id-ttl 1d --validate --json";
+    let load = "run -n ads --mix event=8,throttle=1,get=1 --keys 2000 --batch 20 --no-spread --warmup 0 \
+                --id-ttl 1d --validate --json";
     let patience = TEST_TIMEOUT.as_secs().to_string();
     let mut command = bare_command_of(dkc_bench());
-    command.args(load.split(' ')).args(["--dial-timeout", &patience, "--timeout", &patience]);
+    command.args(load.split(' ')).args(["--seconds", &patience, "--dial-timeout", &patience, "--timeout", &patience]);
     command.args(["--endpoints", &endpoints.join(",")]).arg("--credentials").arg(team);
     let run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("dkc-bench runs");
 
