@@ -124,21 +124,8 @@ impl Client {
     #[must_use]
     pub fn with_options(options: &Options) -> Client {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let process = Process::current();
-        let mut driver = Driver {
-            core: core::Client::with_options(options.clone(), process::seed()),
-            process,
-            origin: Instant::now(),
-            commands: receiver,
-            yields: 0,
-            waiting: None,
-            closed: false,
-            replies: BTreeMap::new(),
-            dialling: BTreeMap::new(),
-            sockets: BTreeMap::new(),
-            timer: Box::pin(sleep_until(Instant::now())),
-            deadline: None,
-        };
+        let mut driver = Driver::new(options, receiver);
+        let process = driver.process;
         ::tokio::spawn(poll_fn(move |context| driver.poll(context)));
         Client { commands, process, timeout: options.timeout, scope: Scope::default() }
     }
@@ -597,6 +584,23 @@ struct Driver {
 }
 
 impl Driver {
+    fn new(options: &Options, commands: mpsc::Receiver<Command>) -> Driver {
+        Driver {
+            core: core::Client::with_options(options.clone(), process::seed()),
+            process: Process::current(),
+            origin: Instant::now(),
+            commands,
+            yields: 0,
+            waiting: None,
+            closed: false,
+            replies: BTreeMap::new(),
+            dialling: BTreeMap::new(),
+            sockets: BTreeMap::new(),
+            timer: Box::pin(sleep_until(Instant::now())),
+            deadline: None,
+        }
+    }
+
     /// Does everything that can be done now. Ready when the task has nothing left to do, ever.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if !self.process.is_current() {
@@ -808,3 +812,6 @@ async fn connect(addresses: Vec<SocketAddr>) -> io::Result<Dialled> {
     stream.set_nodelay(true)?;
     Ok(Dialled::Connected(stream))
 }
+
+#[cfg(test)]
+mod tests;
