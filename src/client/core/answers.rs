@@ -6,7 +6,7 @@
 
 use super::links::ReplyKind;
 use super::numbers::SequenceNumbers;
-use super::operation::{Attempt, Pending, Request, Stage};
+use super::operation::{Attempt, Request, Stage};
 use super::verdict::Verdict;
 use super::{Answer, Client, ClusterAnswer, Delivery, LinkId, Named, OpId, SessionKey, SessionNumber};
 use crate::client::ClientError;
@@ -98,7 +98,7 @@ impl Client {
         if is_cut_off {
             self.links.avoid(now, link_id);
         } else {
-            let is_local = self.operations.get(&id).is_some_and(Pending::is_local);
+            let is_local = self.operations.get(&id).is_some_and(|pending| pending.is_local());
             self.links.note_answer(link_id, !is_local && !is_refused);
         }
 

@@ -69,7 +69,7 @@ impl Client {
 
     /// Queues an operation that is ready to be sent.
     pub(super) fn push_ready(&mut self, id: OpId) {
-        let is_local = self.operations.get(&id).is_some_and(Pending::is_local);
+        let is_local = self.operations.get(&id).is_some_and(|pending| pending.is_local());
         if is_local { self.ready_local.push_back(id) } else { self.ready.push_back(id) }
     }
 
@@ -128,7 +128,7 @@ impl Client {
         let id = self.next_operation();
         let pending = Pending::new(Request::OpenSession, 0, now, now.plus(OPENING_MICROS_MAX));
         self.timers.insert((pending.wake, id));
-        self.operations.insert(id, pending);
+        self.operations.insert(id, Box::new(pending));
         self.opening = Some(id);
         if !self.send(now, id) {
             self.push_ready(id);
@@ -234,7 +234,7 @@ impl Client {
     /// Sends an operation that is ready. Returns whether there was a link for it.
     fn send(&mut self, now: Micros, id: OpId) -> bool {
         let Some(link) = self.route(now, id) else { return false };
-        if matches!(self.operations.get(&id), Some(Pending { request: Request::Connect, .. })) {
+        if self.operations.get(&id).is_some_and(|pending| matches!(pending.request, Request::Connect)) {
             self.end(id, Ok(Answer::Connected));
             return true;
         }

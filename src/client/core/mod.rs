@@ -303,7 +303,8 @@ pub struct Client {
     pacer: Pacer,
     /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
-    operations: BTreeMap<OpId, Pending>,
+    /// In boxes, because the map moves the neighbours of each operation that ends.
+    operations: BTreeMap<OpId, Box<Pending>>,
     last_operation: u64,
     /// Estimated memory of all `operations`.
     bytes: usize,
@@ -491,7 +492,7 @@ impl Client {
 
         self.bytes += pending.bytes;
         self.timers.insert((pending.wake, id));
-        self.operations.insert(id, pending);
+        self.operations.insert(id, Box::new(pending));
         if is_held {
             self.pacer.held.push_back(id);
         } else if needs_number {
@@ -595,7 +596,7 @@ impl Client {
 
     /// The same for one operation. Does nothing if it has ended.
     pub fn cancel(&mut self, id: OpId) {
-        let Some(cancellation) = self.operations.get(&id).map(Pending::cancellation) else { return };
+        let Some(cancellation) = self.operations.get(&id).map(|pending| pending.cancellation()) else { return };
         self.give_up(id);
         let Some((_, Err(error))) = self.output.done.last_mut().filter(|(done, _)| *done == id) else { return };
         match error {

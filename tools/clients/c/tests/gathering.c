@@ -9,8 +9,8 @@
 
 #define MORE REQUEST(.flags = DKC_MORE)
 
-/* The library sends when it has gathered 64 requests. A client may have several connections, each with its own sends. */
-enum { GATHERED = 60, SENDS_MAX = GATHERED / 5 };
+/* The library sends when it has gathered 32 requests. A client may have several connections, each with its own sends. */
+enum { GATHERED = 30, SENDS_MAX = 12 };
 
 static int sends;
 

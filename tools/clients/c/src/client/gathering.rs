@@ -10,19 +10,19 @@ use dkc::client::Scope;
 use dkc::client::core::AnyOp;
 
 /// Requests leave when this many are gathered. More would save little, and servers would idle meanwhile.
-const GATHERED_REQUESTS_MAX: usize = 64;
+const GATHERED_REQUESTS_MAX: usize = 32;
 /// The same for their bytes.
 const GATHERED_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Gathered {
-    pub(super) pending: Pending,
+    pub(super) pending: Box<Pending>,
     /// `None` while it is being started.
     op: Option<AnyOp>,
     scope: Scope,
 }
 
 impl Client {
-    pub(super) fn gather(&mut self, pending: Pending, op: AnyOp, scope: Scope) {
+    pub(super) fn gather(&mut self, pending: Box<Pending>, op: AnyOp, scope: Scope) {
         self.gathered.push_back(Gathered { pending, op: Some(op), scope });
         let bytes: usize = self.gathered.iter().map(|gathered| gathered.pending.bytes).sum();
         if self.gathered.len() >= GATHERED_REQUESTS_MAX || bytes >= GATHERED_BYTES_MAX {
@@ -37,11 +37,12 @@ impl Client {
             let op = first.op.take().expect("it is started once");
             let scope = first.scope;
             let deadline = self.polled.deadline(first.pending.timeout);
+            first.pending.deadline = deadline;
             let started = self.send(op, scope, deadline);
 
             let pending = self.gathered.pop_front().expect("it was found").pending;
             match started {
-                Ok(id) => drop(self.in_flight.insert(id, Pending { deadline, ..pending })),
+                Ok(id) => drop(self.in_flight.insert(id, pending)),
                 Err(failure) => {
                     self.finish(&pending, failure.into());
                     self.wake = true;

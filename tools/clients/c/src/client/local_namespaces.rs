@@ -12,13 +12,15 @@ use dkc::client::{ClientError, ReadLocalState, Scope};
 
 impl Client {
     /// Begins to find the namespace of a request that the cache cannot serve.
-    pub(super) fn find_namespace(&mut self, pending: Pending, named: Named) {
+    pub(super) fn find_namespace(&mut self, mut pending: Box<Pending>, named: Named) {
         if !named.work.is_local_read() {
             return self.defer(pending, named);
         }
         let call = ReadLocalState::Namespace(named.name.clone()).into();
         let sent = self.send(call, Scope::default(), pending.deadline);
-        self.await_operation(sent, Pending { retry: Some(named), is_finding_namespace: true, ..pending });
+        pending.retry = Some(named);
+        pending.is_finding_namespace = true;
+        self.await_operation(sent, pending);
     }
 
     /// Sends a local read whose namespace the node has named. Otherwise the read waits for a lookup.
@@ -50,7 +52,7 @@ impl Client {
     }
 
     /// Keeps a request until its operation ends, or ends it if that was not sent.
-    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Pending) {
+    fn await_operation(&mut self, sent: Result<OpId, Failure>, pending: Box<Pending>) {
         match sent {
             Ok(id) => drop(self.in_flight.insert(id, pending)),
             Err(failure) => {

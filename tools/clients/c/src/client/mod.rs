@@ -49,7 +49,7 @@ pub(crate) struct Client {
     gathered: VecDeque<Gathered>,
     /// Whether the descriptor was made readable for the gathered requests.
     is_announced: bool,
-    in_flight: BTreeMap<OpId, Pending>,
+    in_flight: BTreeMap<OpId, Box<Pending>>,
     /// The bytes of the requests that are deferred, gathered or in flight.
     bytes: usize,
     ready: VecDeque<(u64, Outcome)>,
@@ -66,7 +66,7 @@ pub(crate) struct Client {
     error: Exposed,
 }
 
-/// A request without a result.
+/// A request without a result. It is large, so it moves from queue to queue in a box.
 struct Pending {
     /// `None` for the request of `call`.
     tag: Option<u64>,
@@ -302,8 +302,16 @@ impl Client {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
-        let mut pending =
-            Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None, is_finding_namespace: false };
+        let mut pending = Box::new(Pending {
+            tag,
+            kind,
+            bytes,
+            timeout,
+            deadline,
+            report: None,
+            retry: None,
+            is_finding_namespace: false,
+        });
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -332,7 +340,7 @@ impl Client {
             }
         };
 
-        let pending = Pending { report, ..pending };
+        pending.report = report;
         if has_more {
             self.bytes += bytes;
             self.gather(pending, op, scope);
@@ -393,8 +401,9 @@ impl Client {
         let deadline = self.polled.deadline(pending.timeout);
         match self.send(op, scope, deadline) {
             Ok(next) => {
-                let pending = self.in_flight.remove(&id).expect("it was found");
-                self.in_flight.insert(next, Pending { deadline, ..pending });
+                let mut pending = self.in_flight.remove(&id).expect("it was found");
+                pending.deadline = deadline;
+                self.in_flight.insert(next, pending);
                 None
             }
             Err(failure) => Some(failure.into()),
@@ -430,10 +439,11 @@ impl Client {
         let Some(length) = or_find.take() else { return false };
 
         let Start { op, scope, report } = find_compatible(name, length, error.clone().into());
+        pending.report = report;
         let deadline = pending.deadline;
         let search = self.send(op, scope, deadline).expect("a search has no arguments to refuse");
         let pending = self.in_flight.remove(&id).expect("it was found");
-        self.in_flight.insert(search, Pending { report, ..pending });
+        self.in_flight.insert(search, pending);
         true
     }
 
