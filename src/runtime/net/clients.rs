@@ -154,6 +154,11 @@ impl Clients {
         self.slots.len() - self.free.len()
     }
 
+    /// Number of open connections that are not refused. `--connections-max` limits it.
+    fn served(&self) -> usize {
+        self.count() - self.refusals.slots
+    }
+
     /// Whether the kernel has taken all replies.
     #[must_use]
     pub fn is_flushed(&self) -> bool {
@@ -234,7 +239,7 @@ impl Clients {
         if needs_place {
             self.evict_stale(now, gateway);
         }
-        if ((needs_place && self.places.is_full()) || self.count() >= self.limits.connections)
+        if ((needs_place && self.places.is_full()) || self.served() >= self.limits.connections)
             && let Some((_, oldest)) = self.evictable.pop_first()
         {
             self.end(now, oldest, gateway);
@@ -268,6 +273,8 @@ impl Clients {
         gateway.connect(id, connection.origin());
         self.reply_bytes += connection.reply_bytes();
         connection.is_refused = is_refused;
+        connection.has_short_timeout = is_refused && self.places.is_reserve_low();
+        self.refusals.slots += usize::from(is_refused);
         let queue = if is_refused { &mut self.refusals.open } else { &mut self.evictable };
         queue.insert((now, id));
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
@@ -635,6 +642,7 @@ impl Clients {
         self.partial_frames.forget(id);
         self.evictable.remove(&(connection.accepted_at, id));
         if connection.is_refused {
+            self.refusals.slots -= 1;
             self.refusals.open.remove(&(connection.accepted_at, id));
             self.refusals.count += u64::from(connection.status_requests == 0);
         }

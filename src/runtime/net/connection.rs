@@ -17,8 +17,8 @@ use crate::wire::frame::Decoder;
 
 /// Maximum size of the replies that a Redis client has not read.
 pub(super) const REDIS_REPLY_BYTES_MAX: usize = 64 << 20;
-/// How long a connection without TLS for which there is no place may take for a request.
-const REFUSAL_MICROS_MAX: u64 = 1_000_000;
+/// How long a refused connection without TLS may take for a request, if the reserve for such connections is low.
+const LOW_RESERVE_TIMEOUT_MICROS: u64 = 1_000_000;
 /// A node that is cut off closes a Redis connection after this pause. Before that, more of a pipeline may come, and
 /// a library that loses its connection sends the whole pipeline again. So a client that never pauses is never closed.
 const DISMISSAL_PAUSE_MICROS: u64 = 100_000;
@@ -95,6 +95,8 @@ pub(super) struct Connection {
     pub(super) protocol: Protocol,
     /// There is no place for it. Its first request is told so, unless it only reads the status (`clients/refusal.rs`).
     pub(super) is_refused: bool,
+    /// It was refused while the reserve was low, so it has to give its place back soon.
+    pub(super) has_short_timeout: bool,
     /// The requests that were taken although it is refused.
     pub(super) status_requests: u8,
     /// Whether a Redis client has sent its last byte. The connection stays open until its commands are answered.
@@ -145,6 +147,7 @@ impl Connection {
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
+            has_short_timeout: false,
             status_requests: 0,
             has_input_ended: false,
         }
@@ -195,7 +198,8 @@ impl Connection {
             let uses_tls = self.is_encrypted() || matches!(self.protocol, Protocol::Handshake { .. });
             let due = match uses_tls {
                 true => self.accepted_at.plus(limits.hello_micros),
-                false => self.active_at.plus(REFUSAL_MICROS_MAX),
+                false if self.has_short_timeout => self.active_at.plus(LOW_RESERVE_TIMEOUT_MICROS),
+                false => self.active_at.plus(limits.hello_micros),
             };
             return (self.waiting == 0).then_some((due, Timeout::Idle));
         }

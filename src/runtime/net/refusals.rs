@@ -19,6 +19,8 @@ pub(super) enum Limit {
 pub(super) struct Refusals {
     /// The open connections that are refused, the oldest first. A status client leaves this with its hello.
     pub(super) open: BTreeSet<(Micros, ConnectionId)>,
+    /// How many of the store's slots hold a refused connection, status clients too.
+    pub(super) slots: usize,
     /// Refused connections since the start, without status clients.
     pub(super) count: u64,
     /// When a connection last found no room, and why.

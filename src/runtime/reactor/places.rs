@@ -74,6 +74,11 @@ impl ClientPlaces {
         self.refused.take().then(|| Place { places: self.clone(), is_served: false })
     }
 
+    /// Whether more than half of the places for refused connections are taken.
+    pub(in crate::runtime) fn is_reserve_low(&self) -> bool {
+        self.refused.taken() > self.refused.max() / 2
+    }
+
     /// Whether no place is free.
     pub(in crate::runtime) fn is_full(&self) -> bool {
         self.served.taken() >= self.served.max()

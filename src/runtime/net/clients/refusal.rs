@@ -2,6 +2,9 @@
 //!
 //! A refused connection gets a place from a small reserve, until it has been told why. A client that only reads the
 //! status is answered from that place. So `dkc status` works on a full node, and names the limit.
+//!
+//! A client on a busy machine can be slow, so it has `--hello-timeout` for a request. But all stores share the reserve,
+//! and each can evict only its own connections. So the second half of the reserve has a short timeout until TLS begins.
 
 use super::{Clients, FoundPlace};
 use crate::gateway::Gateway;
@@ -15,7 +18,7 @@ use crate::wire::calls::AnyControl;
 use crate::wire::client::{Encoder, Request, STATUS_CLIENT_NAME, decode_request};
 use crate::wire::frame::Frame;
 
-/// How many connections beyond the limit a store holds for a moment, to tell them why they are refused.
+/// How many connections beyond the limit a store holds, to tell them why they are refused.
 const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// How many requests a status client without a place may send: its hello, the status of the node and of the cluster,
 /// the use of the quotas, and the load of the users.
@@ -27,7 +30,7 @@ impl Clients {
     /// Finds a place for a new connection, and says whether it is refused. `own` is the place that it has brought from
     /// another store. With `None` the socket is closed at once, and the client gets no reason.
     pub(super) fn find_place(&mut self, now: Micros, own: Option<Place>, gateway: &mut Gateway) -> Option<FoundPlace> {
-        let has_slot = self.count() < self.limits.connections;
+        let has_slot = self.served() < self.limits.connections;
         let place = own.or_else(|| has_slot.then(|| self.places.take_served()).flatten());
         if has_slot && place.as_ref().is_some_and(Place::is_served) {
             return place.map(|place| FoundPlace { place, is_refused: false });
@@ -74,7 +77,7 @@ impl Clients {
         let is_almost_full = |count: usize, count_max: usize| count >= count_max - count_max / 8;
         let (state, limit) = match self.refusals.last {
             Some((at, limit)) if now < at.plus(WARNING_MICROS) => ("new clients are refused", limit),
-            _ if is_almost_full(self.count(), self.limits.connections) => {
+            _ if is_almost_full(self.served(), self.limits.connections) => {
                 ("connections are almost used up", Limit::Store)
             }
             _ if self.store == StoreId(0) && is_almost_full(served, served_max) => {

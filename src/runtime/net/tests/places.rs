@@ -20,8 +20,12 @@ struct TestStore {
 
 impl TestStore {
     fn new(places: &Arc<ClientPlaces>) -> TestStore {
+        TestStore::with_limits(PATIENT, places)
+    }
+
+    fn with_limits(limits: ClientLimits, places: &Arc<ClientPlaces>) -> TestStore {
         let inbox = Rc::new(Inbox::new().expect("a descriptor"));
-        let clients = open_port_with(&inbox, PATIENT, places.clone());
+        let clients = open_port_with(&inbox, limits, places.clone());
         TestStore { clients, gateway: gateway(Micros(0)), inbox, last: None }
     }
 
@@ -54,6 +58,14 @@ impl TestStore {
         let (client, server) = sockets();
         self.clients.admit(now, server, &mut self.gateway);
         client
+    }
+
+    /// Runs all checks for timeouts that are due until then.
+    fn wait_until(&mut self, end: Micros) {
+        while let Some(now) = self.clients.deadline().filter(|due| *due <= end) {
+            self.clients.close_timed_out(now, &mut self.gateway);
+            self.clients.flush(now, false, &mut self.gateway);
+        }
     }
 }
 
@@ -102,6 +114,46 @@ fn older_refused_connections_give_way_to_new_ones() {
     let lingering: Vec<_> = (0..5).map(|_| store.ask("ping")).collect();
     assert!(lingering.iter().all(|(_, line)| line == REFUSAL));
     assert_eq!(store.clients.refused_connections() as usize + store.clients.count(), 11);
+}
+
+#[test]
+fn a_refused_client_has_the_time_of_a_hello_for_its_first_byte() {
+    let mut store = TestStore::new(&places(0, 4));
+    let [mut slow, silent] = [(); 2].map(|()| store.connect_silently(Micros(0)));
+    store.wait_until(Micros(PATIENT.hello_micros - 1));
+    assert_eq!(store.clients.count(), 2);
+
+    // New sockets are writable. Without those events, the next wait ends only when the command has come.
+    store.inbox.wait(Duration::ZERO);
+    store.settle();
+    slow.write_all(b"*1\r\n$4\r\nping\r\n").expect("there is room");
+    store.inbox.wait(PATIENCE);
+    store.settle();
+    assert_eq!(line_of(&slow), REFUSAL);
+
+    store.wait_until(Micros(2 * PATIENT.hello_micros));
+    assert_eq!(line_of(&silent), "");
+}
+
+#[test]
+fn silent_refused_connections_soon_leave_half_of_the_reserve_to_other_stores() {
+    let places = places(0, 8);
+    let [mut one, mut other] = [(); 2].map(|()| TestStore::new(&places));
+    let _silent: Vec<_> = (0..8).map(|_| one.connect_silently(Micros(0))).collect();
+    one.wait_until(Micros(5_000_000));
+    assert_eq!(one.clients.count(), 4);
+    assert_eq!(other.ask("ping").1, REFUSAL);
+}
+
+#[test]
+fn refused_connections_do_not_count_towards_the_limit_of_a_store() {
+    let mut store = TestStore::with_limits(ClientLimits { connections: 1, ..PATIENT }, &places(9, 9));
+    let _first = store.ask("ping");
+    let _silent = store.connect_silently(Micros(0));
+    store.clients.release(store.last.expect("it was visited"), &mut store.gateway).expect("it is open");
+
+    let asked = [(); 3].map(|()| store.ask("ping"));
+    assert_eq!(asked.each_ref().map(|(_, line)| line.as_str()), [PONG, REFUSAL, REFUSAL]);
 }
 
 #[test]
