@@ -4,11 +4,30 @@
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{TEXT, expected, top_csv, words};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, dkc, run_dkc, stdout, variable};
+
+/// So many nodes starve each other of CPU time while they start. The warning of a sick node outlasts its fault this long.
+const SICK_MARK: Duration = Duration::from_mins(2);
+/// Each `dkc status` connects to all nodes.
+const STATUS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Waits until all nodes are reachable, and none has a warning.
+fn await_health(cluster: &Server) {
+    let since = Instant::now();
+    loop {
+        let status = run_dkc(cluster, &["status"]);
+        if status.status.success() {
+            return;
+        }
+        assert!(since.elapsed() < SICK_MARK + TEST_TIMEOUT, "the cluster is not healthy: {status:?}");
+        std::thread::sleep(STATUS_PAUSE);
+    }
+}
 
 #[test]
 #[ignore = "it starts 100 processes, with 5 GiB of log files"]
@@ -19,7 +38,7 @@ fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
     let mut local = bare_command();
     local.args(["local", "--listen", "127.0.0.1:0", "--nodes", &nodes.to_string(), "--data-dir"]).arg(folder.path());
     let cluster = Server::await_ready(&mut local);
-    await_that("the cluster is healthy", || run_dkc(&cluster, &["status"]).status.success());
+    await_health(&cluster);
 
     let mut count = Command::new(dkc());
     count.args(["--endpoints", &cluster.address, "--timeout", &TEST_TIMEOUT.as_secs().to_string(), "count", "--words"]);
@@ -39,7 +58,7 @@ fn a_hundred_nodes_count_a_real_text_despite_a_killed_node_at_full_size() {
 
     let expected = expected(words(&text.repeat(nodes)));
     assert_eq!(top_csv(&cluster, 10_000), expected, "every word, to the last tie");
-    await_that("the node is back", || run_dkc(&cluster, &["status"]).status.success());
+    await_health(&cluster);
     let (distinct, total) = (expected.len(), expected.iter().map(|(_, count)| count).sum::<i64>());
     println!("{total} words, {distinct} distinct, all exact\n{}", stdout(&run_dkc(&cluster, &["node", "list"])));
     println!("{}", String::from_utf8_lossy(&run_dkc(&cluster, &["status"]).stdout));
