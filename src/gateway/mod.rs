@@ -44,7 +44,7 @@ mod output;
 mod progress;
 mod redirects;
 mod requests;
-mod routing;
+pub(crate) mod routing;
 #[cfg(test)]
 mod tests;
 mod timers;

@@ -4,6 +4,7 @@ use super::in_flight::Pending;
 use super::neighbours::GatewayMessage;
 use super::requests::finalize::LOST_AFTER_MICROS;
 use super::requests::{RequestState, quotas};
+use super::routing::SEARCH_PARTS;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
@@ -17,13 +18,17 @@ use crate::wire::frame::FrameKind;
 impl Gateway {
     /// Handles a shard's answer to a part.
     pub fn on_reply(&mut self, reply: PartReply) {
-        // Some answers are not merged here: they are for another gateway, a lookup of routes, or a change of users.
+        // Some answers are not merged here: they are for another gateway, a lookup of routes, a change of users, or
+        // the search for a scan.
         if let Some(first) = reply.ticket.first_ticket() {
             return self.router.neighbours.pass_back(first, reply);
         }
         if reply.shard == ShardId::META && (self.router.take_lookup(self.now, &reply) || self.take_confirmation(&reply))
         {
             return;
+        }
+        if SEARCH_PARTS.contains(&reply.ticket.part) {
+            return self.take_search_answer(reply);
         }
 
         // An answer shows that the store on the route is alive. An applied write also shows that this store leads.
@@ -94,6 +99,16 @@ impl Gateway {
         true
     }
 
+    /// Handles an answer in the search for a scan. It comes from a follower, so it must not change the route.
+    #[cold]
+    fn take_search_answer(&mut self, reply: PartReply) {
+        if let Some(RequestState::Scan(scan)) = self.in_flight.state(reply.ticket)
+            && scan.merge_searched(self.now, reply.ticket.part, reply.body, &mut self.timers)
+        {
+            self.finish(reply.ticket);
+        }
+    }
+
     /// Adds the final answer of a part to its request.
     #[inline]
     pub(super) fn merge(&mut self, ticket: Ticket, shard: ShardId, answer: PartResult) {
@@ -133,6 +148,14 @@ impl Gateway {
             RequestState::SessionList(list) => {
                 list.next_step(sender, &self.access.caller(self.now, &self.view, pending.context.connection))
             }
+            RequestState::Scan(scan) => {
+                if !scan.start_search(&mut self.router, ticket) {
+                    return self.finish(ticket);
+                }
+                // The search counts as one part. Its deadline is short, because the former leader may hang.
+                pending.parts_outstanding = 1;
+                return self.in_flight.add_deadline(ticket, self.now.plus(self.timing.leader_wait_micros()));
+            }
             _ => false,
         };
 
@@ -152,6 +175,9 @@ impl Gateway {
                     finalization.retry(&mut self.router.sender(self.now, ticket), ticket.part);
                 }
                 Some(RequestState::Users(_)) => self.continue_or_finish(ticket),
+                Some(RequestState::Scan(scan)) => {
+                    scan.search.iter().for_each(|search| search.send(&mut self.router, ticket.part));
+                }
                 _ => {}
             },
         }
@@ -216,6 +242,11 @@ impl Gateway {
             // A late answer of a lost node must not be taken for an answer in a later step.
             let ticket = self.in_flight.renew(ticket, self.now.plus(REQUEST_WAIT_MICROS_MAX - LOST_AFTER_MICROS));
             return self.continue_or_finish(ticket);
+        }
+
+        // A scan that a search has not found is lost. After `Unavailable`, its client would only search again.
+        if matches!(self.in_flight.state(ticket), Some(RequestState::Scan(scan)) if scan.search.is_some()) {
+            return self.finish(ticket);
         }
 
         let Some(Pending { mut context, audit, .. }) = self.close(ticket) else { return };

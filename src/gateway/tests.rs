@@ -10,6 +10,7 @@ mod operators;
 mod overload;
 mod periods;
 mod rights;
+mod scans;
 mod settings;
 mod splits;
 mod top_rounds;
@@ -829,63 +830,6 @@ fn resolving_asks_the_shards_of_the_keys_or_all() {
     }
 }
 
-/// A scan takes memory at the leader of its shard for as long as its client may continue it.
-#[test]
-fn the_scans_of_a_connection_are_cancelled_when_it_ends() {
-    let mut subject = Subject::greeted(3);
-    let ask = |subject: &mut Subject, scan: u64| {
-        let request = ScanRequest { shard: ShardId(2), scan, piece: 0, cursor: 0 };
-        subject.send(|encoder, out| encoder.scan(out, scan, &request, &[]));
-        subject.output().1.pop().expect("a part for the shard")
-    };
-    let answer = |subject: &mut Subject, part: &PartRequest, last: bool| {
-        let cursor = 100 + u64::from(part.ticket.slot);
-        let piece = ScanReply { shard: part.shard, cursor, last, ..ScanReply::default() };
-        subject.gateway.on_reply(PartReply {
-            ticket: part.ticket,
-            shard: part.shard,
-            body: PartResult::Scanned(piece),
-        });
-        cursor
-    };
-    let (begun, whole, asked) = (ask(&mut subject, 1), ask(&mut subject, 2), ask(&mut subject, 3));
-    let first = answer(&mut subject, &begun, false);
-    answer(&mut subject, &whole, true);
-    assert_eq!(subject.output().1, []);
-    subject.gateway.disconnect(CLIENT);
-    let left = |parts: Vec<PartRequest>| parts.into_iter().map(|part| part.body).collect::<Vec<_>>();
-    let leave = |scan, cursor| PartBody::Scan(ScanRequest { shard: ShardId(2), scan, piece: u64::MAX, cursor });
-    let parts = subject.output().1;
-    let refused = PartResult::Refused { code: ErrorCode::ScanLost };
-    subject.gateway.on_reply(PartReply { ticket: parts[0].ticket, shard: ShardId(2), body: refused });
-    assert_eq!(left(parts), [leave(1, first)], "what is whole is over");
-    // The reply to a scan that was requested before the connection ended comes only now.
-    let second = answer(&mut subject, &asked, false);
-    assert_eq!(left(subject.output().1), [leave(3, second)]);
-    assert_eq!(subject.gateway.in_flight(), 0);
-}
-
-/// Another replica than the one that answered does not know the scan.
-#[test]
-fn a_scan_is_cancelled_where_it_is_even_if_another_replica_leads_now() {
-    let nodes = [1, 2, 3].map(|node| (NodeId(node), 1));
-    let mut subject = Subject::of(FoundingMap::formatted(9, &nodes, 1, 3), 4).greet();
-    let at = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };
-    let shard = ShardId(1);
-    subject.send(|encoder, out| encoder.scan(out, 1, &ScanRequest { shard, scan: 1, piece: 0, cursor: 0 }, &[]));
-    let (_, PartRequest { ticket, body, .. }) = subject.gateway.take_output().parts.remove(0);
-    let redirect = PartResult::Redirect { leader: Some(at(2)), members: Vec::new(), body: Box::new(body) };
-    subject.gateway.on_reply(PartReply { ticket, shard, body: redirect });
-    let (to, part) = subject.gateway.take_output().parts.remove(0);
-    assert_eq!(to, at(2));
-    let piece = PartResult::Scanned(ScanReply { shard, cursor: 5, ..ScanReply::default() });
-    subject.gateway.on_reply(PartReply { ticket: part.ticket, shard, body: piece });
-    subject.gateway.leader_changed(shard, at(3));
-    subject.gateway.take_output();
-    subject.gateway.disconnect(CLIENT);
-    assert_eq!(subject.gateway.take_output().parts[0].0, at(2));
-}
-
 fn bounds_need_a_program_on_every_node_that_knows_them() {
     let mut subject = Subject::greeted(1);
     let mut keys = PackedKeys::default();
@@ -954,27 +898,6 @@ fn the_level_comes_with_the_nodes_of_the_cluster() {
     keys.push(b"a");
     subject.send(|encoder, out| encoder.update(out, 1, (&keys, &[0]), Update::Delete, None));
     assert_eq!(subject.output().1.len(), 1);
-}
-
-#[test]
-fn a_scan_returns_only_keys_with_the_prefix() {
-    let mut subject = Subject::greeted(1);
-    let request = ScanRequest { shard: ShardId(1), scan: 1, piece: 0, cursor: 0 };
-    subject.send(|encoder, out| encoder.scan(out, 1, &request, b"user:"));
-    let (_, parts) = subject.output();
-    let mut scanned = ScanReply { shard: ShardId(1), last: true, ..ScanReply::default() };
-    for (key, count) in [("page:1", 1), ("user:1", 2), ("user", 3), ("user:2", 4)] {
-        scanned.keys.push(key.as_bytes());
-        scanned.counts.push(count);
-    }
-    let answer = PartReply { ticket: parts[0].ticket, shard: parts[0].shard, body: PartResult::Scanned(scanned) };
-    subject.gateway.on_reply(answer);
-    let (replies, _) = subject.output();
-    let Reply::Scan(reply) = &replies[0].1 else { panic!("{replies:?}") };
-    assert_eq!(
-        (reply.keys.iter().collect::<Vec<_>>(), &reply.counts[..]),
-        (vec![&b"user:1"[..], b"user:2"], &[2, 4][..])
-    );
 }
 
 #[test]

@@ -101,6 +101,7 @@ report! {
     split_in_replay: "pages split while a checkpoint was written",
     recycled: "segments freed behind checkpoints, used again or removed",
     scans: "scans of a shard in several pieces",
+    scan_pieces_found: "pieces of scans found at a former leader",
     namespaces_changed: "namespaces listed, created, cleared or dropped",
     namespaced: "requests within a namespace answered",
     emptied: "times that a shard has deleted a namespace's keys or a period",

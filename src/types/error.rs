@@ -53,8 +53,8 @@ pub enum ErrorCode {
     SessionTaken = 16,
     /// The session does not exist, or the token belongs to another one.
     BadSession = 17,
-    /// The scan cannot continue: its client paused for too long, the server was restarted, or too many keys changed
-    /// meanwhile.
+    /// The scan cannot continue: its client paused for too long, too many keys changed meanwhile, the server was
+    /// restarted, or the shard was moved or split.
     ScanLost = 18,
     /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong.
     Refused = 19,
@@ -249,8 +249,8 @@ impl ErrorCode {
             }
             ErrorCode::BadSession => "the session does not exist, or its token is wrong",
             ErrorCode::ScanLost => {
-                "the scan cannot continue: its client paused for too long, too many keys changed, or the server was \
-                 restarted; start it again"
+                "the scan cannot continue: its client paused for too long, too many keys changed, the server was \
+                 restarted, or the shard was moved or split; start it again"
             }
             ErrorCode::Refused => "the cluster cannot be changed in this way now; nothing was changed",
             ErrorCode::NodeRemoved => "the node was removed from the cluster for ever; use another one",

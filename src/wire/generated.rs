@@ -97,8 +97,8 @@ impl ErrorCode {
   pub const SessionTaken: Self = Self(16);
   /// The session's token is wrong. This copy was not applied.
   pub const BadSession: Self = Self(17);
-  /// The scan cannot continue: its client paused for too long, too many keys changed meanwhile, or another replica
-  /// leads the shard. Begin a new scan.
+  /// The scan cannot continue: its client paused for too long, too many keys changed meanwhile, or the replica
+  /// that began it is gone. Begin a new scan.
   pub const ScanLost: Self = Self(18);
   /// The cluster cannot be changed in this way now, or the operator's key or the invitation is wrong. The text says why.
   /// Nothing was changed.

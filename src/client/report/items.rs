@@ -1,6 +1,6 @@
 //! Lists keys in *pages*.
 //!
-//! A server ends a scan whose client pauses, and so do a split and a new leader. So a page has a whole shard, unless
+//! A server ends a scan whose client pauses, and so do a split and a restart. So a page has a whole shard, unless
 //! that is too large. Then no scan is open while the caller works, and a lost scan can start again. If an earlier page
 //! has rows of the lost scan, the listing fails: it never returns a key twice.
 

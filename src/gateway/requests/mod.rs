@@ -22,6 +22,7 @@ mod namespaces;
 pub(crate) mod quotas;
 pub(crate) mod refusals;
 pub(crate) mod scan;
+pub(crate) mod scan_search;
 mod sessions;
 mod status;
 mod users;
@@ -67,7 +68,7 @@ pub(crate) enum RequestState {
         k: u32,
         wants_parts: bool,
     },
-    Scan(PendingScan),
+    Scan(Box<PendingScan>),
     Register(PendingRegister),
     SessionList(PendingSessionList),
     Attach(PendingAttach),
@@ -114,7 +115,9 @@ impl RequestState {
                 let from = window_start(view.unix_time(sender.now), last_seconds);
                 Self::AwaitsRound { kind: RoundKind::new(scope, Some(from), reading, k), k, wants_parts }
             }
-            Request::Scan { request, prefix, .. } => Self::Scan(PendingScan::start(sender, request, scope, prefix)),
+            Request::Scan { request, prefix, .. } => {
+                Self::Scan(Box::new(PendingScan::start(sender, request, scope, prefix)))
+            }
 
             // Sessions.
             Request::OpenSession { named, tracks_input } => {
@@ -202,8 +205,8 @@ impl RequestState {
     pub(crate) fn refusal(&self) -> Option<ErrorCode> {
         match self {
             Self::Increment(increment) => increment.refusal(),
+            Self::Scan(scan) => scan.refused.code,
             Self::Get(PendingGet { refused, .. })
-            | Self::Scan(PendingScan { refused, .. })
             | Self::SessionList(PendingSessionList { refused, .. })
             | Self::Attach(PendingAttach { refused, .. })
             | Self::Resolve(PendingResolve { refused, .. })

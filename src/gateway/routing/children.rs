@@ -13,8 +13,8 @@
 
 use std::collections::BTreeMap;
 
-use super::SECOND_PASS_PART;
 use super::key_order::KeyParts;
+use super::{SEARCH_PARTS, SECOND_PASS_PART};
 use crate::cluster::ShardMap;
 use crate::mutant::mutant;
 use crate::store::command::IncrementPart;
@@ -28,7 +28,7 @@ use crate::wire::spec::Route;
 /// A part without keys that goes to a child has this number plus the child's, which no other part of its request has.
 const CHILD_PARTS_FIRST: usize = SHARDS_MAX;
 // Shard numbers are below twice the limit.
-const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SECOND_PASS_PART as usize);
+const _: () = assert!(CHILD_PARTS_FIRST + 2 * SHARDS_MAX < SEARCH_PARTS.start as usize);
 
 /// The shards that own some keys, each with the offsets of its keys.
 type Shares = Vec<(ShardId, Vec<u32>)>;

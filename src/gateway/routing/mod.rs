@@ -10,12 +10,14 @@ pub(crate) mod routes;
 pub(crate) mod split;
 
 use std::mem;
+use std::ops::Range;
 
 use super::neighbours::Neighbours;
 use crate::cluster::ShardMap;
 use crate::gateway::GatewayConfig;
 use crate::store::part::{PartBody, PartRequest, Ticket};
 use crate::types::ids::{Index, Micros, NamespaceId, ShardId};
+use crate::types::limits::GROUP_MEMBERS_MAX;
 use crate::types::location::StoreLocation;
 use crate::wire::client::{Keys, Part};
 use lookups::Lookups;
@@ -25,6 +27,9 @@ use split::{Split, SplitPart};
 /// The part number of the second pass of a TopK. No part of the first pass has it: a read that was sent again can be
 /// answered twice, and the late, short list must not be taken for the whole list.
 pub(crate) const SECOND_PASS_PART: u16 = u16::MAX;
+/// The part numbers of the search for a scan, one for each of [`Routes::replicas`]. No other part has them, so even a
+/// late answer is not taken for an answer of the leader.
+pub(crate) const SEARCH_PARTS: Range<u16> = SECOND_PASS_PART - 2 * GROUP_MEMBERS_MAX as u16..SECOND_PASS_PART;
 
 /// The routes, and the parts that wait for the runtime.
 pub(crate) struct Router {
@@ -47,8 +52,8 @@ impl Router {
     }
 
     /// Sends a part to the right replica: a read to the nearest one, anything else to the leader. Scans go to the
-    /// leader too, because one replica keeps the scan's state: every gateway has to find the same one for the next
-    /// piece. Returns the location of the replica.
+    /// leader too, because one replica keeps the scan's state: every gateway then finds that replica for the next
+    /// piece, without a search. Returns the location of the replica.
     pub(crate) fn send(&mut self, now: Micros, part: PartRequest) -> StoreLocation {
         let near = part.body.is_read() && !matches!(part.body.unscoped(), PartBody::Scan(_));
         let to = match near {

@@ -55,6 +55,8 @@ impl ShardRoutes {
 struct ShardRoute {
     /// Locations of its replicas; at least one.
     members: Vec<StoreLocation>,
+    /// Leaders that were named since, and are not among them: the list of members may be old.
+    unlisted_leaders: Vec<StoreLocation>,
     /// The replica that probably leads.
     leader: StoreLocation,
     /// Whether no replica has named it.
@@ -104,7 +106,8 @@ impl Routes {
             self.map.add_splits([parent]);
             let route = self.shards.entry(parent).take().expect("a shard has a route until it is split");
             for child in children {
-                *self.shards.entry(child) = Some(ShardRoute::new(route.members.clone(), route.leader));
+                let inherited = self.shards.entry(child).insert(ShardRoute::new(route.members.clone(), route.leader));
+                inherited.unlisted_leaders.clone_from(&route.unlisted_leaders);
             }
             self.changes += 1;
         }
@@ -113,6 +116,15 @@ impl Routes {
     /// The probable leader of a shard. For a shard that does not exist it is this store, which returns the part.
     pub(crate) fn leader(&self, shard: ShardId) -> StoreLocation {
         self.shards.get(shard).map_or(self.here, |route| route.leader)
+    }
+
+    /// The stores that probably have a replica of a shard.
+    pub(crate) fn replicas(&self, shard: ShardId) -> impl Iterator<Item = StoreLocation> {
+        self.shards
+            .get(shard)
+            .into_iter()
+            .flat_map(|route| route.members.iter().chain(&route.unlisted_leaders))
+            .copied()
     }
 
     /// Where to send a part for the leader. A leader that hangs keeps its connections open and says nothing; only
@@ -177,12 +189,12 @@ impl Routes {
         let Some(route) = self.shards.get_mut(shard) else { return false };
         members.truncate(GROUP_MEMBERS_MAX);
         if !members.is_empty() {
-            route.members = members;
-            route.misses = 0;
+            route.set_members(members);
         } else if leader.is_none() && route.tried_at != now {
             route.misses += 1;
         }
 
+        leader.into_iter().for_each(|leader| route.note_leader(leader));
         route.is_guess = leader.is_none();
         match leader {
             Some(leader) if leader != route.leader => {
@@ -215,8 +227,7 @@ impl Routes {
             route.unanswered_since = None;
             self.changes += 1;
         }
-        route.members = members;
-        route.misses = 0;
+        route.set_members(members);
     }
 
     /// A node has died: shards that it led get the next replica as their probable leader.
@@ -256,6 +267,7 @@ impl ShardRoute {
     fn new(members: Vec<StoreLocation>, leader: StoreLocation) -> ShardRoute {
         ShardRoute {
             members,
+            unlisted_leaders: Vec::new(),
             leader,
             is_guess: true,
             misses: 0,
@@ -263,6 +275,20 @@ impl ShardRoute {
             without_leader: 0,
             tried_at: Micros(0),
             unanswered_since: None,
+        }
+    }
+
+    fn set_members(&mut self, members: Vec<StoreLocation>) {
+        self.members = members;
+        self.unlisted_leaders.clear();
+        self.misses = 0;
+    }
+
+    fn note_leader(&mut self, leader: StoreLocation) {
+        if !self.members.contains(&leader) {
+            self.unlisted_leaders.retain(|other| *other != leader);
+            self.unlisted_leaders.insert(0, leader);
+            self.unlisted_leaders.truncate(GROUP_MEMBERS_MAX);
         }
     }
 

@@ -257,3 +257,18 @@ fn a_period_goes_within_a_minute_even_if_nobody_counts() {
     };
     assert_eq!([keys_at(START + 115), keys_at(START + 120), keys_at(START + 170)], [9, 9, 0]);
 }
+
+/// A replica finds a scan only in its own namespace and period.
+#[test]
+fn a_scan_is_cancelled_in_its_period() {
+    let mut subject = Node::new().subject;
+    let shard = ShardId(1);
+    let request = ScanRequest { shard, scan: 1, piece: 0, cursor: 0 };
+    subject.send(|encoder, out| encoder.within(at(START)).scan(out, 1, &request, &[]));
+    let part = subject.output().1.remove(0);
+    let body = PartResult::Scanned(ScanReply { shard, ..ScanReply::default() });
+    subject.gateway.on_reply(PartReply { ticket: part.ticket, shard, body });
+
+    subject.gateway.disconnect(CLIENT);
+    assert_eq!(subject.output().1.remove(0).body.scope_and_read().0, part.body.scope_and_read().0);
+}

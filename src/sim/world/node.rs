@@ -14,6 +14,7 @@ use super::users::SECRET;
 use super::{CLUSTER, World};
 use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret, Pool};
+use crate::gateway::routing::SEARCH_PARTS;
 use crate::gateway::{ConnectionId, Gateway, GatewayConfig, GatewayMessage, Sharing};
 use crate::sim::disk::SimDisk;
 use crate::sim::host::Outbox;
@@ -353,6 +354,8 @@ impl World {
             return self.answer_operator(site, reply);
         }
         self.note_window_answered(reply);
+        self.report.scan_pieces_found +=
+            u64::from(SEARCH_PARTS.contains(&reply.ticket.part) && matches!(reply.body, PartResult::Scanned(_)));
         self.report.parts_split += u64::from(matches!(reply.body, PartResult::Split { .. }));
         self.report.memory_full += u64::from(matches!(reply.body, PartResult::Refused { code: ErrorCode::MemoryFull }));
     }

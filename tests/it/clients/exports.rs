@@ -1,4 +1,5 @@
-//! Scans: exports at the same time as others, exports whose clients have disappeared, and deletes by prefix.
+//! Scans: exports at the same time as others, exports whose clients have disappeared or whose leader changes, and
+//! deletes by prefix.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -10,7 +11,8 @@ use dkc::types::ids::ShardId;
 use dkc::types::limits::SHARD_SCANS_MAX;
 use dkc::wire::client::{ScanReply, ScanRequest};
 
-use crate::harness::server::{Server, TEST_TIMEOUT, dkc, run_dkc, stdout};
+use crate::harness::cluster::{Cluster, Setup};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, dkc, run_dkc, stdout};
 
 /// Enough keys for a scan of several pieces.
 const KEYS: usize = 16_000;
@@ -77,9 +79,8 @@ impl Reader {
 
     /// Reads the next piece. Returns whether it was the last one.
     fn read(&mut self) -> bool {
-        let Ok(Answer::Scanned(ScanReply { counts, cursor, last, .. })) = self.client.call(Op::Scan(self.scan)) else {
-            panic!("the scan goes on")
-        };
+        let answer = self.client.call(Op::Scan(self.scan)).expect("the scan goes on");
+        let Answer::Scanned(ScanReply { counts, cursor, last, .. }) = answer else { panic!("{answer:?}") };
         self.counts.extend(counts);
         (self.scan.piece, self.scan.cursor) = (self.scan.piece + 1, cursor);
         last
@@ -101,5 +102,33 @@ fn concurrent_exports_are_each_consistent() {
             count_all(&mut client);
         }
         assert_eq!(reader.counts, vec![count; KEYS], "what was counted before it began, and nothing that came later");
+    }
+}
+
+#[test]
+fn scans_continue_after_their_leader_is_drained() {
+    // With this election timeout, a gateway waits long for the former leader, also on a busy machine.
+    let cluster = Cluster::start(Setup { shards: 1, flags: &["--election-timeout=2s"], ..Setup::default() });
+    let mut client = cluster.client(TEST_TIMEOUT);
+    count_all(&mut client);
+    cluster.await_agreement();
+    let mut leader = None;
+    await_that("the shard has a leader", || {
+        leader = (0..3).find(|&node| cluster.led_by(node).contains(&ShardId(1)));
+        leader.is_some()
+    });
+    let servers = cluster.servers();
+    let mut readers: Vec<_> = servers.iter().zip(1..).map(|(server, scan)| Reader::new(server, scan)).collect();
+    assert!(readers.iter_mut().all(|reader| !reader.read()), "there are several pieces");
+
+    let key = cluster.path("operator.key").display().to_string();
+    std::fs::write(&key, cluster.operator_key().to_string()).unwrap();
+    let number = (leader.unwrap() + 1).to_string();
+    stdout(&run_dkc(servers[0], &["node", "drain", &number, "--for", "1h", "--operator-key", &key]));
+    count_all(&mut client);
+
+    for reader in &mut readers {
+        while !reader.read() {}
+        assert_eq!(reader.counts, vec![1; KEYS]);
     }
 }
