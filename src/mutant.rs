@@ -431,6 +431,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "list-before-the-expiry", what: "a leader voids its own deletion of periods with a new list" },
     Mutant { name: "periods-unchecked-without-a-time", what: "an entry without a time counts in any period" },
     Mutant { name: "expiry-by-an-older-retention", what: "periods are deleted although the retention was raised" },
+    Mutant { name: "scans-are-not-searched", what: "a change of the leader ends the scans of its shard" },
     Mutant { name: "rounds-share-a-ticket", what: "a late answer of the first pass of a TopK is used in the second" },
     Mutant { name: "top-joins-a-running-round", what: "a TopK is answered by reads that began before it came (T5)" },
     Mutant { name: "steps-towards-bounds-refused", what: "a count that is outside its namespace's bounds is stuck" },

@@ -8,6 +8,7 @@ use super::routing::SEARCH_PARTS;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
+use crate::mutant::mutant;
 use crate::store::part::{PartReply, PartRequest, PartResult, RequestClass, Ticket};
 use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
@@ -149,7 +150,7 @@ impl Gateway {
                 list.next_step(sender, &self.access.caller(self.now, &self.view, pending.context.connection))
             }
             RequestState::Scan(scan) => {
-                if !scan.start_search(&mut self.router, ticket) {
+                if mutant!("scans-are-not-searched") || !scan.start_search(&mut self.router, ticket) {
                     return self.finish(ticket);
                 }
                 // The search counts as one part. Its deadline is short, because the former leader may hang.

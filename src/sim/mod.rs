@@ -18,6 +18,7 @@
 //! | `audit` | the same checks for clients of real processes |
 //! | `consensus` | a second simulator, for the Raft core alone: several replicas of several groups |
 //! | `flow` | loads that never pause, to check what light requests wait for, and that bulk loads get their share |
+//! | `scans` | scans of many pieces, while leaders change |
 //! | `sabotage` | faults of the simulated runtime that can be switched on, to test the checks |
 //! | `host` | a store with a disk in memory, for tests, benchmarks and fuzzers |
 //! | `report` | what a run did and what it found wrong |
@@ -44,6 +45,8 @@ mod ranges;
 mod replay;
 mod report;
 mod sabotage;
+#[cfg(test)]
+mod scans;
 mod tables;
 mod trending;
 mod workload;
