@@ -1,8 +1,6 @@
 //! A scan in a whole cluster, while the leader changes and increments go on. Random worlds have few keys, so their scans
 //! seldom take several pieces.
 
-use std::collections::BTreeMap;
-
 use crate::gateway::ConnectionId;
 use crate::sim::host::ClusterHost;
 use crate::types::clock::WallClock;
@@ -55,7 +53,7 @@ impl Run {
         let mut keys = PackedKeys::default();
         (0..KEYS).for_each(|key| keys.push(&key.to_be_bytes()));
         let reply = self.ask(site, |encoder, out| encoder.increment(out, 2, &keys, &[1; KEYS], false, None));
-        assert!(matches!(reply, Reply::Increment(_)), "{reply:?}");
+        assert!(matches!(&reply, Reply::Increment(reply) if reply.outcomes.is_empty()), "{reply:?}");
     }
 
     fn read(&mut self, site: usize, request: ScanRequest) -> Reply {
@@ -81,7 +79,7 @@ impl Run {
 fn a_scan_shows_its_snapshot_whichever_replica_leads_and_whichever_node_is_asked() {
     for seed in 0..8 {
         let (mut run, mut prng) = (Run::start(), Prng::new(seed));
-        let (mut request, mut shown) = (FIRST_PIECE, BTreeMap::new());
+        let (mut request, mut shown) = (FIRST_PIECE, Vec::new());
         let mut site = 0;
         loop {
             let reply = run.read(site, request);
@@ -99,7 +97,10 @@ fn a_scan_shows_its_snapshot_whichever_replica_leads_and_whichever_node_is_asked
             site = prng.below(NODES as u64) as usize;
             run.count_all(site);
         }
-        assert!(request.piece > 2 && shown.len() == KEYS && shown.values().all(|count| *count == 1), "seed {seed}");
+
+        shown.sort();
+        let snapshot: Vec<_> = (0..KEYS).map(|key| (key.to_be_bytes().to_vec(), 1)).collect();
+        assert!(request.piece > 2 && shown == snapshot, "seed {seed}");
     }
 }
 
