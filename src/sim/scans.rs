@@ -1,16 +1,13 @@
 //! A scan in a whole cluster, while the leader changes and increments go on. Random worlds have few keys, so their scans
 //! seldom take several pieces.
 
-use crate::gateway::ConnectionId;
 use crate::sim::host::ClusterHost;
 use crate::types::clock::WallClock;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, ShardId};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::types::prng::Prng;
-use crate::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, ScanRequest, decode_reply};
-use crate::wire::frame::Frame;
+use crate::wire::client::{Reply, ScanRequest};
 
 /// Two of the nodes have no replica of the shard.
 const NODES: usize = 5;
@@ -28,36 +25,22 @@ impl Run {
         let addresses: Vec<String> = (0..NODES).map(|node| format!("node{node}:7400")).collect();
         let clock = WallClock::showing(Micros(0), 1 << 50);
         let mut run = Run { cluster: ClusterHost::found(&addresses, 1, clock, |config| config) };
-        let hello = Hello { protocol_min: 1, protocol_max: PROTOCOL_VERSION, cluster_id: None, client_name: "" };
-        for site in 0..NODES {
-            run.ask(site, |encoder, out| encoder.hello(out, 1, &hello));
-        }
+        (0..NODES).for_each(|site| run.cluster.connect(site));
         run.count_all(0);
         run
-    }
-
-    fn ask(&mut self, site: usize, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
-        let mut bytes = Vec::new();
-        encode(&mut Encoder::new(), &mut bytes);
-        let frame = Frame::parse(&bytes, REQUEST_BYTES_MAX).expect("intact").expect("whole");
-        self.cluster.request(site, ConnectionId(1), frame);
-
-        self.cluster.run_until(|cluster| cluster.frames.iter().any(|(frame, _)| frame.answers));
-        let (_, bytes) = self.cluster.frames.drain(..).find(|(frame, _)| frame.answers).expect("it has come");
-        let frame = Frame::parse(&bytes, REPLY_BYTES_MAX).expect("intact").expect("whole");
-        decode_reply(frame.kind, frame.payload).expect("a reply")
     }
 
     /// Increments each key. That also tells the gateway who leads.
     fn count_all(&mut self, site: usize) {
         let mut keys = PackedKeys::default();
         (0..KEYS).for_each(|key| keys.push(&key.to_be_bytes()));
-        let reply = self.ask(site, |encoder, out| encoder.increment(out, 2, &keys, &[1; KEYS], false, None));
+        let reply =
+            self.cluster.ask_gateway(site, |encoder, out| encoder.increment(out, 2, &keys, &[1; KEYS], false, None));
         assert!(matches!(&reply, Reply::Increment(reply) if reply.outcomes.is_empty()), "{reply:?}");
     }
 
     fn read(&mut self, site: usize, request: ScanRequest) -> Reply {
-        self.ask(site, |encoder, out| encoder.scan(out, 3, &request, &[]))
+        self.cluster.ask_gateway(site, |encoder, out| encoder.scan(out, 3, &request, &[]))
     }
 
     /// Suspends the leader until another replica leads, and returns the sites of both.

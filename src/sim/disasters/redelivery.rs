@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use crate::backup::{HASH_KEYS_MAX, Header, IdQueue, IdWalk, IdsLeftOut, Item, Reader, Summary, Totals, Walk, Writer};
-use crate::gateway::ConnectionId;
 use crate::mutant::assert_caught;
 use crate::sim::host::ClusterHost;
 use crate::store::StoreConfig;
@@ -15,7 +14,7 @@ use crate::types::error::ErrorCode;
 use crate::types::event::{EventDigest, EventRecord, EventVerdict};
 use crate::types::ids::{FormatLevel, KeyHash, Micros, UnixSeconds};
 use crate::types::keys::PackedKeys;
-use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, KEY_BYTES_MAX, REPLY_BYTES_MAX};
+use crate::types::limits::{EVENT_TTL_SECONDS_DEFAULT, KEY_BYTES_MAX};
 use crate::types::namespace::Namespace;
 use crate::types::prng::Prng;
 use crate::types::update::Update;
@@ -23,8 +22,7 @@ use crate::wal::WalConfig;
 use crate::wire::calls::backups::RangeReply;
 use crate::wire::calls::event_ids::{CALL_IDS_MAX, ReadEventIds, ReadKeys, RestoreEventIds};
 use crate::wire::calls::{Control, Payload};
-use crate::wire::client::{Encoder, Hello, NamespacesRequest, PROTOCOL_VERSION, Reply, decode_reply};
-use crate::wire::frame::Frame;
+use crate::wire::client::{Encoder, NamespacesRequest, Reply};
 
 const START: u64 = 1_800_000_000;
 const SEEDS: u64 = 4;
@@ -61,7 +59,7 @@ impl Site {
         let tune = |config| StoreConfig { wal, level, adopted_level: level, ..config };
         let cluster = ClusterHost::found(&["node:7400".to_owned()], shards, clock, tune);
         let mut site = Site { cluster, namespace: Namespace::default() };
-        site.connect();
+        site.cluster.connect(0);
         site
     }
 
@@ -69,15 +67,10 @@ impl Site {
         self.cluster.map.founding().routing_seed
     }
 
-    fn connect(&mut self) {
-        let hello = Hello { protocol_min: 1, protocol_max: PROTOCOL_VERSION, cluster_id: None, client_name: "" };
-        self.ask(|encoder, out| encoder.hello(out, 1, &hello));
-    }
-
     fn restart(&mut self) {
         self.cluster.restart(0);
         self.cluster.advance(1_000_000);
-        self.connect();
+        self.cluster.connect(0);
     }
 
     fn disturb(&mut self, prng: &mut Prng) {
@@ -89,19 +82,7 @@ impl Site {
     }
 
     fn ask(&mut self, encode: impl FnOnce(&mut Encoder, &mut Vec<u8>)) -> Reply {
-        fn parse(bytes: &[u8]) -> Frame<'_> {
-            Frame::parse(bytes, REPLY_BYTES_MAX).unwrap().unwrap()
-        }
-        let reply = |cluster: &ClusterHost| {
-            let frame = cluster.frames.iter().map(|(_, bytes)| parse(bytes)).find(|frame| frame.request_id == 1)?;
-            Some(decode_reply(frame.kind, frame.payload).unwrap())
-        };
-        let mut bytes = Vec::new();
-        encode(Encoder::new().within(self.namespace.scope()), &mut bytes);
-        self.cluster.frames.clear();
-        self.cluster.request(0, ConnectionId(1), parse(&bytes));
-        self.cluster.run_until(|cluster| reply(cluster).is_some());
-        reply(&self.cluster).unwrap()
+        self.cluster.ask_gateway(0, |encoder, out| encode(encoder.within(self.namespace.scope()), out))
     }
 
     fn change(&mut self, request: &NamespacesRequest) {

@@ -1,6 +1,8 @@
 //! Hosts do the I/O for parts of the engine in tests, benchmarks and fuzzers. Everything completes at once.
 //! [`Server`] puts sockets in front of them, for tests of clients.
 
+#[cfg(test)]
+mod client;
 mod cluster;
 mod core_host;
 mod memory_dir;
