@@ -364,7 +364,7 @@ impl Driver {
             // A scrape reads the load of the users after all stores have answered.
             core.gateway.publish_load();
             let askers = std::mem::take(&mut self.state.mail.status_requests);
-            self.report_status(&askers, core);
+            self.report_status(askers, core);
         }
         if !self.state.mail.scrub.is_empty() {
             let messages = std::mem::take(&mut self.state.mail.scrub);
@@ -385,7 +385,9 @@ impl Driver {
     fn take_scrub_message(&mut self, now: Micros, message: ScrubMessage, core: &mut Core) {
         match message {
             ScrubMessage::List(reply_to) => {
-                reply_to.send(ScrubList { targets: core.store.scrub_targets(), direct_io: self.disk.direct_io() });
+                let list = ScrubList { targets: core.store.scrub_targets(), direct_io: self.disk.direct_io() };
+                // The scrubber may have stopped waiting.
+                let _ = reply_to.send(list);
             }
             ScrubMessage::Report(report) => core.store.step(now, Input::Scrub(report)),
         }

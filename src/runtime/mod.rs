@@ -12,7 +12,7 @@
 //! store thread   net (clients) ─┐                          ▼                │
 //!                mailbox, links ┼─► epoll ─► driver: gateway, store ─► disk, mesh, links, net
 //!                disk ──────────┘
-//! background     admin, scrubber ─► mailboxes
+//! other threads  admin, scrubber ─► mailboxes
 //! ```
 //!
 //! A store sleeps in one place (`Driver::sleep`), and epoll says what is ready ([`reactor::inbox`]). The driver handles

@@ -60,7 +60,7 @@ use crate::runtime::os::executors::{self, IoMode};
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::os::sd_notify::ServiceManager;
 use crate::runtime::os::signals::handle_signals;
-use crate::runtime::os::{helper_thread, memory, tasks};
+use crate::runtime::os::{memory, tasks};
 use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
@@ -387,7 +387,7 @@ struct Server {
 }
 
 impl Server {
-    /// Starts the background executor with its tasks.
+    /// Starts the admin port and the scrubber.
     fn start_background(
         &self,
         config: &Config,
@@ -425,20 +425,18 @@ impl Server {
             security: self.security.clone(),
         };
 
-        // On isolated CPUs, this thread would stay on the CPU where it starts, which may be that of a store.
+        // On isolated CPUs, these threads would stay on the CPU where they start, which may be that of a store.
         let placements = Cores::allowed().of_stores(self.mailboxes.len());
         let mut cpus: Vec<usize> = placements.into_iter().flat_map(|placement| placement.helper_cpus).collect();
         cpus.sort_unstable();
         cpus.dedup();
 
-        let start = move |replies: tasks::Replies| {
-            helper_thread::move_to(&cpus);
-            admin.spawn(admin_listener, own, &replies);
-            if let Some(scrubber) = scrubber {
-                tasks::spawn(scrubber.run(replies));
-            }
-        };
-        tasks::start_executor(self.executors, start)
+        if let Some(scrubber) = scrubber {
+            scrubber
+                .spawn(self.executors, cpus.clone())
+                .map_err(|error| ServeError::Process("start the scrubber's executor", error))?;
+        }
+        tasks::start_executor(cpus, move || admin.spawn(admin_listener, own))
             .map_err(|error| ServeError::Process("start the background executor", error))
     }
 
@@ -730,7 +728,8 @@ impl Server {
                 }
                 Some(ServerEvent::RewriteFile(name, done)) => {
                     self.small_files.rewrite(&name, &self.node, &self.nodes);
-                    done.send(());
+                    // The scrubber may have stopped waiting.
+                    let _ = done.send(());
                 }
                 Some(ServerEvent::RaiseLevel(level)) => self.raise_level(level),
                 Some(ServerEvent::ClusterChanged(nodes)) => {

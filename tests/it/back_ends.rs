@@ -87,3 +87,35 @@ fn a_server_starts_if_memory_suffices_only_for_the_rings_of_its_disks() {
     assert!(start("uring").is_err_and(|log| log.contains("executor")));
     assert_eq!(count_and_back_end(&start("auto").unwrap()), (1, "io_uring".into()));
 }
+
+/// Linux counts a thread that waits in io_uring as iowait and as I/O pressure, also if it waits for no disk.
+#[test]
+fn no_thread_of_an_idle_server_waits_in_io_uring() {
+    if let Err(error) = uring_back_ends(1) {
+        return dkc::skip::skip(error);
+    }
+    // Before the scrubber's first pass, and between its passes.
+    for (scrub_every, passes) in [("--scrub-every=24h", 0.0), ("--scrub-every=1s", 1.0)] {
+        let folder = tempfile::tempdir().unwrap();
+        let server = Server::start(folder.path(), &["--stores=2", "--io=uring", scrub_every]);
+        assert_eq!(count_and_back_end(&server), (1, "io_uring".into()));
+        await_that("the passes are done", || {
+            metric(server.admin.as_ref().unwrap(), "dkc_scrub_passes_total") >= passes
+        });
+
+        // The file begins with the number of the system call in which the thread sleeps, or with `running`.
+        let threads = server.proc_directory().join("task");
+        if let Err(error) = std::fs::read(server.proc_directory().join("syscall")) {
+            return dkc::skip::skip(format!("the system calls of another process cannot be read: {error}"));
+        }
+        let sleeps_elsewhere = |thread: std::fs::DirEntry| {
+            let call = std::fs::read_to_string(thread.path().join("syscall")).unwrap_or_default();
+            let number = call.split(' ').next().and_then(|number| number.parse().ok());
+            number.is_some_and(|number: libc::c_long| number != libc::SYS_io_uring_enter)
+                || std::fs::read(thread.path().join("comm")).is_ok_and(|name| name.starts_with(b"iou-"))
+        };
+        await_that("all threads sleep outside io_uring", || {
+            threads.read_dir().unwrap().flatten().all(sleeps_elsewhere)
+        });
+    }
+}

@@ -5,11 +5,14 @@
 //! fail.
 
 use std::cell::Cell;
-use std::net::TcpListener;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
 
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+
 use super::http::{self, HttpRequest, REQUEST_BYTES_MAX, Response};
-use crate::runtime::os::task_io::{Listener, Stream};
 use crate::runtime::os::tasks::{TaskGuard, sleep, spawn_guarded, timeout};
 use crate::tls::{Acceptor, Tunnel, is_tls};
 use crate::types::limits::{ACCEPT_RETRY_MICROS, ADMIN_CONNECTIONS_MAX};
@@ -48,11 +51,11 @@ enum Stage {
 
 /// Serves connections for ever, each in a task of its own. `answer` makes the response to a request.
 pub(super) async fn serve(
-    listener: TcpListener,
+    listener: std::net::TcpListener,
     acceptor: Acceptor,
     answer: impl AsyncFn(&HttpRequest, &Client) -> Response + 'static,
 ) {
-    let listener = match Listener::adopt(listener) {
+    let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot serve the admin port; raise fs.epoll.max_user_watches"),
     };
@@ -61,7 +64,7 @@ pub(super) async fn serve(
     // Oldest first. Dropping a task closes its connection.
     let mut open: Vec<(Rc<Cell<Stage>>, TaskGuard)> = Vec::new();
     loop {
-        let Ok(stream) = listener.accept().await else {
+        let Ok((stream, _)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_MICROS).await;
             continue;
         };
@@ -98,7 +101,7 @@ fn to_replace(stages: impl Iterator<Item = Stage>) -> Option<usize> {
 
 /// One connection. Its methods return `None` if the client is gone, or its TLS has failed.
 struct Connection {
-    stream: Stream,
+    stream: TcpStream,
     acceptor: Acceptor,
     tunnel: Option<Tunnel>,
     received_bytes: usize,
@@ -123,7 +126,7 @@ impl Connection {
             tunnel.close(&mut response);
         }
         stage.set(Stage::Sending);
-        self.stream.write_all(&response).await.ok()?;
+        self.write_all(&response).await?;
         stage.set(Stage::Idle);
         self.close().await
     }
@@ -157,23 +160,33 @@ impl Connection {
         };
         let mut reply = Vec::new();
         let opened = tunnel.open(wire, plaintext, &mut reply);
-        self.stream.write_all(&reply).await.ok()?;
+        self.write_all(&reply).await?;
         opened.ok()
     }
 
     /// Appends at least one byte.
     async fn read(&mut self, wire: &mut Vec<u8>) -> Option<()> {
         let mut chunk = [0; READ_BYTES];
-        let count = self.stream.read(&mut chunk).await.ok().filter(|count| *count > 0)?;
-        wire.extend_from_slice(&chunk[..count]);
+        let mut chunk = ReadBuf::new(&mut chunk);
+        poll_fn(|context| Pin::new(&mut self.stream).poll_read(context, &mut chunk)).await.ok()?;
+        let count = chunk.filled().len();
+        wire.extend_from_slice(chunk.filled());
         self.received_bytes += count;
-        (self.received_bytes <= RECEIVED_BYTES_MAX).then_some(())
+        (count > 0 && self.received_bytes <= RECEIVED_BYTES_MAX).then_some(())
+    }
+
+    async fn write_all(&mut self, mut bytes: &[u8]) -> Option<()> {
+        while !bytes.is_empty() {
+            let written = poll_fn(|context| Pin::new(&mut self.stream).poll_write(context, bytes)).await;
+            bytes = &bytes[written.ok().filter(|count| *count > 0)?..];
+        }
+        Some(())
     }
 
     /// Waits for the client to close. With unread bytes, the kernel would reset the connection and discard the
     /// response.
     async fn close(mut self) -> Option<()> {
-        self.stream.shutdown().await.ok()?;
+        poll_fn(|context| Pin::new(&mut self.stream).poll_shutdown(context)).await.ok()?;
         while self.read(&mut Vec::new()).await.is_some() {}
         Some(())
     }

@@ -15,13 +15,15 @@ use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use crate::gateway::NodeLoad;
 use crate::runtime::net::Security;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
 use crate::runtime::os::process_usage::ProcessUsage;
-use crate::runtime::os::tasks::{self, Replies};
-use crate::runtime::reactor::lifecycle::{Lifecycle, Phase};
+use crate::runtime::os::tasks;
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, SERVING_CHECK_MICROS};
 use crate::runtime::reactor::mailbox::Mailbox;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::types::disk_io::DiskIo;
@@ -69,11 +71,10 @@ pub struct Admin {
 impl Admin {
     /// Starts its tasks on the background executor: one that serves the port, if there is one, and one that logs why
     /// the node is not ready.
-    pub fn spawn(self, listener: Option<TcpListener>, own: OwnCluster, replies: &Replies) {
+    pub fn spawn(self, listener: Option<TcpListener>, own: OwnCluster) {
         let admin = Rc::new(self);
         if let Some(listener) = listener {
             let admin = Rc::clone(&admin);
-            let replies = replies.clone();
             let client_port = admin.security.client_port;
             let port = listener.local_addr().map_or(client_port, |address| port_security(client_port, address));
             let access = AccessControl::new(port, Arc::clone(&admin.logins), Arc::clone(&admin.security));
@@ -85,19 +86,18 @@ impl Admin {
                     return response;
                 }
                 match access.check(admin.clock.now(), request, client) {
-                    Ok(grant) => admin.answer(request, grant, &replies).await,
+                    Ok(grant) => admin.answer(request, grant).await,
                     Err(refusal) => refusal,
                 }
             };
             tasks::spawn(connections::serve(listener, acceptor, answer));
         }
-        let replies = replies.clone();
-        tasks::spawn(async move { admin.log_readiness(&replies).await });
+        tasks::spawn(async move { admin.log_readiness().await });
     }
 
-    async fn answer(&self, request: &HttpRequest, grant: Grant, replies: &Replies) -> Response {
+    async fn answer(&self, request: &HttpRequest, grant: Grant) -> Response {
         let phase = self.lifecycle.phase();
-        let reports = self.reports(replies);
+        let reports = self.reports();
         let respond = |checks: HealthChecks| match grant {
             Grant::Monitor => checks.response(request.is_verbose),
             Grant::Probe => checks.bare_response(),
@@ -116,12 +116,14 @@ impl Admin {
 
     /// Logs what is missing until the node is ready for the first time: the ports listen from the start, even if no
     /// majority of the nodes runs, and the operator may think that all is well.
-    async fn log_readiness(&self, replies: &Replies) {
-        self.lifecycle.await_serving().await;
+    async fn log_readiness(&self) {
+        while self.lifecycle.phase() < Phase::Serving {
+            tasks::sleep(SERVING_CHECK_MICROS).await;
+        }
         let mut was_logged = false;
         loop {
             tasks::sleep(READY_CHECK_MICROS).await;
-            match health::ready(Phase::Serving, &self.reports(replies).await).wrong() {
+            match health::ready(Phase::Serving, &self.reports().await).wrong() {
                 // It is stopping.
                 _ if self.lifecycle.phase() != Phase::Serving => return,
                 None => {
@@ -167,15 +169,15 @@ impl Admin {
     }
 
     /// The reports of all stores, in order; `None` for a store that does not answer in time.
-    async fn reports(&self, replies: &Replies) -> Vec<Option<StoreReport>> {
+    async fn reports(&self) -> Vec<Option<StoreReport>> {
         // A store that is still opening does not answer, and that may take minutes.
         if self.lifecycle.phase() < Phase::Serving {
             return self.stores.iter().map(|_| None).collect();
         }
         let request = |store: &Arc<Mailbox>| {
-            let (reply_to, reply) = replies.channel();
+            let (reply_to, reply) = oneshot::channel();
             store.ask_status(reply_to);
-            reply
+            async { reply.await.ok() }
         };
         let pending: Vec<_> = self.stores.iter().map(request).collect();
         let until = self.clock.now().plus(ADMIN_ANSWER_MICROS_MAX);

@@ -1,5 +1,5 @@
-//! The scrubber: a task of the background executor that reads all files of the node once per `--scrub-every`, and tells
-//! the stores what is damaged. They decide what that means, and repair it (`store/scrub/mod.rs`).
+//! The scrubber: a thread that reads all files of the node once per `--scrub-every`, and tells the stores what is
+//! damaged. They decide what that means, and repair it (`store/scrub/mod.rs`).
 //!
 //! It reads past the page cache, one chunk at a time, at a limited rate. The first pass comes soon after the start and
 //! begins at a random file, so that frequent restarts hide no file.
@@ -8,7 +8,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{self, Sender};
+use std::time::Duration;
 
 use rustix::fs::{Advice, Mode, OFlags};
 use rustix::io::Errno;
@@ -17,21 +18,19 @@ use crate::node_file::checksum::strip_checksum;
 use crate::runtime::data_dir::node::log_path;
 use crate::runtime::disk::checkpoint_dir::path_beside;
 use crate::runtime::os::clock::Clock;
-use crate::runtime::os::task_io::FileReader;
-use crate::runtime::os::tasks::{self, Replies};
-use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, ServerEvent};
+use crate::runtime::os::executors::IoMode;
+use crate::runtime::os::file_reader::FileReader;
+use crate::runtime::reactor::lifecycle::{Lifecycle, Phase, SERVING_CHECK_MICROS, ServerEvent};
 use crate::runtime::reactor::mailbox::{Mailbox, ScrubList};
-use crate::store::scrub::{FileCheck, ScrubFile, ScrubReport, ScrubTarget};
+use crate::store::scrub::{ScrubFile, ScrubReport, ScrubTarget};
 use crate::types::ids::StoreId;
 
 /// Maximum rate at which a node's files are read.
 const BYTES_PER_SECOND: u64 = 32 << 20;
-/// Size of one read.
-const CHUNK_BYTES: usize = 256 << 10;
 /// The first pass begins this long after the start, at the latest.
 const FIRST_PASS_MICROS_MAX: u64 = 600_000_000;
 /// How long the scrubber waits for a store or the main thread.
-const REPLY_MICROS_MAX: u64 = 60_000_000;
+const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 /// A small file that is longer than this is damaged.
 const SMALL_FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -87,26 +86,36 @@ pub struct Scrubber {
 }
 
 impl Scrubber {
+    /// Starts its thread on these CPUs.
+    ///
+    /// # Errors
+    /// If the thread or its executor cannot be started.
+    pub fn spawn(self, mode: IoMode, cpus: Vec<usize>) -> io::Result<()> {
+        FileReader::spawn("scrubber", mode, cpus, async move |reader: &FileReader| self.run(reader).await)
+    }
+
     /// Scrubs until the server stops.
-    pub async fn run(self, replies: Replies) {
-        self.lifecycle.await_serving().await;
-        tasks::sleep(self.every_micros.min(FIRST_PASS_MICROS_MAX)).await;
+    async fn run(self, reader: &FileReader) {
+        while self.lifecycle.phase() < Phase::Serving {
+            pause(SERVING_CHECK_MICROS);
+        }
+        pause(self.every_micros.min(FIRST_PASS_MICROS_MAX));
         while self.lifecycle.phase() == Phase::Serving {
             let next_pass = self.clock.now().plus(self.every_micros);
             for store in from_random_start((0..self.stores.len() as u16).collect()) {
-                self.scrub_store(StoreId(store), &replies).await;
+                self.scrub_store(StoreId(store), reader).await;
             }
-            tasks::sleep(next_pass.0.saturating_sub(self.clock.now().0)).await;
+            pause(next_pass.0.saturating_sub(self.clock.now().0));
         }
     }
 
     /// One pass over the files of a store. The store is told of each damaged file, and of the end of the pass if all
     /// files could be checked.
-    async fn scrub_store(&self, store: StoreId, replies: &Replies) {
+    async fn scrub_store(&self, store: StoreId, reader: &FileReader) {
         let mailbox = &self.stores[usize::from(store.0)];
-        let (reply_to, reply) = replies.channel();
+        let (reply_to, reply) = mpsc::channel();
         mailbox.request_scrub_list(reply_to);
-        let Some(ScrubList { targets, direct_io }) = tasks::timeout(REPLY_MICROS_MAX, reply).await else { return };
+        let Ok(ScrubList { targets, direct_io }) = reply.recv_timeout(REPLY_TIME_MAX) else { return };
 
         // Only the first file that cannot be checked is logged: `take` clears the flag.
         let mut is_complete = true;
@@ -131,7 +140,8 @@ impl Scrubber {
                 ScrubTarget::Segment { .. } => log_path(&self.data_dir, store),
                 ScrubTarget::Checkpoint(..) => path_beside(&log_path(&self.data_dir, store)),
             };
-            if let Err(failure) = check_target(directory.join(target.file().to_string()), &target, direct_io).await {
+            let path = directory.join(target.file().to_string());
+            if let Err(failure) = check_target(reader, &path, &target, direct_io).await {
                 report(target.file(), failure);
             }
         }
@@ -140,12 +150,10 @@ impl Scrubber {
         let small_files = if store == StoreId(0) { &self.small_files[..] } else { &[] };
         for small in small_files {
             let file = ScrubFile::Other(small.name.clone());
-            let path = self.data_dir.join(&small.name);
-            let must_exist = small.must_exist;
-            if let Err(failure) = tasks::blocking(move || check_small_file(&path, must_exist)).await {
+            if let Err(failure) = check_small_file(&self.data_dir.join(&small.name), small.must_exist) {
                 let is_damaged = matches!(failure, Failure::Damaged(_));
                 report(file.clone(), failure);
-                if !is_damaged || !self.rewrite(small, replies).await {
+                if !is_damaged || !self.rewrite(small) {
                     continue;
                 }
             }
@@ -159,14 +167,19 @@ impl Scrubber {
     }
 
     /// Lets the main thread write a small file again. Returns whether it is intact then.
-    async fn rewrite(&self, small: &SmallFile, replies: &Replies) -> bool {
-        let (reply_to, reply) = replies.channel();
+    fn rewrite(&self, small: &SmallFile) -> bool {
+        let (reply_to, reply) = mpsc::channel();
         // The receiver is gone only when the main thread has ended, and the process with it.
         let _ = self.events.send(ServerEvent::RewriteFile(small.name.clone(), reply_to));
-        tasks::timeout(REPLY_MICROS_MAX, reply).await;
-        let path = self.data_dir.join(&small.name);
-        tasks::blocking(move || check_small_file(&path, true)).await.is_ok()
+        // With or without a reply, the file shows the result.
+        let _ = reply.recv_timeout(REPLY_TIME_MAX);
+        check_small_file(&self.data_dir.join(&small.name), true).is_ok()
     }
+}
+
+/// Blocks the thread. A timer of glommio would count as iowait.
+fn pause(micros: u64) {
+    std::thread::sleep(Duration::from_micros(micros));
 }
 
 fn from_random_start<T>(mut items: Vec<T>) -> Vec<T> {
@@ -175,28 +188,17 @@ fn from_random_start<T>(mut items: Vec<T>) -> Vec<T> {
     items
 }
 
-async fn check_target(path: PathBuf, target: &ScrubTarget, direct_io: bool) -> Result<(), Failure> {
-    let (file, bytes) = tasks::blocking(move || open_uncached(&path, direct_io)).await?;
-    let file = FileReader::adopt(file);
-    let result = match target.begin_check(bytes) {
-        Ok(check) => read_into(&file, check).await,
-        Err(what) => Err(Failure::Damaged(what)),
-    };
-    file.close().await;
-    result
-}
-
-async fn read_into(file: &FileReader, mut check: FileCheck) -> Result<(), Failure> {
-    let mut offset = 0;
-    loop {
-        let feed = |chunk: &[u8]| (chunk.len() as u64, check.feed(chunk));
-        let (bytes, checked) = file.read_at(offset, CHUNK_BYTES, feed).await?;
-        offset += bytes;
-        tasks::sleep(bytes * 1_000_000 / BYTES_PER_SECOND).await;
-        if checked.map_err(Failure::Damaged)? {
-            return Ok(());
+async fn check_target(reader: &FileReader, path: &Path, target: &ScrubTarget, direct_io: bool) -> Result<(), Failure> {
+    let (file, bytes) = open_uncached(path, direct_io)?;
+    let mut check = target.begin_check(bytes).map_err(Failure::Damaged)?;
+    let feed = |chunk: &[u8]| {
+        pause(chunk.len() as u64 * 1_000_000 / BYTES_PER_SECOND);
+        match check.feed(chunk) {
+            Ok(is_complete) => is_complete.then_some(Ok(())),
+            Err(what) => Some(Err(Failure::Damaged(what))),
         }
-    }
+    };
+    reader.read(file, feed).await?
 }
 
 /// Opens a file so that reads come from the disk, and returns its length. Without direct I/O the kernel is asked to
@@ -225,11 +227,9 @@ fn check_small_file(path: &Path, must_exist: bool) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-
     use crate::runtime::disk::scrubber::*;
     use crate::runtime::disk::segment_dir::LogDirectory;
-    use crate::runtime::os::executors::IoMode;
+    use crate::runtime::os::file_reader::CHUNK_BYTES;
     use crate::sim::host::MemoryDir;
     use crate::types::ids::{ClusterId, Index, Micros, NodeId, ReplicaId, ShardId, Term};
     use crate::wal::{Record, Wal, WalConfig, WalIdentity, recover};
@@ -265,15 +265,15 @@ mod tests {
             std::fs::write(folder.path().join(name), content).expect("written");
         }
         let (directory, (sender, results)) = (folder.path().to_owned(), mpsc::channel());
-        let task = async move || {
+        let task = async move |reader: &FileReader| {
             for direct_io in [has_direct_io, false] {
                 for name in ["intact", "flipped", "cut", "missing"] {
-                    let result = check_target(directory.join(name), &target, direct_io).await;
+                    let result = check_target(reader, &directory.join(name), &target, direct_io).await;
                     sender.send((name, result)).expect("the test listens");
                 }
             }
         };
-        tasks::start_executor(mode, move |_| tasks::spawn(async move { task().await })).expect("it starts");
+        FileReader::spawn("scrubber", mode, Vec::new(), task).expect("it starts");
         for _ in 0..8 {
             let (name, result) = results.recv().expect("the task runs");
             assert!(

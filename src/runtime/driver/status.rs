@@ -1,7 +1,8 @@
 //! The status and the metrics of a store, for operators.
 
+use tokio::sync::oneshot;
+
 use super::Driver;
-use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::turn::Core;
 use crate::types::status::StoreStatus;
@@ -9,7 +10,7 @@ use crate::types::viewer::Viewer;
 
 impl Driver {
     /// Answers all status requests.
-    pub(super) fn report_status(&self, askers: &[ReplyTo<StoreReport>], core: &Core) {
+    pub(super) fn report_status(&self, askers: Vec<oneshot::Sender<StoreReport>>, core: &Core) {
         let status = core.store.status();
         let namespaces = core.store.namespace_sizes();
 
@@ -55,7 +56,8 @@ impl Driver {
         report.metrics.wakeups = self.mailbox.wakeups();
         report.metrics.refused_commands = self.clients.refused_commands();
 
-        askers.iter().for_each(|reply_to| reply_to.send(report.clone()));
+        // An asker may have stopped waiting.
+        askers.into_iter().for_each(|reply_to| drop(reply_to.send(report.clone())));
     }
 
     /// Adds what only the runtime knows.

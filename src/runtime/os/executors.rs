@@ -2,7 +2,7 @@
 //!
 //! The store's driver is the one task of its executor, and sleeps in epoll itself (`epoll.rs`). Waking up through
 //! glommio takes a dozen system calls more, and a wake-up may come seconds late there: its loop can go to sleep
-//! although a task is ready. The work that does wait in glommio has an executor of its own (`tasks.rs`).
+//! although a task is ready. Only the scrubber's reads wait in glommio (`file_reader.rs`).
 //!
 //! glommio needs io_uring and locked memory. Without them, the driver runs on the plain thread.
 
@@ -18,7 +18,7 @@ use crate::types::ids::StoreId;
 use crate::types::limits::{DISK_OPERATIONS_MAX, EXECUTOR_IO_BYTES};
 
 /// When the preemption timer of an executor fires: practically never. It is the main cause of late wake-ups.
-pub(super) const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
+const PREEMPT_AFTER: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// The first ring that a thread uses limits its workers for all rings: it gets at most one for each entry. A log write
 /// must not wait for a worker while all other operations of the disk have one.
 const FIRST_RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX + 1).next_power_of_two() as u32;
@@ -61,7 +61,7 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, placement: Placemen
     helper_thread::set_cpus(helper_cpus);
 
     // The executor comes first: it starts a helper thread, which would inherit the store's core.
-    let executor = executor(mode, PREEMPT_AFTER).map_err(|error| format!("cannot start an executor: {error}"))?;
+    let executor = executor(mode).map_err(|error| format!("cannot start an executor: {error}"))?;
     if !cpus.is_empty()
         && let Err(error) = affinity::pin(&cpus)
     {
@@ -80,7 +80,7 @@ fn run<F: AsyncFnOnce() -> Result<(), String>>(mode: IoMode, placement: Placemen
 /// The thread is pinned here and not by glommio, which needs a complete /sys, and sandboxes often lack
 /// that. glommio would register 10 MiB of memory by default, more than an ordinary user may lock, and
 /// nothing here uses registered buffers.
-pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Option<LocalExecutor>> {
+pub(super) fn executor(mode: IoMode) -> io::Result<Option<LocalExecutor>> {
     let make = || {
         // glommio probes io_uring only once, and would remember a failure for all threads.
         let mut first_ring = io_uring::IoUring::new(FIRST_RING_ENTRIES)?;
@@ -88,7 +88,7 @@ pub(super) fn executor(mode: IoMode, preempt_after: Duration) -> io::Result<Opti
         drop(first_ring);
 
         let builder = LocalExecutorBuilder::new(glommio::Placement::Unbound);
-        let made = builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(preempt_after).make();
+        let made = builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(PREEMPT_AFTER).make();
         made.map_err(|error| io::Error::other(error.to_string()))
     };
     match mode {

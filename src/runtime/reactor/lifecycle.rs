@@ -1,15 +1,15 @@
 //! The phases of a server, which the main thread sets, and the events that it is told.
 
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::cluster::state::ClusterState;
-use crate::runtime::os::tasks::{self, ReplyTo};
 use crate::runtime::reactor::mailbox::Mailbox;
 pub use crate::runtime::reactor::phase::Phase;
 use crate::types::ids::{FormatLevel, NodeId, StoreId};
 
-/// How often a background task checks whether the server has begun to serve.
-const SERVING_CHECK_MICROS: u64 = 250_000;
+/// How often background work checks whether the server has begun to serve.
+pub(crate) const SERVING_CHECK_MICROS: u64 = 250_000;
 
 /// What the stores and the signal handler tell the main thread.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub enum ServerEvent {
     RaiseLevel(FormatLevel),
     /// The scrubber found a small file damaged, which has this path in the data directory. It waits until that is
     /// written.
-    RewriteFile(String, ReplyTo<()>),
+    RewriteFile(String, Sender<()>),
     /// The process received a signal that asks it to end.
     Signal(i32),
 }
@@ -62,13 +62,6 @@ impl Lifecycle {
         let before = std::mem::replace(&mut *self.phase.lock().unwrap_or_else(PoisonError::into_inner), phase);
         assert!(before < phase, "phases only move forward");
         self.stores.iter().for_each(|store| store.enter(phase));
-    }
-
-    /// Lets a task of the background executor wait until the stores have opened.
-    pub async fn await_serving(&self) {
-        while self.phase() < Phase::Serving {
-            tasks::sleep(SERVING_CHECK_MICROS).await;
-        }
     }
 
     /// The current phase.

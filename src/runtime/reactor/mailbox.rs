@@ -13,13 +13,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
 use rustix::event::{EventfdFlags, eventfd};
+use tokio::sync::oneshot;
 
 use crate::cluster::control::ControlMessage;
 use crate::gateway::GatewayMessage;
-use crate::runtime::os::tasks::ReplyTo;
 use crate::runtime::reactor::metrics::StoreReport;
 use crate::runtime::reactor::phase::Phase;
 use crate::runtime::reactor::places::Place;
@@ -95,7 +95,7 @@ pub struct ScrubList {
 #[derive(Debug)]
 pub enum ScrubMessage {
     /// A pass begins.
-    List(ReplyTo<ScrubList>),
+    List(mpsc::Sender<ScrubList>),
     /// What it has found.
     Report(ScrubReport),
 }
@@ -145,7 +145,7 @@ pub struct Mail {
     /// Messages from other stores of the node, in the order in which each of them sent its own.
     pub messages: VecDeque<(StoreId, MeshMessage)>,
     /// Tasks that wait for the store's status.
-    pub status_requests: Vec<ReplyTo<StoreReport>>,
+    pub status_requests: Vec<oneshot::Sender<StoreReport>>,
     /// Messages from the scrubber.
     pub scrub: Vec<ScrubMessage>,
     /// The phase that the server has entered last.
@@ -213,7 +213,7 @@ impl Mailbox {
 
     /// Asks for a report, which comes through the channel. If the channel is closed instead, too many others have asked
     /// since.
-    pub fn ask_status(&self, reply_to: ReplyTo<StoreReport>) {
+    pub fn ask_status(&self, reply_to: oneshot::Sender<StoreReport>) {
         self.change(|state| {
             // A store that is still opening answers nobody, so the queue must be bounded.
             if state.mail.status_requests.len() >= ADMIN_CONNECTIONS_MAX {
@@ -224,7 +224,7 @@ impl Mailbox {
     }
 
     /// Asks for the files to scrub. An earlier request that still waits is dropped.
-    pub fn request_scrub_list(&self, reply_to: ReplyTo<ScrubList>) {
+    pub fn request_scrub_list(&self, reply_to: mpsc::Sender<ScrubList>) {
         self.change(|state| {
             state.mail.scrub.retain(|message| matches!(message, ScrubMessage::Report(_)));
             state.mail.scrub.push(ScrubMessage::List(reply_to));
@@ -363,13 +363,16 @@ mod tests {
         let mut mail = Mail::default();
         mailbox.take(&mut mail);
         assert_eq!(mail.phase, Some(Phase::Serving));
-        let (tell, told) = std::sync::mpsc::channel();
-        (0..2 * ADMIN_CONNECTIONS_MAX).for_each(|_| mailbox.ask_status(ReplyTo::channel_only(tell.clone())));
-        drop(tell);
+        let ask = |_| {
+            let (tell, told) = oneshot::channel();
+            mailbox.ask_status(tell);
+            told
+        };
+        let told: Vec<_> = (0..2 * ADMIN_CONNECTIONS_MAX).map(ask).collect();
         assert!(!mailbox.fall_asleep());
         mailbox.take(&mut mail);
         assert_eq!(mail.status_requests.len(), ADMIN_CONNECTIONS_MAX);
         mail.status_requests.clear();
-        assert!(told.recv().is_err());
+        assert!(told.into_iter().all(|told| told.blocking_recv().is_err()));
     }
 }

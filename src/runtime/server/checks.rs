@@ -114,7 +114,7 @@ pub fn uring_back_ends(stores: u16) -> Result<Vec<BackEnd>, CheckError> {
     }
 }
 
-/// Checks the locked memory that io_uring needs: for the rings of the disks, and for the background executor. Raises
+/// Checks the locked memory that io_uring needs: for the rings of the disks, and for the scrubber's executor. Raises
 /// the limit as far as allowed, so that the stores may have executors, too.
 pub(crate) fn locked_memory(stores: u64) -> Result<(), CheckError> {
     let needed = (stores * RING_LOCKED_BYTES + SPARE_LOCKED_BYTES).max(EXECUTOR_MEMLOCK_BYTES_MIN);

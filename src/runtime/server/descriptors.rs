@@ -23,8 +23,8 @@ use crate::types::ids::{FormatLevel, NodeId};
 
 /// The highest limit that Linux allows by default (`fs.nr_open`). The systemd unit sets it.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
-/// What a node needs once: standard streams, the lock, the background executor, small files, the admin port with its
-/// connections, and the clients of the console.
+/// What a node needs once: standard streams, the lock, the background executor, the scrubber, small files, the admin
+/// port with its connections, and the clients of the console.
 const NODE_DESCRIPTORS: u64 = 192;
 /// What a store needs besides connections: 2 ports and a socket just accepted, 8 for epoll, events and rings, 2
 /// directories, 6 files being written, 8 for disk operations, and 33 removed files that wait to be freed.

@@ -82,7 +82,7 @@ fn advice(error: &io::Error) -> String {
 /// Ends the process after a panic on any thread. Otherwise the other stores would go on. A restart recovers everything
 /// from the log.
 pub fn end_after_panic(panic: &PanicHookInfo<'_>) {
-    // glommio, tokio and the writer of the log panic if they cannot start a thread. That is no bug.
+    // glommio and the writer of the log panic if they cannot start a thread. That is no bug.
     let text = panic.payload_as_str().unwrap_or_default();
     if text.starts_with("failed to spawn") || text.starts_with("OS can't spawn") {
         journal::print(Priority::Error, &format!("dkc-server: cannot start a thread; {RAISE_THREAD_LIMIT}"));
