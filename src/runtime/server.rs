@@ -48,7 +48,7 @@ use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{
     AdoptedLevel, Node, NodeError, OpenedNode, check_node_file, refuse_foreign_directory,
 };
-use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
@@ -96,9 +96,8 @@ const MET_MICROS_MAX: u64 = 5_000_000;
 /// # Errors
 /// If the server could not start, or if a store failed.
 pub fn run(config: &Config) -> Result<(), ServeError> {
-    if config.join.is_some() {
-        create_files_for_owner_of(&config.data_dir);
-    }
+    // Before the first thread: each thread has a user of its own, and inherits it.
+    create_files_for_owner_of(&config.data_dir);
     let logs = logs::start(config.log_format, &config.log_level);
     // A start that has to create a file then fails with "No space left on device", which misleads.
     if DiskSpace::of(&existing_directory(&config.data_dir)).is_ok_and(|space| space.lacks_inodes) {
@@ -129,6 +128,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     refuse_foreign_directory(&config.data_dir)?;
     // Held until the process ends: threads of stores may still write after this function has returned.
     std::mem::forget(DirectoryLock::acquire_notifying(&config.data_dir, || manager.extend_timeout())?);
+    permissions::check_writable(&config.data_dir)?;
     check_node_file(&config.data_dir);
     if !rebuild::resume(&config.data_dir, &mut |time| pause_until_signal(&event_receiver, &manager, time))? {
         return Ok(());

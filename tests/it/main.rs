@@ -12,6 +12,7 @@ mod harness;
 mod inspect;
 mod many_stores;
 mod network;
+mod permissions;
 mod readme;
 mod released;
 mod resizing;

@@ -10,7 +10,7 @@ mod storage;
 use crate::runtime::commands::output::print;
 use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::{Node, NodeError};
-use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::os::disk_space::existing_directory;
 use crate::runtime::server::descriptors::ClusterShape;
 use crate::runtime::server::first_start::has_never_served;
@@ -69,9 +69,18 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
 }
 
 fn data_directory(config: &Config, opened: Result<Node, NodeError>) -> Finding {
-    let path = config.data_dir.display();
+    let directory = &config.data_dir;
+    if let Err(denied) = permissions::check_readable(directory).and_then(|()| permissions::check_writable(directory)) {
+        return Finding::failed(denied);
+    }
+    let path = directory.display();
     match opened {
         Ok(node) if node.removed => Finding::failed(NodeError::Removed { directory: config.data_dir.clone() }),
+        Ok(_) if let Some(file) = permissions::file_of_root(directory) => Finding::Warning(format!(
+            "{} belongs to root, so the owner of {path} may get a denied permission; run `sudo chown -R \
+             --reference={path} {path}`",
+            file.display()
+        )),
         Ok(node) => Finding::Passed(format!("{path} is formatted; stores: {}", node.shape.stores)),
         Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
             Finding::failed(ServeError::NoMember(directory))

@@ -30,7 +30,7 @@ use crate::runtime::data_dir::node::{self, Node, NodeError};
 use crate::runtime::net;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::memory;
-use crate::runtime::os::owner::create_files_for_owner_of;
+use crate::runtime::os::owner::{as_original_user, create_files_for_owner_of};
 use crate::runtime::os::sd_notify::{SOCKET_VARIABLE, ServiceManager};
 use crate::runtime::os::signals::handle_signals;
 use crate::runtime::server::descriptors::{ClusterShape, DESCRIPTORS_MAX};
@@ -154,6 +154,7 @@ enum NodeEvent {
 /// # Errors
 /// If the cluster cannot be made, or a node does not start.
 pub fn run(wanted: &Local) -> Result<(), ServeError> {
+    create_files_for_owner_of(&wanted.data_dir);
     let (events, event_receiver) = mpsc::channel();
     let signals = events.clone();
     // The receiver is gone only when the main thread has ended, and the process with it.
@@ -316,7 +317,7 @@ impl Nodes {
         let log = OpenOptions::new().append(true).create(true).open(log).map_err(failed("open a node's log"))?;
         let program = std::env::current_exe().map_err(failed("find this program"))?;
         let mut command = Command::new(program);
-        command.arg("--data-dir").arg(node_folder(&self.folder, number)).args(&self.flags);
+        as_original_user(&mut command).arg("--data-dir").arg(node_folder(&self.folder, number)).args(&self.flags);
         command.env(PARENT_VARIABLE, std::process::id().to_string());
         for variable in NODE_VARIABLES.into_iter().chain([SOCKET_VARIABLE]) {
             command.env_remove(variable);

@@ -17,8 +17,8 @@ use crate::output_file::{Existing, OutputFile, folder, is_standard_output};
 use crate::runtime::config::commands::Salvage as SalvageArgs;
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::Node;
-use crate::runtime::data_dir::nodes_file;
 use crate::runtime::data_dir::rebuild_file::REPLACED;
+use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::disk::read_only::ReadOnlyStore;
 use crate::runtime::os::memory;
 use crate::runtime::server::serve_error::ServeError;
@@ -53,8 +53,8 @@ impl From<SalvageError> for ServeError {
 /// Writes the file, and prints what it has and what may be missing.
 ///
 /// # Errors
-/// If the directory is in use or has no readable node file, nothing is left in it, or the output fails. Damage is not
-/// an error.
+/// If the directory is in use or has no readable node file, a permission is denied, nothing is left in it, or the
+/// output fails. Damage is not an error.
 pub fn run(args: &SalvageArgs) -> Result<(), ServeError> {
     let _lock = DirectoryLock::acquire_read_only(&args.data_dir)?;
     let nodes = read_nodes(&args.data_dir)?;
@@ -77,6 +77,7 @@ fn read_nodes(data_dir: &Path) -> Result<Vec<(PathBuf, Node)>, ServeError> {
     let mut nodes: Vec<(PathBuf, Node)> = Vec::new();
     let mut errors = Vec::new();
     for directory in directories {
+        permissions::check_readable(&directory)?;
         match Node::read_identity(&directory) {
             Ok(node) if nodes.first().is_some_and(|(_, first)| first.cluster != node.cluster) => {
                 say(&format!("{} is left out: it belongs to another cluster\n", directory.display()));

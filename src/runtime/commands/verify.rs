@@ -21,7 +21,7 @@ use crate::counters::HashSecret;
 use crate::runtime::config::{Config, logs};
 use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::Node;
-use crate::runtime::data_dir::nodes_file;
+use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::disk::advice::refusal;
 use crate::runtime::disk::read_only::ReadOnlyStore;
 use crate::runtime::disk::recovery_progress::RecoveryProgress;
@@ -45,10 +45,12 @@ const VERIFY_TURNS_MAX: usize = 10_000;
 /// Checks a data directory, and prints a line for each store and each shard.
 ///
 /// # Errors
-/// If something is damaged, which was printed with its place, or if the directory is in use or no data directory.
+/// If something is damaged, which was printed with its place. Also if the directory is in use, may not be read, or is
+/// no data directory.
 pub fn run(config: &Config) -> Result<(), ServeError> {
     let _logs = logs::start(config.log_format, &config.log_level);
     let _lock = DirectoryLock::acquire_read_only(&config.data_dir)?;
+    permissions::check_readable(&config.data_dir)?;
     let node = Node::open(&config.data_dir, config.shape)?;
     let stores = usize::from(node.shape.stores);
     let map = node.cluster_map();

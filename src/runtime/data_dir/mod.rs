@@ -6,6 +6,7 @@ pub(crate) mod invitation_file;
 pub mod lock;
 pub mod node;
 pub(crate) mod nodes_file;
+pub mod permissions;
 pub(crate) mod rebuild_file;
 mod sealed_secrets;
 pub(crate) mod secret_file;

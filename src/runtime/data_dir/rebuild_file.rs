@@ -24,7 +24,7 @@ use crate::types::ids::{NodeId, NodeNumber, UnixSeconds};
 use crate::types::operator::JoinProof;
 
 const FORMAT: u32 = 1;
-const FILE: &str = "rebuild.toml";
+pub(super) const FILE: &str = "rebuild.toml";
 const UNFINISHED_FILE: &str = "rebuild.toml.tmp";
 const HEADING: &str = "# The last rebuild of this node. Written by dkc-server, not to be edited.\n";
 /// The directory of the old node's files.
@@ -155,7 +155,7 @@ pub(crate) fn delete_old_files(directory: &Path) -> Result<(), NodeError> {
 }
 
 /// The directories of the stores.
-fn stores(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
+pub(super) fn stores(directory: &Path) -> Result<Vec<PathBuf>, FileError> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(failed("list", directory))?.into_iter();
     Ok(entries

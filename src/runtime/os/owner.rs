@@ -2,11 +2,16 @@
 //! that owner could not open them.
 
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::Command;
 use std::{fs, io};
 
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
+use rustix::process::{
+    Gid, Uid, geteuid, getgid, getpid, getppid, getuid, kill_process, parent_process_death_signal,
+    set_parent_process_death_signal,
+};
+use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
 
 use crate::runtime::os::journal::{self, Priority};
 
@@ -30,8 +35,26 @@ pub(crate) fn create_files_for_owner_of(directory: &Path) {
 
 fn act_as_owner(found: &fs::Metadata) -> io::Result<()> {
     let before = capabilities(None)?;
+    if !before.effective.contains(CapabilitySet::DAC_OVERRIDE) {
+        return Err(io::Error::other(
+            "without CAP_DAC_OVERRIDE, the owner could not open the files that root has made",
+        ));
+    }
+    let (parent, death_signal) = (getppid(), parent_process_death_signal()?);
     set_thread_res_gid(None, Gid::from_raw(found.gid()), None)?;
     set_thread_res_uid(None, Uid::from_raw(found.uid()), None)?;
-    // The kernel has cleared the effective ones.
-    Ok(set_capabilities(None, before)?)
+
+    // The kernel has cleared the effective capabilities, and the signal for the end of the parent.
+    set_capabilities(None, before)?;
+    set_parent_process_death_signal(death_signal)?;
+    if let Some(signal) = death_signal.filter(|_| getppid() != parent) {
+        kill_process(getpid(), signal)?;
+    }
+    Ok(())
+}
+
+/// Lets a program start as root again after [`create_files_for_owner_of`]. As the owner, it would lose root's
+/// capabilities, and perhaps the access to its configuration.
+pub(crate) fn as_original_user(command: &mut Command) -> &mut Command {
+    if getuid().is_root() && !geteuid().is_root() { command.uid(0).gid(getgid().as_raw()) } else { command }
 }

@@ -17,6 +17,7 @@ use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::data_dir::rebuild_file::{self, REPLACED, RebuildFile};
 use crate::runtime::os::clock::unix_seconds;
+use crate::runtime::os::owner::as_original_user;
 use crate::sessions::join::identity_of;
 use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, NodeNumber, UnixSeconds};
@@ -78,8 +79,8 @@ pub(super) fn begin_automatically(data_dir: &Path) -> bool {
 pub(super) fn restart_process() -> ServeError {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    let error =
-        std::env::current_exe().map_or_else(|error| error, |path| Command::new(path).arg0(name).args(arguments).exec());
+    let restart = |path| as_original_user(&mut Command::new(path)).arg0(name).args(arguments).exec();
+    let error = std::env::current_exe().map_or_else(|error| error, restart);
     ServeError::Process("restart for the rebuild, which the next start continues", error)
 }
 

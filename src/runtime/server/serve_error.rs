@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::runtime::data_dir::lock::LockError;
 use crate::runtime::data_dir::node::NodeError;
+use crate::runtime::data_dir::permissions::PermissionDenied;
 use crate::runtime::net::ListenError;
 use crate::runtime::os::helper_thread::RAISE_THREAD_LIMIT;
 use crate::runtime::os::journal::{self, Priority};
@@ -23,6 +24,8 @@ pub enum ServeError {
     Lock(#[from] LockError),
     #[error(transparent)]
     Node(#[from] NodeError),
+    #[error(transparent)]
+    Permission(#[from] PermissionDenied),
     #[error(transparent)]
     Check(#[from] CheckError),
     #[error(transparent)]
