@@ -98,6 +98,17 @@ fn settings_come_from_flags_environment_and_file_and_are_printed_with_their_sour
 }
 
 #[test]
+fn the_start_warns_of_a_variable_that_overrules_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("dkc.toml");
+    std::fs::write(&file, "stores = 2\n").unwrap();
+    let mut start = command(&folder.path().join("data"));
+    let server = Server::await_ready(start.env("DKC_CONFIG", &file).env("DKC_STORES", "1"));
+    assert_eq!(server.connect().status().unwrap().stores.len(), 1);
+    await_that("it warns", || server.log().contains("DKC_STORES in the environment overrules another value of stores"));
+}
+
+#[test]
 fn a_mistake_in_the_configuration_file_is_wrong_usage_and_named_with_its_place() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("dkc.toml");

@@ -47,6 +47,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     let has_log = node.is_some_and(|node| node.opened);
 
     report("build", build::of_this_program());
+    config.warnings.iter().for_each(|warning| report("settings", Finding::Warning(warning.clone())));
     report("kernel", machine::kernel(config.io));
     report("cores", machine::cores(shape.stores));
     report("locked memory", machine::locked_memory(config.io, shape.stores));

@@ -295,6 +295,7 @@ impl From<Flags> for Config {
             log_format: flags.log_format,
             log_level: flags.log_level,
             monitoring: flags.monitoring,
+            warnings: Vec::new(),
         }
     }
 }

@@ -129,6 +129,7 @@ impl Config {
         let verify = flags.verify;
         let mut config = Config::from(flags);
         config.is_first_try = file.is_none() && !layers.is_set(&matches, "data_dir");
+        config.warnings = layers.warnings(&matches);
         config.shape.sources = ["stores", "shards", "wal_segment"].map(|setting| layers.source_of(&matches, setting));
 
         Ok(match (print, verify) {

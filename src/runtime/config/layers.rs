@@ -13,10 +13,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Command};
+use clap::{ArgMatches, Command, FromArgMatches};
 use toml::{Spanned, Value};
 
-use super::settings::SettingSource;
+use super::flags::Flags;
+use super::settings::{Config, SettingSource};
 
 /// The environment variable that names the configuration file.
 pub(super) const FILE_VARIABLE: &str = "DKC_CONFIG";
@@ -51,6 +52,8 @@ pub(super) struct ChosenDefault {
 #[derive(Debug, Default)]
 pub(super) struct Layers {
     configured: BTreeMap<String, (OsString, Origin)>,
+    /// The settings to which the file gives another value than the environment, and their places in the file.
+    overruled: Vec<(String, Origin)>,
 }
 
 impl Layers {
@@ -64,15 +67,34 @@ impl Layers {
         environment: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Layers, String> {
         let mut configured = file.map_or(Ok(BTreeMap::new()), |file| read_file(command, file))?;
+        let mut overruled = Vec::new();
         for setting in settings(command) {
             let variable = format!("DKC_{}", setting.to_uppercase());
             if let Some(value) = environment(&variable) {
                 let origin = Origin::Environment(variable);
-                try_value(command, &setting, &value, &origin)?;
-                configured.insert(setting, (value, origin));
+                let effect = try_value(command, &setting, &value, &origin)?;
+                if let Some((in_file, place)) = configured.insert(setting.clone(), (value, origin))
+                    && try_value(command, &setting, &in_file, &place)? != effect
+                {
+                    overruled.push((setting, place));
+                }
             }
         }
-        Ok(Layers { configured })
+        Ok(Layers { configured, overruled })
+    }
+
+    /// A warning for each variable that overrules the file. Unlike a flag, a variable may come from an image or a shell
+    /// unnoticed. The values are left out, so that no secret gets into the log.
+    pub(super) fn warnings(&self, matches: &ArgMatches) -> Vec<String> {
+        let is_in_effect = |setting: &str| self.source_of(matches, setting) == SettingSource::Environment;
+        let warning = |(setting, place): &(String, Origin)| {
+            let variable = &self.configured[setting].1;
+            format!(
+                "{variable} in the environment overrules another value of {setting} in {place}; to use the file's \
+                 value, unset the variable or make it empty. `--print-config` shows the values in effect"
+            )
+        };
+        self.overruled.iter().filter(|(setting, _)| is_in_effect(setting)).map(warning).collect()
     }
 
     /// Makes these values the defaults of the command line.
@@ -167,12 +189,13 @@ fn read_file(command: &Command, path: &Path) -> Result<BTreeMap<String, (OsStrin
     Ok(configured)
 }
 
-/// Checks whether the value could have been typed.
-fn try_value(command: &Command, setting: &str, value: &std::ffi::OsStr, origin: &Origin) -> Result<(), String> {
+/// Checks whether the value could have been typed. Returns the configuration that it gives by itself, in which two
+/// spellings of a value are equal.
+fn try_value(command: &Command, setting: &str, value: &std::ffi::OsStr, origin: &Origin) -> Result<Config, String> {
     let mut typed = OsString::from(format!("--{}=", setting.replace('_', "-")));
     typed.push(value);
     let tried = command.clone().no_binary_name(true).try_get_matches_from([typed]);
-    tried.map(drop).map_err(|error| {
+    tried.and_then(|matches| Flags::from_arg_matches(&matches)).map(Config::from).map_err(|error| {
         let text = error.to_string();
         let reason = text.split("\n\n").next().unwrap_or_default();
         format!("{origin}: {}", reason.trim_start_matches("error: "))
@@ -187,7 +210,7 @@ fn toml_of(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Config, Invocation};
+    use super::super::Invocation;
     use crate::runtime::config::Listen;
     use crate::runtime::config::layers::*;
 
@@ -251,6 +274,27 @@ mod tests {
         assert_eq!(config.listen, Some(Listen::Address(([127, 0, 0, 1], 2).into())), "environment");
         assert_eq!((config.shape.stores, config.shape.segment_bytes), (Some(3), Some(32 << 20)), "file");
         assert_eq!(config.data_dir, PathBuf::from("dkc-data"), "default");
+    }
+
+    #[test]
+    fn only_a_variable_that_overrules_another_value_of_the_file_is_a_warning() {
+        let file = "memory_max = '1GiB'\ndata_dir = '/data'\n";
+        let said = configured(file, &[("DKC_DATA_DIR", "/var/lib/dkc")], &[]);
+        let config = said.config();
+        let [warning] = &config.warnings[..] else { panic!("{:?}", config.warnings) };
+        assert!(warning.starts_with("DKC_DATA_DIR ") && warning.contains(&format!("{}:2;", said.path())), "{warning}");
+        assert!(!warning.contains("/var/lib") && !warning.contains("/data"), "no value is printed: {warning}");
+        assert_eq!(config.data_dir, PathBuf::from("/var/lib/dkc"));
+
+        for (environment, flags) in [
+            (("DKC_DATA_DIR", "/data/"), &[][..]),
+            (("DKC_DATA_DIR", ""), &[]),
+            (("DKC_MEMORY_MAX", "1024MiB"), &[]),
+            (("DKC_ZONE", "not-in-the-file"), &[]),
+            (("DKC_DATA_DIR", "/var/lib/dkc"), &["--data-dir=/typed"]),
+        ] {
+            assert_eq!(configured(file, &[environment], flags).config().warnings, [""; 0], "{environment:?}");
+        }
     }
 
     #[test]

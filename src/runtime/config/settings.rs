@@ -79,6 +79,8 @@ pub struct Config {
     pub log_level: String,
     /// The metrics and the slow log.
     pub monitoring: MonitoringSettings,
+    /// What is doubtful about the sources of these settings, one line for people each.
+    pub warnings: Vec<String>,
 }
 
 impl Config {
