@@ -17,6 +17,9 @@ fn main() -> ExitCode {
         Invocation::Serve(config) => server::run(&config),
         Invocation::Verify(config) => verify::run(&config),
         Invocation::Doctor(config) => doctor::run(&config),
+        Invocation::ChangeStores { config, stores, timeout_micros } => {
+            rebuild::change_stores(&config, stores, timeout_micros)
+        }
         Invocation::Command(ServerCommand::NewCluster(wanted)) => local::new_cluster(&wanted),
         Invocation::Command(ServerCommand::Format(wanted)) => local::format(&wanted),
         Invocation::Command(ServerCommand::Local(wanted)) => local::run(&wanted),

@@ -52,7 +52,7 @@ const TARGET_UNREACHABLE_MICROS_MAX: u64 = 60_000_000;
 /// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
 const SLOW_MOVE_MICROS: u64 = 120_000_000;
 /// A store is full when it uses this much of its memory limit.
-const FULL_PERCENT: u64 = 85;
+pub(crate) const FULL_PERCENT: u64 = 85;
 /// Smaller replicas count like this one for balancing: then their number matters, and not their size.
 const REPLICA_BYTES_MIN: u64 = 16 << 20;
 /// A shard that is reported as larger counts with this size.

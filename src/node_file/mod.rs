@@ -36,7 +36,7 @@ pub const FILE: &str = "node.toml";
 /// The name of its copy.
 pub const COPY_FILE: &str = "node.toml.copy";
 
-/// The shape that a node was formatted with. It never changes.
+/// The shape that a node was formatted with. It never changes; the successor of a rebuild may have other stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// Number of stores.

@@ -27,6 +27,7 @@ mod security;
 pub(crate) mod serve_error;
 mod small_files;
 pub(crate) mod startup_message;
+pub(crate) mod store_change;
 mod store_setup;
 
 use std::net::{SocketAddr, TcpListener};
@@ -80,7 +81,7 @@ use save_attempts::{SAVE_RETRY_MICROS, SaveAttempts};
 use serve_error::ServeError;
 pub use serve_error::end_after_panic;
 use small_files::SmallFiles;
-use startup_message::{ListenAddresses, print_startup_message, print_to_stdout, stores_line};
+use startup_message::{ListenAddresses, print_startup_message, print_to_stdout, show_stores};
 use store_setup::StoreSetup;
 
 /// How long a stopping server waits for its stores to end once they have nothing left to do.
@@ -138,9 +139,9 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
     let OpenedNode { node, is_new } = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
         print_to_stdout(&format!(
-            "{} is formatted; start the node with this data directory\n{}\n",
+            "{} is formatted; start the node with this data directory\nthis node has {}\n",
             config.data_dir.display(),
-            stores_line("this node", node.shape.stores)
+            show_stores(node.shape.stores)
         ));
         return Ok(());
     }

@@ -12,7 +12,7 @@ const HEAD: &str = r#"# Settings
 A setting of `dkc-server` is a flag (`--data-dir`), an environment variable (`DKC_DATA_DIR`), or a key of the TOML file that `--config`
 names (`data_dir = "..."`), in this order of precedence. `--config`, `--print-config` and `--verify` are no settings.
 The start and `doctor` warn if a variable overrules another value in the file.
-`dkc-server join` and `dkc-server doctor` use the same settings; the other commands take only flags.
+`dkc-server join`, `doctor` and `rebuild --stores` use the same settings; the other commands take only flags.
 
 A change needs a [restart](../operating/upgrade.md). The replication factor is a [cluster setting](../operating/deploy.md#cluster-settings).
 

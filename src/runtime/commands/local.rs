@@ -36,7 +36,7 @@ use crate::runtime::os::signals::handle_signals;
 use crate::runtime::server::descriptors::{ClusterShape, DESCRIPTORS_MAX};
 use crate::runtime::server::first_start;
 use crate::runtime::server::serve_error::ServeError;
-use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout, stores_line};
+use crate::runtime::server::startup_message::{CONSOLE_LABEL, first_commands, print_to_stdout, show_stores};
 use crate::store::peer::handshake::PortSecurity;
 use crate::types::ids::Micros;
 use crate::types::limits::{
@@ -116,12 +116,12 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
     }
     print_to_stdout(&format!(
         "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
-         {stores}; --stores sets it, best to a node's physical cores\n\
+         each node has {stores}; --stores sets it, best to a node's physical cores\n\
          each node needs a limit of {descriptors} open files, and more for its clients\n\
          on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n\
          with the package, run format with sudo and --data-dir /var/lib/dkc, set member = true, and start the unit\n\
          {path} holds the cluster's secret: delete every copy once all nodes are formatted\n",
-        stores = stores_line("each node", wanted.stores)
+        stores = show_stores(wanted.stores)
     ));
     Ok(())
 }
@@ -136,8 +136,12 @@ pub fn format(wanted: &Format) -> Result<(), ServeError> {
     node::refuse_foreign_directory(&wanted.data_dir)?;
     let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
     node.format(&wanted.data_dir)?;
-    let stores = stores_line("this node", node.shape.stores);
-    print_to_stdout(&format!("{} is node {} of the cluster\n{stores}\n", wanted.data_dir.display(), wanted.node));
+    let stores = show_stores(node.shape.stores);
+    print_to_stdout(&format!(
+        "{} is node {} of the cluster\nthis node has {stores}\n",
+        wanted.data_dir.display(),
+        wanted.node
+    ));
     Ok(())
 }
 

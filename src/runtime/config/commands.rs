@@ -38,7 +38,8 @@ pub enum ServerCommand {
     /// Rotate the cluster's secret: `new` once; then `add`, `use` and `prune`, each in a rolling restart of its own
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Let a stopped node with damaged or wrong data get it back from its peers, as a new node. Then start it as always
+    /// Let a stopped node with damaged or wrong data get it back from its peers, as a new node. With --stores, it gets
+    /// another number of stores that way. Then start it as always
     Rebuild(Rebuild),
     /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
     /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
@@ -67,7 +68,7 @@ pub struct NewCluster {
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_address)]
     pub peers: Vec<String>,
 
-    /// Number of stores of each node, best one per physical core. Cannot be changed later
+    /// Number of stores of each node, best one per physical core. `dkc-server rebuild --stores N` changes it later
     #[arg(
         long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64)
@@ -186,8 +187,8 @@ pub struct Join {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peers: Option<String>,
 
-    /// Number of stores. Cannot be changed later [default: as many as the inviting node has, if this machine has the
-    /// cores, the memory and the disk space]
+    /// Number of stores [default: as many as the inviting node has, if this machine has the cores, the memory and the
+    /// disk space]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
@@ -287,6 +288,15 @@ pub struct Rebuild {
         value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS)
     )]
     pub timeout: u64,
+
+    /// Give the node this number of stores, on the same host and first ports. If it has that many already, only finish
+    /// an interrupted rebuild
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
+    pub stores: Option<u16>,
+
+    /// With --stores: the settings of the server, such as `--config FILE`, to check that it can start with these stores
+    #[arg(value_name = "SETTINGS", trailing_var_arg = true, allow_hyphen_values = true, requires = "stores")]
+    pub settings: Vec<OsString>,
 }
 
 /// Default number of shards of a new cluster whose nodes have this many stores each. A batch has a part for each shard,

@@ -102,7 +102,7 @@ pub(super) struct Flags {
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     zone: Option<String>,
 
-    /// Number of stores, fixed when the data directory is formatted [default: one per physical core, or one on up to
+    /// Number of stores that the data directory is formatted with [default: one per physical core, or one on up to
     /// two CPUs; fewer if memory or disk space are short; at most 4 without --data-dir and --config]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     stores: Option<u16>,

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Subcommand};
 
-use super::commands::{Doctor, Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
+use super::commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
 use super::flags::Flags;
 use super::layers::{self, ChosenDefault, Layers};
 use super::settings::{Config, JoinSettings};
@@ -23,6 +23,15 @@ pub enum Invocation {
     Verify(Box<Config>),
     /// To check whether this machine suits a server with this configuration.
     Doctor(Box<Config>),
+    /// To rebuild the node of a server with this configuration, with a number of stores.
+    ChangeStores {
+        /// The server's configuration.
+        config: Box<Config>,
+        /// The number of stores that the node should have.
+        stores: u16,
+        /// How long to wait for the cluster.
+        timeout_micros: u64,
+    },
     /// To print this text, the effective configuration.
     Print(String),
     /// Another command.
@@ -81,6 +90,9 @@ impl Config {
         if arguments.get(1).is_some_and(|first| first == "start") {
             arguments.remove(1);
         }
+        if arguments.get(1).is_some_and(|first| first == "rebuild") {
+            put_settings_last(&mut arguments);
+        }
 
         // The command line comes first, because it may be a command, ask for help, or name the file.
         let definition = command();
@@ -91,7 +103,16 @@ impl Config {
             // These use the same directory as the server.
             let data_dir = match &mut command {
                 ServerCommand::Join(join) => return Config::parse_join(join, environment),
-                ServerCommand::Doctor(doctor) => return Config::parse_doctor(doctor, environment),
+                ServerCommand::Doctor(doctor) => {
+                    return Config::parse_settings("doctor", &doctor.settings, environment).map(Invocation::Doctor);
+                }
+                ServerCommand::Rebuild(rebuild) if let Some(stores) = rebuild.stores => {
+                    let is_named = given.value_source("data_dir") == Some(ValueSource::CommandLine);
+                    let data_dir = is_named.then(|| ["--data-dir".into(), rebuild.node.data_dir.clone().into()]);
+                    rebuild.settings.extend(data_dir.into_iter().flatten());
+                    let config = Config::parse_settings("rebuild", &rebuild.settings, environment)?;
+                    return Ok(Invocation::ChangeStores { config, stores, timeout_micros: rebuild.timeout });
+                }
                 ServerCommand::Format(format) => Some(&mut format.data_dir),
                 ServerCommand::Invite(invite) => Some(&mut invite.data_dir),
                 ServerCommand::OperatorKey(node)
@@ -156,13 +177,15 @@ impl Config {
         }
     }
 
-    fn parse_doctor(
-        doctor: &Doctor,
+    /// The configuration of the server that a command is about.
+    fn parse_settings(
+        command: &str,
+        settings: &[OsString],
         environment: &dyn Fn(&str) -> Option<OsString>,
-    ) -> Result<Invocation, clap::Error> {
-        match Config::parse_all([&["dkc-server".into()], &doctor.settings[..]].concat(), environment)? {
-            Invocation::Serve(config) if config.join.is_none() => Ok(Invocation::Doctor(config)),
-            _ => Err(Flags::command().error(ErrorKind::ArgumentConflict, "`doctor` takes only settings")),
+    ) -> Result<Box<Config>, clap::Error> {
+        match Config::parse_all([&["dkc-server".into()], settings].concat(), environment)? {
+            Invocation::Serve(config) if config.join.is_none() => Ok(config),
+            _ => Err(Flags::command().error(ErrorKind::ArgumentConflict, format!("`{command}` takes only settings"))),
         }
     }
 
@@ -200,6 +223,25 @@ impl Config {
             ),
         ]
     }
+}
+
+/// Moves the server's settings behind the flags of `rebuild --stores`. clap takes all that follows the first setting for
+/// a setting, and the server has a `--stores`, too.
+fn put_settings_last(arguments: &mut Vec<OsString>) {
+    let is_flag = |argument: &OsString, flag: &str| argument.to_string_lossy().split('=').next() == Some(flag);
+    if !arguments.iter().any(|argument| is_flag(argument, "--stores")) {
+        return;
+    }
+    let mut rest = arguments.split_off(2).into_iter().filter(|argument| argument != "--");
+    let mut settings = Vec::new();
+    while let Some(argument) = rest.next() {
+        match ["--stores", "--timeout", "--data-dir"].into_iter().find(|flag| is_flag(&argument, flag)) {
+            Some(flag) if argument == flag => arguments.extend([argument].into_iter().chain(rest.next())),
+            None if argument != "--help" && argument != "-h" => settings.push(argument),
+            _ => arguments.push(argument),
+        }
+    }
+    arguments.append(&mut settings);
 }
 
 #[cfg(test)]
@@ -266,6 +308,29 @@ mod tests {
         assert!(matches!(joined(&["--zone=b"]), Ok(Invocation::Serve(config)) if config.zone == "b"));
         assert!(matches!(joined(&["--", "--print-config"]), Ok(Invocation::Print(_))));
         assert!(joined(&["--", "local"]).is_err() && joined(&["--insecure"]).is_err());
+    }
+
+    #[test]
+    fn a_rebuild_with_stores_takes_the_settings_of_the_server_in_any_order() {
+        let rebuild = |flags: &str| {
+            let environment = |name: &str| (name == "DKC_STORES").then(|| "1".into());
+            Config::parse(["dkc-server", "rebuild"].into_iter().chain(flags.split(' ')), environment)
+        };
+        for flags in [
+            "--stores 4 --timeout 2s --data-dir /a --memory-max 1GiB",
+            "--memory-max 1GiB --data-dir=/a --timeout=2s --stores 4",
+            "--data-dir /a --stores=4 --timeout 2s -- --memory-max=1GiB",
+        ] {
+            let Ok(Invocation::ChangeStores { config, stores: 4, timeout_micros: 2_000_000 }) = rebuild(flags) else {
+                panic!("{flags}: {:?}", rebuild(flags))
+            };
+            assert_eq!((config.data_dir, config.memory_bytes_max), ("/a".into(), Some(1 << 30)));
+            assert_eq!(config.shape.stores, Some(1), "the setting stays, so that its conflict is seen");
+        }
+        assert!(matches!(rebuild("--data-dir /a"), Ok(Invocation::Command(ServerCommand::Rebuild(_)))));
+        for flags in ["--memory-max 1GiB", "--stores 4 --unknown", "--stores 4 local", "--stores 0"] {
+            assert_eq!(rebuild(flags).expect_err(flags).exit_code(), 2);
+        }
     }
 
     #[test]

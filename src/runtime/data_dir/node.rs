@@ -130,7 +130,8 @@ pub enum NodeError {
     #[error(
         "{requested} does not match {directory}, which was formatted with {found}; set it to {found}, or choose \
          another --data-dir. To change it and keep the counts, restore a backup into a new data directory, or in a \
-         cluster let a new node join and decommission the old node",
+         cluster let a new node join and decommission the old node. `dkc-server rebuild --stores N` changes the stores \
+         of a cluster's node in place",
         directory = .directory.display()
     )]
     OtherShape { directory: PathBuf, requested: String, found: u64 },

@@ -21,9 +21,12 @@ use crate::runtime::data_dir::node::{Node, NodeError, random_id, random_proof};
 use crate::runtime::os::durable_directory::create_directory;
 use crate::sessions::join::identity_of;
 use crate::types::ids::{NodeId, NodeNumber, UnixSeconds};
+use crate::types::limits::STORES_MAX;
 use crate::types::operator::JoinProof;
 
 const FORMAT: u32 = 1;
+/// The format while the number of stores changes. Versions before 0.7.0 would finish such a rebuild with the old number.
+const FORMAT_WITH_STORES: u32 = 2;
 pub(super) const FILE: &str = "rebuild.toml";
 const UNFINISHED_FILE: &str = "rebuild.toml.tmp";
 const HEADING: &str = "# The last rebuild of this node. Written by dkc-server, not to be edited.\n";
@@ -40,6 +43,8 @@ pub(crate) struct RebuildFile {
     pub(crate) invitation: u64,
     /// The successor's number in the cluster; 0 until it is admitted.
     pub(crate) number: NodeNumber,
+    /// The successor's number of stores, if it differs from the old node's, until the rebuild is finished.
+    pub(crate) stores: Option<u16>,
     /// When the last step was done.
     pub(crate) changed: UnixSeconds,
 }
@@ -57,6 +62,8 @@ struct Content {
     #[serde(with = "hex")]
     invitation: u64,
     number: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stores: Option<u16>,
     changed_unix_seconds: u64,
 }
 
@@ -65,7 +72,7 @@ impl RebuildFile {
     pub(crate) fn begin(old: NodeId, now: UnixSeconds) -> Result<RebuildFile, NodeError> {
         let proof = random_proof()?;
         let rebuild = Rebuild::begin(old, identity_of(proof).0);
-        Ok(RebuildFile { rebuild, proof, invitation: random_id()?, number: NodeNumber(0), changed: now })
+        Ok(RebuildFile { rebuild, proof, invitation: random_id()?, number: NodeNumber(0), stores: None, changed: now })
     }
 
     /// Reads the file; `None` if it is missing or damaged. Damage is logged as a warning. That is safe: a directory
@@ -82,8 +89,11 @@ impl RebuildFile {
 
     fn parse(bytes: &[u8]) -> Result<RebuildFile, String> {
         let content: Content = toml::from_str(strip_checksum(bytes)?).map_err(|error| error.message().to_owned())?;
-        if content.format != FORMAT {
+        if !(FORMAT..=FORMAT_WITH_STORES).contains(&content.format) {
             return Err("it was written by a newer version".into());
+        }
+        if content.stores.is_some_and(|stores| !(1..=STORES_MAX).contains(&usize::from(stores))) {
+            return Err("its number of stores is out of range".into());
         }
         let old = NodeId(content.old_node);
         let successor = NodeId(content.successor);
@@ -92,6 +102,7 @@ impl RebuildFile {
             proof: JoinProof(content.proof),
             invitation: content.invitation,
             number: NodeNumber(content.number),
+            stores: content.stores,
             changed: UnixSeconds(content.changed_unix_seconds),
         })
     }
@@ -99,7 +110,7 @@ impl RebuildFile {
     /// Replaces the file, durably.
     pub(crate) fn save(&self, directory: &Path) -> Result<(), NodeError> {
         let content = Content {
-            format: FORMAT,
+            format: if self.stores.is_some() { FORMAT_WITH_STORES } else { FORMAT },
             next_step: self.rebuild.step,
             given_up: self.rebuild.is_given_up,
             old_node: self.rebuild.old.0,
@@ -107,6 +118,7 @@ impl RebuildFile {
             proof: self.proof.0,
             invitation: self.invitation,
             number: self.number.0,
+            stores: self.stores,
             changed_unix_seconds: self.changed.0,
         };
         let text = toml::to_string(&content).expect("numbers and text are always TOML");

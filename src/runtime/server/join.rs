@@ -92,7 +92,28 @@ fn format(config: &Config, wanted: &JoinSettings, peers: String) -> Result<Node,
     let cluster = ClusterShape::of(&node, &ClusterState::default());
     first_start::check(&config.data_dir, &cluster, shape.log_bytes_min())?;
     node.format(&config.data_dir)?;
+    if let Some(warning) = large_shards_warning(&node, file.stores()) {
+        tracing::warn!("{warning}");
+    }
     Ok(node)
+}
+
+/// A warning for a successor whose stores may be too small for the shards. An invitation does not tell the splits, so
+/// only the founding shards count.
+fn large_shards_warning(node: &Node, inviter_stores: u16) -> Option<String> {
+    let stores = node.shape.stores;
+    let nodes = node.nodes.len().max(1);
+    let replicas = node.shape.shards as usize * usize::from(node.copies).min(nodes) / nodes;
+    let is_successor = node.join.as_ref().is_some_and(|join| join.replaces != 0);
+    (is_successor && stores > inviter_stores && replicas < usize::from(stores)).then(|| {
+        format!(
+            "this successor has {stores} stores, but holds only {replicas} shards unless they were split; `dkc node \
+             list` shows the replicas of the node that it replaces. Each store gets 1/{stores} of the memory and of a \
+             quota, and no shard splits while a replica is missing, so the shards may never fit. It is safer to join \
+             with an empty directory and --stores {inviter_stores}, and to run `dkc-server rebuild --stores {stores}` \
+             later"
+        )
+    })
 }
 
 /// A formatted node, with the addresses that it is started with now. If it was not admitted yet, a new invitation
@@ -179,7 +200,7 @@ pub(super) fn await_admission(
 
     let applicant = Applicant { cluster: node.cluster, contacts: &record.contacts, ca, description, requests };
     let admission = applicant.await_admission(None, pause).map_err(|why| ServeError::NotAdmitted(why.to_string()))?;
-    let Some(JoinReply { number, state, secrets }) = admission else { return Ok(None) };
+    let Some(JoinReply { number, state, secrets, .. }) = admission else { return Ok(None) };
 
     let secrets = secrets.or_else(|| node.secrets.clone());
     node.secrets = Some(secrets.ok_or_else(|| ServeError::NotAdmitted("its reply has no secret".into()))?);
@@ -375,6 +396,22 @@ mod tests {
         assert!(open_with_expiry(1).expect_err("the first invitation").contains("has expired"));
         open_with_expiry(i64::MAX).expect("formatted");
         assert!(open_with_expiry(1).expect_err("another invitation").contains("has expired"));
+    }
+
+    #[test]
+    fn a_successor_with_more_stores_than_shards_is_warned() {
+        let addresses = ["db1", "db2", "db3"].map(|host| (format!("{host}:7400"), format!("{host}:8400")));
+        let is_warned = |stores, inviter_stores, replaces| {
+            let mut node = ClusterFile::new(&addresses, 1, 12, 3).expect("possible").node(1, 64 << 20).expect("there");
+            node.shape.stores = stores;
+            node.join = Some(JoinRecord::new(&Invitation { number: 1, replaces, mac: 0 }, Vec::new()));
+            large_shards_warning(&node, inviter_stores).is_some()
+        };
+        let lost = Some(NodeNumber(3));
+        assert!(is_warned(13, 1, lost));
+        assert!(!is_warned(12, 1, lost), "each store gets a shard");
+        assert!(!is_warned(32, 32, lost), "the shards suit the other nodes");
+        assert!(!is_warned(32, 1, None), "no replica is missing, so the shards split");
     }
 
     #[test]

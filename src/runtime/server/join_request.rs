@@ -16,13 +16,13 @@ use crate::sessions::token::SessionSecret;
 use crate::types::cluster::NodeDescription;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{ClusterId, Micros, NodeNumber};
-use crate::types::limits::CLIENT_SILENCE_MICROS_MAX;
+use crate::types::limits::{CLIENT_SILENCE_MICROS_MAX, STORES_MAX};
 use crate::types::operator::{Invitation, InvitationPurpose, JoinProof};
 use crate::wire::calls::admission::{Admit, Admitted};
 
 /// The pause before the request is sent again. It doubles each time, from the first value to the second.
-const RETRY_MICROS_MIN: u64 = 250_000;
-const RETRY_MICROS_MAX: u64 = 2_000_000;
+pub(super) const RETRY_MICROS_MIN: u64 = 250_000;
+pub(super) const RETRY_MICROS_MAX: u64 = 2_000_000;
 
 /// Waits for the given time. Returns false if the process is to end instead.
 pub(super) type Pause<'a> = &'a mut dyn FnMut(Duration) -> bool;
@@ -66,6 +66,8 @@ pub(super) struct Applicant<'a> {
 /// The cluster's reply.
 pub(super) struct JoinReply {
     pub(super) number: NodeNumber,
+    /// The stores with which it was admitted, perhaps by an earlier request.
+    pub(super) stores: u16,
     /// It has the new node.
     pub(super) state: ClusterState,
     /// `None` if the node has them already.
@@ -195,11 +197,13 @@ impl Applicant<'_> {
             error => no_reply(&error),
         })?;
 
-        let state = ClusterState::decode(&state).ok().filter(|state| state.find(self.description.node).is_some());
-        let state = state.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
+        let state = ClusterState::decode(&state).unwrap_or_default();
+        let stores = state.find(self.description.node).map(|(_, record)| record.description.stores);
+        let stores = stores.filter(|stores| (1..=STORES_MAX).contains(&usize::from(*stores)));
+        let stores = stores.ok_or_else(|| no_reply(&"its reply does not name this node"))?;
         let secrets =
             secrets.map(|granted| Secrets::of(SessionSecret(granted.session), SessionSecret(granted.signing), None));
-        Ok(JoinReply { number, state, secrets })
+        Ok(JoinReply { number, stores, state, secrets })
     }
 }
 
@@ -231,7 +235,9 @@ mod tests {
             requests,
         };
         let send = |contact: &str, _| match contact {
-            "admits" => Ok(JoinReply { number: NodeNumber(4), state: ClusterState::default(), secrets: None }),
+            "admits" => {
+                Ok(JoinReply { number: NodeNumber(4), stores: 1, state: ClusterState::default(), secrets: None })
+            }
             "refuses" => Err(Failure::Refused("no".to_owned())),
             "waits" => Err(Failure::Undecided(contact.to_owned())),
             _ => Err(Failure::NoReply(contact.to_owned())),

@@ -3,6 +3,9 @@
 //!
 //! The node invites its own successor, with the secret that it has. So a rebuild needs no login and no file from
 //! another node.
+//!
+//! The successor may have another number of stores ([`super::store_change`]). A request that has timed out may still
+//! be applied, so the record that the cluster has admitted decides that number, and not the last request.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -12,6 +15,7 @@ use super::join_request::{Applicant, Pause, Request};
 use super::serve_error::ServeError;
 use crate::cluster::rebuild::Step;
 use crate::cluster::state::ClusterState;
+use crate::node_file::Shape;
 use crate::node_file::members::{ClusterMember, JoinRecord};
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
@@ -30,12 +34,13 @@ const AUTOMATIC_SECONDS_MIN: u64 = 24 * 3_600;
 /// Shortest time from a rebuild that was given up to an automatic retry.
 const RETRY_SECONDS_MIN: u64 = 60;
 
-/// Rebuilds a stopped node, or finishes its rebuild. Returns the number of the successor.
+/// Rebuilds a stopped node, or finishes its rebuild. `stores` is the number that the successor should have, if one is
+/// demanded. Returns the number of the successor.
 ///
 /// # Errors
 /// If the node cannot be rebuilt, the cluster does not admit the successor in time, or the file system refuses.
-pub(crate) fn rebuild(data_dir: &Path, timeout_micros: u64) -> Result<NodeNumber, ServeError> {
-    let mut file = begin(data_dir)?;
+pub(crate) fn rebuild(data_dir: &Path, stores: Option<u16>, timeout_micros: u64) -> Result<NodeNumber, ServeError> {
+    let mut file = begin(data_dir, stores)?;
     let mut pause = |time| {
         std::thread::sleep(time);
         true
@@ -69,7 +74,7 @@ pub(super) fn resume(data_dir: &Path, pause: Pause<'_>) -> Result<bool, ServeErr
 pub(super) fn begin_automatically(data_dir: &Path) -> bool {
     let begun = match RebuildFile::read(data_dir).and_then(|last| automatic_blocker(&last, unix_seconds())) {
         Some(why) => Err(why.to_owned()),
-        None => begin(data_dir).map_err(|error| error.to_string()),
+        None => begin(data_dir, None).map_err(|error| error.to_string()),
     };
     begun.inspect_err(|why| tracing::error!(why, "--auto-rebuild does not rebuild this node")).is_ok()
 }
@@ -114,7 +119,7 @@ pub(super) fn delete_old_files_if_unneeded(data_dir: &Path, state: &ClusterState
 }
 
 /// Saves the identity of a successor, unless there is one that has not served yet.
-fn begin(data_dir: &Path) -> Result<RebuildFile, NodeError> {
+fn begin(data_dir: &Path, stores: Option<u16>) -> Result<RebuildFile, NodeError> {
     let node = Node::read_identity(data_dir)?;
     let state = nodes_file::read(data_dir).unwrap_or_default();
     check_rebuildable(data_dir, &node, &state)?;
@@ -137,13 +142,16 @@ fn begin(data_dir: &Path) -> Result<RebuildFile, NodeError> {
     };
     if file.rebuild.step == Step::RequestAdmission {
         rebuild_file::check_movable(data_dir)?;
+        // A change of the stores that was given up may be long ago, so a later repair does not bring it back.
+        let interrupted = file.stores.filter(|_| !file.rebuild.is_given_up);
+        file.stores = stores.or(interrupted).filter(|stores| *stores != node.shape.stores);
         file.rebuild.is_given_up = false;
         file.save(data_dir)?;
     }
     Ok(file)
 }
 
-fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterState) -> Result<(), NodeError> {
+pub(super) fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterState) -> Result<(), NodeError> {
     let impossible = |what: &str| Err(NodeError::Impossible(what.into()));
     if node.removed {
         Err(NodeError::Removed { directory: data_dir.into() })
@@ -176,7 +184,10 @@ fn run_steps(
         let node = Node::read_identity(data_dir)?;
         match file.rebuild.step {
             Step::RequestAdmission => match request_admission(data_dir, &node, file, timeout_micros, pause) {
-                Ok(Some(number)) => file.number = number,
+                Ok(Some((number, stores))) => {
+                    file.number = number;
+                    file.stores = Some(stores).filter(|stores| *stores != node.shape.stores);
+                }
                 Ok(None) => return Ok(false),
                 // This error ends the rebuild, and that is saved. Any other one leaves the step to be repeated.
                 Err(error @ ServeError::NotRebuilt(_)) => {
@@ -195,19 +206,20 @@ fn run_steps(
         }
 
         file.rebuild.advance();
+        file.stores.take_if(|_| file.rebuild.step == Step::Finished);
         file.changed = unix_seconds();
         file.save(data_dir)?;
     }
 }
 
-/// Returns the number of the successor, and saves the cluster state for it.
+/// Returns the number and the stores with which the successor is admitted, and saves the cluster state for it.
 fn request_admission(
     data_dir: &Path,
     old: &Node,
     file: &RebuildFile,
     timeout_micros: u64,
     pause: Pause<'_>,
-) -> Result<Option<NodeNumber>, ServeError> {
+) -> Result<Option<(NodeNumber, u16)>, ServeError> {
     let state = nodes_file::read(data_dir).unwrap_or_default();
     let secret = old.secrets()?.signing();
     let number = file.invitation;
@@ -239,7 +251,7 @@ fn request_admission(
         Node { level: admission.state.level(), ..old.clone() }.save(data_dir)?;
     }
     nodes_file::write(data_dir, &admission.state).map_err(NodeError::from)?;
-    Ok(Some(admission.number))
+    Ok(Some((admission.number, admission.stores)))
 }
 
 /// The number of a node in its cluster. The founders are numbered in the order of the cluster file.
@@ -248,23 +260,33 @@ fn number_of(node: &Node) -> NodeNumber {
     NodeNumber(node.join.as_ref().map_or_else(|| position() as u32 + 1, |join| join.number))
 }
 
-/// The successor has the addresses, the zone and the memory that the old node had last.
+/// The successor has the addresses, the zone and the memory that the old node had last. Its stores share that memory.
 fn successor_description(old: &Node, file: &RebuildFile, state: &ClusterState) -> NodeDescription {
     let last = state.find(old.node).map(|(_, record)| record.description.clone()).unwrap_or_else(|| {
         let (clients, peers) = old.member().map(|own| (own.clients.clone(), own.peers.clone())).unwrap_or_default();
         NodeDescription { stores: old.shape.stores, clients, peers, ..NodeDescription::default() }
     });
-    NodeDescription { node: file.rebuild.successor, incarnation: identity_of(file.proof).1, ..last }
+    let stores = file.stores.unwrap_or(last.stores);
+    NodeDescription {
+        node: file.rebuild.successor,
+        incarnation: identity_of(file.proof).1,
+        stores,
+        memory_bytes_max: last.memory_bytes_max.saturating_mul(last.stores.into()) / u64::from(stores.max(1)),
+        ..last
+    }
 }
 
-fn successor(old: &Node, file: &RebuildFile) -> Node {
+/// The node that takes the place of the old one.
+pub(super) fn successor(old: &Node, file: &RebuildFile) -> Node {
     let node = file.rebuild.successor;
+    let stores = file.stores.unwrap_or(old.shape.stores);
     let invitation = Invitation { number: file.invitation, replaces: Some(number_of(old)), mac: 0 };
     Node {
         node,
         incarnation: identity_of(file.proof).1,
+        shape: Shape { stores, ..old.shape },
         nodes: old.founding_members(),
-        own: old.member().map(|own| ClusterMember { node, met: None, ..own.clone() }),
+        own: old.member().map(|own| ClusterMember { node, stores, met: None, ..own.clone() }),
         join: Some(JoinRecord { number: file.number.0, ..JoinRecord::new(&invitation, Vec::new()) }),
         opened: false,
         ..old.clone()
@@ -275,6 +297,7 @@ fn successor(old: &Node, file: &RebuildFile) -> Node {
 mod tests {
     use std::fs;
 
+    use crate::cluster::state::ClusterCommand;
     use crate::runtime::config::RequestedShape;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::server::rebuild::*;
@@ -291,8 +314,8 @@ mod tests {
         (folder, node)
     }
 
-    fn admitted(data_dir: &Path) -> RebuildFile {
-        let mut file = begin(data_dir).expect("it can be rebuilt");
+    fn admitted(data_dir: &Path, stores: Option<u16>) -> RebuildFile {
+        let mut file = begin(data_dir, stores).expect("it can be rebuilt");
         file.rebuild.advance();
         file.number = NodeNumber(4);
         file.save(data_dir).expect("saved");
@@ -302,9 +325,10 @@ mod tests {
     /// A directory with the name of a temporary file stops the rebuild at that write, as a crash would.
     #[test]
     fn a_start_finishes_a_rebuild_that_stopped_at_any_write() {
-        for obstacle in ["replaced/node.toml.tmp", "replaced/store-001/taken", "rebuild.toml.tmp", "node.toml.tmp"] {
+        let obstacles = ["replaced/node.toml.tmp", "replaced/store-001/taken", "rebuild.toml.tmp", "node.toml.tmp"];
+        for (obstacle, stores) in obstacles.into_iter().flat_map(|one| [(one, None), (one, Some(1)), (one, Some(5))]) {
             let (folder, old) = member();
-            let (data_dir, file) = (folder.path(), admitted(folder.path()));
+            let (data_dir, file) = (folder.path(), admitted(folder.path(), stores));
             fs::create_dir_all(data_dir.join(obstacle)).expect("created");
             assert!(resume(data_dir, &mut |_| true).is_err(), "{obstacle}");
             fs::remove_dir(data_dir.join(obstacle)).expect("removed");
@@ -313,11 +337,12 @@ mod tests {
             let mut late = RebuildFile::read(data_dir).expect("it stays");
             late.rebuild.step = Step::TakeIdentity;
             late.save(data_dir).expect("saved");
-            for _ in 0..2 {
-                assert_eq!(rebuild(data_dir, 0).expect("nothing is left to do"), NodeNumber(4));
+            for retried_with in [None, Some(3)] {
+                assert_eq!(rebuild(data_dir, retried_with, 0).expect("nothing is left to do"), NodeNumber(4));
             }
             let new = Node::open(data_dir, RequestedShape::default()).expect("it opens");
             assert_eq!((new.node, new.incarnation), identity_of(file.proof));
+            assert_eq!(new.shape, Shape { stores: stores.unwrap_or(2), ..old.shape });
             assert_eq!((new.cluster_map(), &new.secrets, new.opened), (old.cluster_map(), &old.secrets, false));
             assert_eq!(new.join.map(|join| (join.replaces, join.number)), Some((2, 4)));
             assert!(!data_dir.join("store-000").exists() && !data_dir.join("store-001").exists());
@@ -327,13 +352,48 @@ mod tests {
     }
 
     #[test]
+    fn the_file_has_its_released_format_unless_the_stores_are_changing() {
+        let (folder, _) = member();
+        let data_dir = folder.path();
+        let is_released = || {
+            let text = fs::read_to_string(data_dir.join("rebuild.toml")).expect("saved");
+            text.contains("format = 1\n") && !text.contains("stores")
+        };
+        for (stores, expected) in [(None, true), (Some(4), false), (None, false), (Some(2), true), (Some(4), false)] {
+            begin(data_dir, stores).expect("it can be rebuilt");
+            assert_eq!(is_released(), expected, "{stores:?}");
+        }
+
+        let mut given_up = RebuildFile::read(data_dir).expect("saved");
+        given_up.rebuild.is_given_up = true;
+        given_up.save(data_dir).expect("saved");
+        assert_eq!(begin(data_dir, None).expect("a repair").stores, None);
+
+        admitted(data_dir, Some(4));
+        rebuild(data_dir, None, 0).expect("admitted already");
+        assert!(is_released());
+    }
+
+    #[test]
+    fn the_stores_of_a_successor_share_the_memory_of_the_old_node() {
+        let (folder, old) = member();
+        let last = NodeDescription { node: old.node, stores: 2, memory_bytes_max: 600, ..NodeDescription::default() };
+        let mut state = ClusterState::default();
+        state.apply(&ClusterCommand::Found(vec![last], 1)).expect("the first node");
+        for (stores, expected) in [(None, (2, 600)), (Some(1), (1, 1_200)), (Some(12), (12, 100))] {
+            let new = successor_description(&old, &begin(folder.path(), stores).expect("it can be rebuilt"), &state);
+            assert_eq!((new.stores, new.memory_bytes_max), expected);
+        }
+    }
+
+    #[test]
     fn the_files_of_an_incomplete_rebuild_are_never_overwritten() {
         let (folder, _) = member();
-        admitted(folder.path());
-        rebuild(folder.path(), 0).expect("admitted already");
+        admitted(folder.path(), None);
+        rebuild(folder.path(), None, 0).expect("admitted already");
         let successor = Node::read_identity(folder.path()).expect("intact");
         Node { opened: true, ..successor }.save(folder.path()).expect("saved");
-        let error = rebuild(folder.path(), 0).expect_err("the old node is not removed").to_string();
+        let error = rebuild(folder.path(), None, 0).expect_err("the old node is not removed").to_string();
         assert!(error.contains("earlier rebuild") && folder.path().join("replaced/store-000").exists(), "{error}");
     }
 
@@ -341,10 +401,10 @@ mod tests {
     fn a_single_server_and_a_store_on_another_disk_are_refused() {
         let single = tempfile::tempdir().expect("a temporary directory");
         Node::open_or_format(single.path(), RequestedShape::default()).expect("formatted");
-        assert!(rebuild(single.path(), 0).expect_err("alone").to_string().contains("dkc-server salvage"));
+        assert!(rebuild(single.path(), None, 0).expect_err("alone").to_string().contains("dkc-server salvage"));
         let (folder, _) = member();
         std::os::unix::fs::symlink(single.path(), folder.path().join("store-001/checkpoint")).expect("linked");
-        assert!(rebuild(folder.path(), 0).expect_err("a link").to_string().contains("cannot move"));
+        assert!(rebuild(folder.path(), None, 0).expect_err("a link").to_string().contains("cannot move"));
         assert_eq!([single.path(), folder.path()].map(RebuildFile::read), [None, None]);
     }
 

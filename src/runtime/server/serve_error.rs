@@ -61,6 +61,8 @@ pub enum ServeError {
         other nodes run; if most of them are lost, `dkc-server salvage` saves what this node has"
     )]
     NotRebuilt(String),
+    #[error("the node keeps its stores: {0}. Nothing was changed; if the node is stopped, start it again")]
+    StoresNotChanged(String),
     #[error("cannot resolve {0}, this node's address: {1}; check the name and the name server")]
     Address(String, String),
     #[error("cannot get random numbers for this process's secret: {0}")]

@@ -79,9 +79,9 @@ pub(crate) fn print_startup_message(
     tracing::info!(address = %first, stores = node.shape.stores, shards, %disk_io, "serving");
 }
 
-/// Says that a number of stores is fixed now.
-pub(crate) fn stores_line(subject: &str, stores: u16) -> String {
-    format!("{subject} has {stores} {}, which cannot be changed later", if stores == 1 { "store" } else { "stores" })
+/// A number of stores, with the noun.
+pub(crate) fn show_stores(stores: u16) -> String {
+    format!("{stores} {}", if stores == 1 { "store" } else { "stores" })
 }
 
 /// The place of a node in its cluster.
