@@ -29,6 +29,7 @@ mod small_files;
 pub(crate) mod startup_message;
 pub(crate) mod store_change;
 mod store_setup;
+pub(crate) mod unused_cores;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -258,6 +259,9 @@ impl Prepared {
         let stores = node.shape.stores;
         if let Some(warning) = checks::memory_warning(memory::process_limit(), config.memory_bytes_for(stores), stores)
         {
+            tracing::warn!("{warning}");
+        }
+        if let Some(warning) = unused_cores::warning(&node, &nodes, config.stores_of_single_server()) {
             tracing::warn!("{warning}");
         }
 

@@ -15,6 +15,7 @@ use crate::runtime::os::disk_space::existing_directory;
 use crate::runtime::server::descriptors::ClusterShape;
 use crate::runtime::server::first_start::has_never_served;
 use crate::runtime::server::serve_error::ServeError;
+use crate::runtime::server::unused_cores;
 use finding::Finding;
 
 /// Prints a line for each check.
@@ -49,7 +50,8 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     report("build", build::of_this_program());
     config.warnings.iter().for_each(|warning| report("settings", Finding::Warning(warning.clone())));
     report("kernel", machine::kernel(config.io));
-    report("cores", machine::cores(shape.stores));
+    let unused = node.and_then(|node| unused_cores::warning(node, &nodes, config.stores_of_single_server()));
+    report("cores", machine::cores(shape.stores, unused));
     report("locked memory", machine::locked_memory(config.io, shape.stores));
     report("open files", machine::open_files(&cluster, config.clients.connections));
     report("disk I/O", machine::disk_io(config.io, shape.stores));

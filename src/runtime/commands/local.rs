@@ -95,11 +95,12 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
 
     // No file is written if the nodes could not start within the default limit of file descriptors.
     let count = wanted.nodes.len();
+    let stores = wanted.stores.unwrap_or(1);
     let addresses: Vec<_> = wanted.nodes.iter().cloned().zip(peers).collect();
-    let shards = wanted.shards.unwrap_or_else(|| shards_for(count, wanted.stores));
+    let shards = wanted.shards.unwrap_or_else(|| shards_for(count, stores));
     let copies = wanted.copies.unwrap_or(count.min(3) as u8);
-    let file = ClusterFile::new(&addresses, wanted.stores, shards, copies)?;
-    let descriptors = ClusterShape::uniform(count, wanted.stores, shards, copies).descriptors_min();
+    let file = ClusterFile::new(&addresses, stores, shards, copies)?;
+    let descriptors = ClusterShape::uniform(count, stores, shards, copies).descriptors_min();
     if descriptors > DESCRIPTORS_MAX {
         return Err(impossible(format!(
             "each node would need {descriptors} file descriptors, and Linux allows {DESCRIPTORS_MAX} by default; \
@@ -114,14 +115,18 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
             "two replicas tolerate no failure: a shard stops when either of its nodes is down; three tolerate one\n",
         );
     }
+    let later = match wanted.stores {
+        Some(_) => "",
+        None => ", because a store uses one core; `dkc-server rebuild --stores N` changes it later",
+    };
     print_to_stdout(&format!(
         "{path}: a cluster of {count} nodes, {shards} shards, {copies} replicas of each\n\
-         each node has {stores}; --stores sets it, best to a node's physical cores\n\
+         each node has {stores}; --stores sets it, best to a node's physical cores{later}\n\
          each node needs a limit of {descriptors} open files, and more for its clients\n\
          on each node:  dkc-server format --cluster-file {path} --node N  and then  dkc-server --member\n\
          with the package, run format with sudo and --data-dir /var/lib/dkc, set member = true, and start the unit\n\
          {path} holds the cluster's secret: delete every copy once all nodes are formatted\n",
-        stores = show_stores(wanted.stores)
+        stores = show_stores(stores)
     ));
     Ok(())
 }

@@ -69,11 +69,9 @@ pub struct NewCluster {
     pub peers: Vec<String>,
 
     /// Number of stores of each node, best one per physical core. `dkc-server rebuild --stores N` changes it later
-    #[arg(
-        long, value_name = "N", default_value_t = 1,
-        value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64)
-    )]
-    pub stores: u16,
+    /// [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
+    pub stores: Option<u16>,
 
     /// Number of shards at first. They split when nodes join
     /// [default: one per store; below 12 stores two, and at least 12]

@@ -427,7 +427,7 @@ mod tests {
         else {
             panic!("it is a command")
         };
-        assert_eq!((wanted.nodes.len(), wanted.copies, wanted.stores), (2, None, 1));
+        assert_eq!((wanted.nodes.len(), wanted.copies, wanted.stores), (2, None, None));
         assert!(matches!(parse(&["local"]), Ok(Invocation::Command(ServerCommand::Local(local))) if local.nodes == 3));
         assert!(parse(&["format"]).is_err() && parse(&["stop"]).is_err());
     }

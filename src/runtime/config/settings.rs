@@ -126,6 +126,12 @@ impl Config {
         self.shape.or_stores(if self.is_first_try { stores.min(FIRST_TRY_STORES_MAX) } else { stores })
     }
 
+    /// The stores that a single server with a data directory would choose on this machine.
+    #[must_use]
+    pub fn stores_of_single_server(&self) -> u16 {
+        self.stores_that_fit(Machine::read(&self.data_dir))
+    }
+
     fn stores_that_fit(&self, machine: Machine) -> u16 {
         let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
         // The log is kept from the older of two checkpoints on.

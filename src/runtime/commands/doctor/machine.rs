@@ -59,7 +59,8 @@ pub(super) fn open_files(cluster: &ClusterShape, connections: usize) -> Finding 
     }
 }
 
-pub(super) fn cores(stores: u16) -> Finding {
+/// `unused` is the warning for a cluster's node with too few stores.
+pub(super) fn cores(stores: u16, unused: Option<String>) -> Finding {
     let cores = Cores::allowed();
     let is_pinned = cores.of_stores(stores.into()).iter().all(|placement| !placement.cpus.is_empty());
     let found = format!("physical cores: {}; stores: {stores}", cores.count());
@@ -72,7 +73,10 @@ pub(super) fn cores(stores: u16) -> Finding {
 
     // Unused isolated CPUs are no warning: they may be meant for another program.
     let advice = cores.advice_on_isolated(stores.into()).map_or_else(String::new, |advice| format!("; {advice}"));
-    Finding::Passed(format!("{found}, {placement}{advice}"))
+    match unused {
+        Some(warning) => Finding::Warning(format!("{found}, {placement}{advice}; {warning}")),
+        None => Finding::Passed(format!("{found}, {placement}{advice}")),
+    }
 }
 
 pub(super) fn memory(counter_bytes: u64, stores: u16) -> Finding {
