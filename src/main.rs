@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use dkc::runtime::commands::{credentials, doctor, invite, local, rebuild, salvage, secret, verify};
+use dkc::runtime::commands::{credentials, doctor, format, invite, local, rebuild, salvage, secret, verify};
 use dkc::runtime::config::commands::ServerCommand;
 use dkc::runtime::config::{Config, Invocation};
 use dkc::runtime::os::journal::{self, Priority};
@@ -21,7 +21,7 @@ fn main() -> ExitCode {
             rebuild::change_stores(&config, stores, timeout_micros)
         }
         Invocation::Command(ServerCommand::NewCluster(wanted)) => local::new_cluster(&wanted),
-        Invocation::Command(ServerCommand::Format(wanted)) => local::format(&wanted),
+        Invocation::Command(ServerCommand::Format(wanted)) => format::run(&wanted),
         Invocation::Command(ServerCommand::Local(wanted)) => local::run(&wanted),
         Invocation::Command(ServerCommand::Invite(wanted)) => invite::invite(&wanted),
         Invocation::Command(ServerCommand::OperatorKey(node)) => credentials::print_operator_key(&node.data_dir),

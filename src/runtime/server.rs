@@ -68,7 +68,7 @@ use crate::runtime::reactor::mailbox::{Mailbox, MeshMessage};
 use crate::store::StoreConfig;
 use crate::store::output::Broadcast;
 use crate::store::peer::handshake::PeerHello;
-use crate::types::cluster::{NodeDescription, NodeState};
+use crate::types::cluster::NodeDescription;
 use crate::types::ids::{FormatLevel, Micros, NodeId, StoreId};
 use crate::types::limits::{SERVICE_START_MICROS_MAX, SHUTDOWN_MICROS_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
@@ -139,6 +139,7 @@ fn start_and_serve(config: &Config) -> Result<(), ServeError> {
 
     let OpenedNode { node, is_new } = open_node(config)?;
     if config.join.as_ref().is_some_and(|join| join.format_only) {
+        node.refuse_if_removed(&config.data_dir, &nodes_file::read(&config.data_dir).unwrap_or_default())?;
         print_to_stdout(&format!(
             "{} is formatted; start the node with this data directory\nthis node has {}\n",
             config.data_dir.display(),
@@ -245,11 +246,11 @@ impl Prepared {
             tracing::warn!(why, "starting with the nodes that the cluster was created with");
             ClusterState::default()
         });
-        if node.removed || is_removed(&nodes, node.node) {
+        if let Err(removed) = node.refuse_if_removed(data_dir, &nodes) {
             if node.secrets.is_some() {
                 node.as_removed().save(data_dir)?;
             }
-            return Err(NodeError::Removed { directory: data_dir.clone() }.into());
+            return Err(removed.into());
         }
         let mut client_share = ClientShare::new(config, ClusterShape::of(&node, &nodes))?;
         let back_ends = checks::back_ends(config.io, node.shape.stores)?;
@@ -309,10 +310,6 @@ impl Prepared {
             security,
         }))
     }
-}
-
-fn is_removed(nodes: &ClusterState, node: NodeId) -> bool {
-    nodes.find(node).is_some_and(|(_, record)| record.state == NodeState::Removed)
 }
 
 /// What is known of the identities of other nodes. A thread keeps it saved, if others can connect to this one.
@@ -673,7 +670,7 @@ impl Server {
         self.save_cluster();
         rebuild::delete_old_files_if_unneeded(&self.data_dir, &self.nodes);
         let removed = || ServerEvent::NodeRemoved("the cluster's log says so".into());
-        is_removed(&self.nodes, self.node.node).then(removed)
+        self.node.refuse_if_removed(&self.data_dir, &self.nodes).is_err().then(removed)
     }
 
     /// Saves the nodes of the cluster, for the next start. If that fails, it is tried again.

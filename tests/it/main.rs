@@ -5,6 +5,7 @@ mod admin;
 mod back_ends;
 mod clients;
 mod console;
+mod deployment;
 mod disasters;
 mod faults;
 mod freed_memory;

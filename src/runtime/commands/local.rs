@@ -1,5 +1,5 @@
-//! The commands that make clusters: `new-cluster` writes the cluster file, `format` makes a node's data directory, and
-//! `local` runs a whole cluster on this machine, with one process of this program per node.
+//! The commands that make clusters: `new-cluster` writes the cluster file, and `local` runs a whole cluster on this
+//! machine, with one process of this program per node.
 //!
 //! The processes of a local cluster end with the one that started them, however that ends. If one of them ends alone,
 //! it is started again after a moment, as a service manager would do. A node whose directory was removed is lost: it
@@ -22,7 +22,7 @@ use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_dea
 use crate::node_file::Shape;
 use crate::node_file::members::peers_above;
 use crate::runtime::commands::local::ports::ClusterPorts;
-use crate::runtime::config::commands::{Format, Local, NewCluster, shards_for};
+use crate::runtime::config::commands::{Local, NewCluster, shards_for};
 use crate::runtime::config::{Config, Invocation, RequestedShape, TlsMode};
 use crate::runtime::data_dir::cluster_file::ClusterFile;
 use crate::runtime::data_dir::lock::DirectoryLock;
@@ -127,25 +127,6 @@ pub fn new_cluster(wanted: &NewCluster) -> Result<(), ServeError> {
          with the package, run format with sudo and --data-dir /var/lib/dkc, set member = true, and start the unit\n\
          {path} holds the cluster's secret: delete every copy once all nodes are formatted\n",
         stores = show_stores(stores)
-    ));
-    Ok(())
-}
-
-/// Formats a node's data directory.
-///
-/// # Errors
-/// If the cluster file is invalid, or the directory is in use or not empty.
-pub fn format(wanted: &Format) -> Result<(), ServeError> {
-    let node = ClusterFile::read(&wanted.cluster_file)?.node(wanted.node, wanted.wal_segment)?;
-    create_files_for_owner_of(&wanted.data_dir);
-    node::refuse_foreign_directory(&wanted.data_dir)?;
-    let _lock = DirectoryLock::acquire(&wanted.data_dir)?;
-    node.format(&wanted.data_dir)?;
-    let stores = show_stores(node.shape.stores);
-    print_to_stdout(&format!(
-        "{} is node {} of the cluster\nthis node has {stores}\n",
-        wanted.data_dir.display(),
-        wanted.node
     ));
     Ok(())
 }

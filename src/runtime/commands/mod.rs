@@ -2,6 +2,7 @@
 
 pub mod credentials;
 pub mod doctor;
+pub mod format;
 pub mod invite;
 pub mod local;
 mod output;

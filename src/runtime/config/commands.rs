@@ -108,6 +108,15 @@ pub struct Format {
     /// Size of a log segment file
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_segment_size)]
     pub wal_segment: u64,
+
+    /// Succeed, and change nothing, if the data directory belongs to this node already, also while it runs. A directory
+    /// of another node or cluster is still an error
+    #[arg(long)]
+    pub ignore_formatted: bool,
+
+    /// Whether the environment has another size of a log segment, which only the server reads.
+    #[arg(skip)]
+    pub ignores_segment_variable: bool,
 }
 
 /// See [`ServerCommand::Local`].

@@ -11,6 +11,7 @@ use super::commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
 use super::flags::Flags;
 use super::layers::{self, ChosenDefault, Layers};
 use super::settings::{Config, JoinSettings};
+use super::values::parse_segment_size;
 use crate::runtime::os::journal::{self, Priority};
 use crate::types::limits::CLIENT_PORT_DEFAULT;
 
@@ -113,7 +114,11 @@ impl Config {
                     let config = Config::parse_settings("rebuild", &rebuild.settings, environment)?;
                     return Ok(Invocation::ChangeStores { config, stores, timeout_micros: rebuild.timeout });
                 }
-                ServerCommand::Format(format) => Some(&mut format.data_dir),
+                ServerCommand::Format(format) => {
+                    let set = environment("DKC_WAL_SEGMENT").map(|size| parse_segment_size(&size.to_string_lossy()));
+                    format.ignores_segment_variable = set.is_some_and(|size| size != Ok(format.wal_segment));
+                    Some(&mut format.data_dir)
+                }
                 ServerCommand::Invite(invite) => Some(&mut invite.data_dir),
                 ServerCommand::OperatorKey(node)
                 | ServerCommand::Credentials(node)

@@ -26,6 +26,7 @@ use std::{fs, io};
 use thiserror::Error;
 
 use crate::cluster::FoundingMap;
+use crate::cluster::state::ClusterState;
 use crate::counters::{Compression, HashSecret};
 use crate::node_file::members::ClusterMember;
 use crate::node_file::{self, COPY_FILE, Copies, ReadError, Shape};
@@ -38,7 +39,7 @@ use crate::sessions::token::SessionSecret;
 use crate::store::checkpoint::PurgeDelay;
 use crate::store::{CONTROLLER_POLL_MICROS, SessionLimits, StoreConfig};
 use crate::tls::Authority;
-use crate::types::cluster::NodeDescription;
+use crate::types::cluster::{NodeDescription, NodeState};
 use crate::types::ids::{ClusterId, FormatLevel, NodeId, StoreId};
 use crate::types::limits::{CHECKPOINT_RATE_DEFAULT, PAGE_KEYS_MAX, STORE_CACHE_BYTES_MAX};
 use crate::types::location::StoreLocation;
@@ -179,6 +180,12 @@ impl Node {
         }
         refuse_foreign_entries(directory)?;
         self.save(directory)
+    }
+
+    /// Refuses a node that was removed from its cluster, by its node file or by the cluster state that it has saved.
+    pub(crate) fn refuse_if_removed(&self, directory: &Path, state: &ClusterState) -> Result<(), NodeError> {
+        let is_removed = state.find(self.node).is_some_and(|(_, record)| record.state == NodeState::Removed);
+        if self.removed || is_removed { Err(NodeError::Removed { directory: directory.into() }) } else { Ok(()) }
     }
 
     /// The cluster's secrets.

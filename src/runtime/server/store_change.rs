@@ -44,9 +44,8 @@ impl StoreChange<'_> {
     /// Reads the data directory, and changes nothing. The server may run meanwhile.
     pub(crate) fn read(config: &Config, stores: u16) -> Result<StoreChange<'_>, NodeError> {
         let old = Node::read_identity(&config.data_dir)?;
-        if old.removed {
-            return Err(NodeError::Removed { directory: config.data_dir.clone() });
-        }
+        // Between the admission and the new identity, the saved state may show the old node as removed.
+        old.refuse_if_removed(&config.data_dir, &ClusterState::default())?;
         let state = nodes_file::read(&config.data_dir).unwrap_or_default();
         let begun =
             RebuildFile::read(&config.data_dir).filter(|file| file.rebuild.step != Step::Finished || !old.opened);

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod faulty_disk;
+pub(crate) mod hosts;
 pub(crate) mod loop_disk;
 pub(crate) mod operator;
 pub(crate) mod probe;

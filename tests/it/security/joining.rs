@@ -54,13 +54,14 @@ fn an_invitation_gives_the_secret_to_one_node() {
     assert_eq!((secrets(&cluster, 1), nodes(&cluster)), (secrets(&cluster, 0), 2));
     assert!(!fs::read_to_string(data_dir.join("node.toml")).unwrap().contains("proof"));
 
-    for (machine, used) in [(2, first), (3, second)] {
-        assert!(failure(&join(&mut cluster, machine, &used, &[]).output().unwrap()).contains("was used already"));
+    for (machine, used) in [(2, &first), (3, &second)] {
+        assert!(failure(&join(&mut cluster, machine, used, &[]).output().unwrap()).contains("was used already"));
         assert_eq!(secrets(&cluster, machine), None);
     }
 
     stdout(&cluster.dkc(&["node", "decommission", "2"]));
     assert!(joined.wait().success());
+    assert!(failure(&join(&mut cluster, 1, &second, &["--format-only"]).output().unwrap()).contains("was removed"));
     let secret = format!("{:032x}", u128::from_be_bytes(secrets(&cluster, 0).unwrap().signing().0));
     for path in files(&data_dir) {
         assert!(!has_other_owner || path.metadata().unwrap().uid() == OWNER, "{}", path.display());
