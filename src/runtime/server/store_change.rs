@@ -256,7 +256,7 @@ impl Shards {
                 "the shards are too large for {stores} stores. The node would hold {} of them, each store gets \
                  1/{stores} of the memory and of a quota, and no shard splits while a replica is missing. Split them \
                  first, while all nodes run: `dkc cluster set --min-shards {count}`. Then wait until `dkc node list` \
-                 shows no pending split",
+                 no longer says `splitting`",
                 self.held(self.count)
             )),
             None if self.held(self.count_max) < stores => Err(format!(

@@ -7,3 +7,4 @@ pub(crate) mod grow;
 pub(crate) mod idle;
 pub(crate) mod moves;
 mod splits;
+mod stores;
