@@ -101,7 +101,7 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
     // Before the first thread: each thread has a user of its own, and inherits it.
     create_files_for_owner_of(&config.data_dir);
     let logs = logs::start(config.log_format, &config.log_level);
-    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    config.log_warnings();
     // A start that has to create a file then fails with "No space left on device", which misleads.
     if DiskSpace::of(&existing_directory(&config.data_dir)).is_ok_and(|space| space.lacks_inodes) {
         tracing::warn!(data = %config.data_dir.display(), "{NO_INODES}");

@@ -6,8 +6,8 @@ use std::path::Path;
 use crate::runtime::commands::output::{print, warn};
 use crate::runtime::config::commands::Rebuild;
 use crate::runtime::config::{Config, LogFormat, logs};
-use crate::runtime::data_dir::lock::DirectoryLock;
-use crate::runtime::data_dir::node::{Node, check_node_file};
+use crate::runtime::data_dir::lock::{DirectoryLock, LockError};
+use crate::runtime::data_dir::node::{Node, NodeError, check_node_file};
 use crate::runtime::data_dir::rebuild_file::REPLACED;
 use crate::runtime::os::owner::create_files_for_owner_of;
 use crate::runtime::server::rebuild::rebuild;
@@ -37,23 +37,39 @@ pub fn change_stores(config: &Config, stores: u16, timeout_micros: u64) -> Resul
     let data_dir = &config.data_dir;
     create_files_for_owner_of(data_dir);
     let _logs = logs::start(LogFormat::Text, "info");
+    config.log_warnings();
     let change = StoreChange::read(config, stores)?;
     if change.is_done() {
+        let directory = data_dir.display();
         return print(&format!(
-            "{} has {} already, so nothing was rebuilt. To repair a damaged node, run `dkc-server rebuild` without \
-             --stores.\n",
-            data_dir.display(),
+            "{directory} has {} already, so nothing was rebuilt. To repair a damaged node, run `dkc-server rebuild \
+             --data-dir {directory}`.\n",
             show_stores(stores)
         ));
     }
 
-    // Most checks come before the lock, so that an operator can learn of a refusal without stopping the node.
-    let is_checked = change.check(timeout_micros)?;
-    let _lock = DirectoryLock::acquire(data_dir)?;
-    if is_checked {
-        change.check_ports().map_err(|error| ServeError::StoresNotChanged(error.to_string()))?;
-    }
+    let _lock = match check_and_lock(&change, data_dir, timeout_micros) {
+        Ok(lock) => lock,
+        Err(refusal) => return change.give_up_interrupted().and(Err(refusal)),
+    };
     rebuild_locked(data_dir, Some(stores), timeout_micros)
+}
+
+/// Most checks come before the lock, so that an operator can learn of a refusal without stopping the node.
+fn check_and_lock(change: &StoreChange<'_>, data_dir: &Path, timeout_micros: u64) -> Result<DirectoryLock, ServeError> {
+    if !change.check(timeout_micros)? {
+        return Ok(DirectoryLock::acquire(data_dir)?);
+    }
+    let lock = DirectoryLock::acquire(data_dir).map_err(|error| match error {
+        LockError::InUse { directory, holder } => ServeError::from(NodeError::Impossible(format!(
+            "all checks but that of the ports have passed, and {} is in use by {holder}; stop that server, and run \
+             this again",
+            directory.display()
+        ))),
+        error => error.into(),
+    })?;
+    change.check_ports().map_err(|error| ServeError::StoresNotChanged(error.to_string()))?;
+    Ok(lock)
 }
 
 fn rebuild_locked(data_dir: &Path, wanted: Option<u16>, timeout_micros: u64) -> Result<(), ServeError> {

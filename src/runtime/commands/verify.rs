@@ -49,6 +49,7 @@ const VERIFY_TURNS_MAX: usize = 10_000;
 /// no data directory.
 pub fn run(config: &Config) -> Result<(), ServeError> {
     let _logs = logs::start(config.log_format, &config.log_level);
+    config.log_warnings();
     let _lock = DirectoryLock::acquire_read_only(&config.data_dir)?;
     permissions::check_readable(&config.data_dir)?;
     let node = Node::open(&config.data_dir, config.shape)?;

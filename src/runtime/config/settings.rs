@@ -84,6 +84,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Logs [`Config::warnings`].
+    pub fn log_warnings(&self) {
+        self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    }
+
     /// Whether a setting is given that only a node of a larger cluster needs. Such a node is never formatted at its
     /// start, except by `join`.
     #[must_use]

@@ -18,6 +18,7 @@ use crate::cluster::rebuild::{Rebuild, Step};
 use crate::node_file::checksum::{hex, strip_checksum};
 use crate::runtime::data_dir::checksummed_file::{FileError, failed, replace, sync};
 use crate::runtime::data_dir::node::{Node, NodeError, random_id, random_proof};
+use crate::runtime::os::clock::unix_seconds;
 use crate::runtime::os::durable_directory::create_directory;
 use crate::sessions::join::identity_of;
 use crate::types::ids::{NodeId, NodeNumber, UnixSeconds};
@@ -105,6 +106,13 @@ impl RebuildFile {
             stores: content.stores,
             changed: UnixSeconds(content.changed_unix_seconds),
         })
+    }
+
+    /// Saves that the request for admission is not repeated at the next start.
+    pub(crate) fn give_up(&mut self, directory: &Path) -> Result<(), NodeError> {
+        self.rebuild.is_given_up = true;
+        self.changed = unix_seconds();
+        self.save(directory)
     }
 
     /// Replaces the file, durably.

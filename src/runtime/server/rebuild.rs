@@ -191,9 +191,7 @@ fn run_steps(
                 Ok(None) => return Ok(false),
                 // This error ends the rebuild, and that is saved. Any other one leaves the step to be repeated.
                 Err(error @ ServeError::NotRebuilt(_)) => {
-                    file.rebuild.is_given_up = true;
-                    file.changed = unix_seconds();
-                    file.save(data_dir)?;
+                    file.give_up(data_dir)?;
                     return Err(error);
                 }
                 Err(error) => return Err(error),

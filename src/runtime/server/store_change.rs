@@ -12,12 +12,13 @@ use super::ports::{Ports, advertised_addresses, bind_admin, bound_addresses};
 use super::rebuild::{check_rebuildable, successor};
 use super::serve_error::ServeError;
 use crate::client::blocking::Client;
-use crate::client::{ClientError, Credentials, Options};
+use crate::client::{ClientError, Credentials, Options, QuotaUse, ReadQuotaUse};
 use crate::cluster::planner::{FULL_PERCENT, shards_max};
 use crate::cluster::rebuild::Step;
 use crate::cluster::state::ClusterState;
 use crate::gateway::login::operator_token;
 use crate::runtime::config::Config;
+use crate::runtime::data_dir::lock::DirectoryLock;
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::nodes_file;
 use crate::runtime::data_dir::rebuild_file::RebuildFile;
@@ -27,6 +28,9 @@ use crate::runtime::os::memory;
 use crate::types::cluster::{ClusterStatus, NodeState, NodeStatus};
 use crate::types::ids::{FormatLevel, Micros, NodeId};
 use crate::types::user::OPERATOR;
+
+/// A quota with a higher use counts as this. Otherwise a quota that is reached would demand endless splits.
+const QUOTA_PERCENT_MAX: u64 = 80;
 
 /// A node that should get a number of stores.
 pub(crate) struct StoreChange<'a> {
@@ -69,14 +73,19 @@ impl StoreChange<'_> {
             return Ok(false);
         }
         check_rebuildable(&self.config.data_dir, &self.old, &self.state)?;
-        self.check_settings()?;
+        if self.old.level < FormatLevel::CALLS {
+            return Err(refused("the cluster's format level is too low; run `dkc cluster finalize` first".into()));
+        }
 
-        let status = self.cluster_status(timeout_micros)?;
+        // If the reply to an earlier attempt was lost, a refusal would come too late.
+        let (status, quotas) = self.ask_cluster(timeout_micros)?;
         let is_listed = |id: NodeId| status.nodes.iter().any(|node| node.description.node == id);
         if self.begun.as_ref().is_some_and(|file| is_listed(file.rebuild.successor)) {
             return Ok(false);
         }
-        let shards = Shards::of(&status, &self.old, self.memory_bytes());
+
+        self.check_settings()?;
+        let shards = Shards::of(&status, &quotas, &self.old, self.memory_bytes());
         shards.check(self.new.shape.stores).map_err(refused)?;
         self.check_machine(shards.bytes_held())?;
         Ok(true)
@@ -91,6 +100,19 @@ impl StoreChange<'_> {
         bind_admin(config, bound[0]).map(drop)
     }
 
+    /// After a refusal: gives up an interrupted change of the stores, which the next start would continue unchecked.
+    pub(crate) fn give_up_interrupted(&self) -> Result<(), ServeError> {
+        let data_dir = &self.config.data_dir;
+        let is_interrupted = |file: &RebuildFile| {
+            file.rebuild.step == Step::RequestAdmission && !file.rebuild.is_given_up && file.stores.is_some()
+        };
+        if !self.begun.as_ref().is_some_and(is_interrupted) {
+            return Ok(());
+        }
+        let _lock = DirectoryLock::acquire(data_dir)?;
+        RebuildFile::read(data_dir).filter(is_interrupted).map_or(Ok(()), |mut file| Ok(file.give_up(data_dir)?))
+    }
+
     fn check_settings(&self) -> Result<(), ServeError> {
         let stores = self.new.shape.stores;
         let requested = self.config.shape;
@@ -100,9 +122,6 @@ impl StoreChange<'_> {
                 "{setting} would keep the node from starting with {stores} stores; remove that setting, because a \
                  formatted node does not need it"
             )));
-        }
-        if self.old.level < FormatLevel::CALLS {
-            return Err(refused("the cluster's format level is too low; run `dkc cluster finalize` first".into()));
         }
         self.new.check_shape(&self.config.data_dir, requested)?;
         self.new.member().map_or(Ok(()), |own| own.check().map_err(refused))
@@ -144,8 +163,9 @@ impl StoreChange<'_> {
         }
     }
 
-    /// Asks the cluster as the built-in user, until the leaders of all shards have reported their sizes.
-    fn cluster_status(&self, timeout_micros: u64) -> Result<ClusterStatus, ServeError> {
+    /// Asks the cluster as the built-in user, until the leaders of all shards have reported their sizes. Also returns
+    /// the use of the quotas on one node.
+    fn ask_cluster(&self, timeout_micros: u64) -> Result<(ClusterStatus, Vec<QuotaUse>), ServeError> {
         let token = operator_token(self.old.secrets()?.signing(), &self.state);
         let credentials = Credentials::new(self.old.ca_pem()?).with_login(OPERATOR, token);
         // This node is probably stopped, so it comes last.
@@ -155,12 +175,19 @@ impl StoreChange<'_> {
         let options = options.client_name("dkc-server rebuild").cluster(self.old.cluster).credentials(&credentials);
         let mut client = Client::with_options(&options.map_err(|error| refused(error.to_string()))?);
 
+        // Older servers do not know the call for quotas.
+        let has_quotas = self.old.level >= FormatLevel::QUOTAS;
+        let mut ask = || -> Result<_, ClientError> {
+            let status = client.cluster_status()?;
+            Ok((status, if has_quotas { client.control(ReadQuotaUse)?.quotas } else { Vec::new() }))
+        };
+
         let clock = Clock::start();
         let mut pause_micros = RETRY_MICROS_MIN;
         loop {
-            let why = match client.cluster_status() {
-                Ok(status) if status.shards_without_leader == 0 => return Ok(status),
-                Ok(status) => format!("{} shards have no leader", status.shards_without_leader),
+            let why = match ask() {
+                Ok((status, quotas)) if status.shards_without_leader == 0 => return Ok((status, quotas)),
+                Ok((status, _)) => format!("{} shards have no leader", status.shards_without_leader),
                 Err(ClientError::Refused { code, text }) if !code.is_transient() => {
                     return Err(refused(format!(
                         "the cluster does not tell its status ({text}); start this node, so that it learns the present \
@@ -194,20 +221,24 @@ struct Shards {
     bytes: u64,
     /// The memory of the successor.
     own_memory: u64,
-    /// The other active nodes, and their memory together.
-    others: u64,
-    others_memory: u64,
+    /// It would hold this many of `shards`, which include the meta shard.
+    own_replicas: u64,
+    shards: u64,
+    /// The highest use of a quota.
+    quota_percent: u64,
 }
 
 impl Shards {
-    fn of(status: &ClusterStatus, old: &Node, own_memory: u64) -> Shards {
+    fn of(status: &ClusterStatus, quotas: &[QuotaUse], old: &Node, own_memory: u64) -> Shards {
         let sum = |numbers: &mut dyn Iterator<Item = u64>| numbers.fold(0, u64::saturating_add);
-        let is_other = |node: &&NodeStatus| node.state == NodeState::Active && node.description.node != old.node;
-        let others = status.nodes.iter().filter(is_other);
-        let memory_of = |node: &NodeStatus| match node.description.memory_bytes_max {
-            0 => own_memory,
-            bytes => bytes.saturating_mul(node.description.stores.into()),
-        };
+        let (shards, copies) = (u64::from(status.shards.max(1)), u64::from(status.settings.copies));
+
+        // The old node's replicas show what zones and memory give this machine. If it has lost them, it gets an equal
+        // share. In any case it gets all that has no other node.
+        let is_old = |node: &&NodeStatus| node.description.node == old.node;
+        let others = status.nodes.iter().filter(|node| node.state == NodeState::Active && !is_old(node)).count() as u64;
+        let held = status.nodes.iter().find(is_old).map(|node| u64::from(node.replicas)).filter(|held| *held > 0);
+        let own_replicas = held.unwrap_or(shards * copies / (others + 1)).max(shards * copies.saturating_sub(others));
 
         // A node that leads a shard has reported its memory. Its replicas include its share of the meta shard's.
         let reporting = status.nodes.iter().filter(|node| node.leaders > 0);
@@ -219,26 +250,25 @@ impl Shards {
         Shards {
             count: (founding << (u64::from(status.splits) / founding + 1).ilog2()).min(count_max),
             count_max,
-            copies: status.settings.copies.into(),
-            bytes: (used / replicas.max(1)).saturating_mul(status.shards.into()),
+            copies,
+            bytes: (used / replicas.max(1)).saturating_mul(shards),
             own_memory,
-            others: others.clone().count() as u64,
-            others_memory: sum(&mut others.map(memory_of)),
+            own_replicas: own_replicas.min(shards),
+            shards,
+            quota_percent: quotas.iter().map(QuotaUse::percent).max().unwrap_or(0),
         }
     }
 
-    /// How many of `count` shards the successor would hold: its share by memory, and all that has no other node.
+    /// How many of `count` shards the successor would hold.
     fn held(&self, count: u64) -> u64 {
-        let memory = u128::from(self.own_memory) + u128::from(self.others_memory);
-        let share = u128::from(count * self.copies) * u128::from(self.own_memory) / memory.max(1);
-        (share as u64).max(count * self.copies.saturating_sub(self.others)).min(count)
+        count * self.own_replicas / self.shards
     }
 
     fn bytes_held(&self) -> u64 {
         self.bytes / self.count * self.held(self.count)
     }
 
-    /// Checks that each store gets a shard, and that the planner finds room in the store that gets the most.
+    /// Checks that each store gets a shard, and that the store with the most has room for them, also in each quota.
     fn check(&self, stores: u16) -> Result<(), String> {
         if self.copies < 3 {
             return Err("with fewer than three replicas, its shards have no majority without it; add a node with \
@@ -247,7 +277,11 @@ impl Shards {
         }
         let stores = u64::from(stores);
         let room = self.own_memory / stores / 100 * FULL_PERCENT;
-        let fits = |count: u64| self.held(count).div_ceil(stores).saturating_mul(self.bytes / count) < room;
+        let quota_percent = self.quota_percent.min(QUOTA_PERCENT_MAX);
+        let fits = |count: u64| {
+            let most = self.held(count).div_ceil(stores);
+            most.saturating_mul(self.bytes / count) < room && most * stores * quota_percent < self.held(count) * 100
+        };
         let mut counts = (0..).map(|splits| self.count << splits).take_while(|count| *count <= self.count_max);
 
         match counts.find(|count| self.held(*count) >= stores && fits(*count)) {
@@ -287,13 +321,14 @@ mod tests {
         copies: 3,
         bytes: 50 * GIB,
         own_memory: 100 * GIB,
-        others: 2,
-        others_memory: 200 * GIB,
+        own_replicas: 13,
+        shards: 13,
+        quota_percent: 0,
     };
 
     #[test]
     fn the_named_split_is_the_smallest_that_passes() {
-        let six = Shards { others: 5, others_memory: 500 * GIB, bytes: 100 * GIB, ..THREE };
+        let six = Shards { own_replicas: 7, bytes: 100 * GIB, ..THREE };
         for (shards, stores, needed) in [
             (THREE, 1, 12),
             (THREE, 12, 12),
@@ -302,8 +337,11 @@ mod tests {
             // Each store gets a shard, but one with two would be too full.
             (THREE, 11, 24),
             (Shards { bytes: 70 * GIB, ..THREE }, 32, 96),
-            // The node holds all shards, however small it is beside the others.
-            (Shards { others_memory: 2_000 * GIB, ..THREE }, 12, 12),
+            // A store with two of twelve shards would be over its tenth of a quota.
+            (Shards { quota_percent: 85, bytes: GIB, ..THREE }, 6, 12),
+            (Shards { quota_percent: 80, bytes: GIB, ..THREE }, 10, 48),
+            (Shards { quota_percent: 50, bytes: GIB, ..THREE }, 10, 12),
+            (Shards { quota_percent: 900, bytes: GIB, ..THREE }, 10, 48),
             (six, 6, 12),
             (six, 8, 24),
         ] {
@@ -321,9 +359,24 @@ mod tests {
             (Shards { bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
             (Shards { count_max: 24, ..THREE }, "fewer --stores"),
             (Shards { copies: 1, ..THREE }, "join --stores"),
-            (Shards { bytes: u64::MAX, others_memory: u64::MAX, own_memory: 0, ..THREE }, "raise --memory-max"),
+            (Shards { bytes: u64::MAX, own_memory: 0, ..THREE }, "raise --memory-max"),
         ] {
             assert!(shards.check(32).is_err_and(|refusal| refusal.contains(advice)), "{shards:?}");
+        }
+    }
+
+    #[test]
+    fn the_successor_holds_what_the_old_node_holds_and_all_that_has_no_other_node() {
+        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
+        let old = ClusterFile::new(&addresses, 1, 24, 1).expect("possible").node(1, 64 << 20).expect("there");
+        // The replicas of the old node depend on its zone. It has none if they were re-replicated.
+        for (others, replicas, held) in [(5, 25, 24), (5, 7, 6), (5, 0, 11), (2, 7, 24)] {
+            let description = NodeDescription { node: old.node, ..NodeDescription::default() };
+            let mut nodes = vec![NodeStatus::default(); others];
+            nodes.push(NodeStatus { description, replicas, ..NodeStatus::default() });
+            let settings = ClusterSettings { copies: 3, ..ClusterSettings::default() };
+            let status = ClusterStatus { nodes, settings, shards: 25, ..ClusterStatus::default() };
+            assert_eq!(Shards::of(&status, &[], &old, GIB).held(24), held, "{others} {replicas}");
         }
     }
 
@@ -349,7 +402,7 @@ mod tests {
                 splits,
                 ..ClusterStatus::default()
             };
-            let found = Shards::of(&status, &old, GIB);
+            let found = Shards::of(&status, &[], &old, GIB);
             assert_eq!((found.count, found.held(count), found.bytes), (count, count, u64::from(shards) << 20));
         }
     }

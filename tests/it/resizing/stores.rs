@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 
 use dkc::client::Credentials;
 use dkc::client::blocking::{Client, Connection};
+use dkc::node_file::checksum::with_checksum;
 use dkc::runtime::data_dir::node::Node;
 use dkc::types::cluster::{NodeState, NodeStatus};
 use dkc::types::prng::Prng;
@@ -43,6 +44,12 @@ fn present_nodes(hosts: &Hosts) -> Vec<NodeStatus> {
 
 /// Waits until the old node is removed, and each of these stores of a host has a replica of a counting shard.
 fn await_replicas(hosts: &Hosts, host: usize, stores: usize) {
+    // Each further replica has the whole timeout.
+    let mut client = admin(hosts);
+    let mut lacking = || client.cluster_status().unwrap().shards_lacking_copies;
+    while let before @ 1.. = lacking() {
+        await_that("a shard is re-replicated", || lacking() < before);
+    }
     await_that("the old files are deleted", || !hosts.data_dir(HOSTS[host]).join("replaced").exists());
     let endpoints = vec![hosts.clients(host).address.to_string()];
     let mut node = Connection::open(&options(&credentials(hosts).with_endpoints(endpoints))).unwrap();
@@ -101,7 +108,7 @@ fn a_node_gets_more_stores_in_place_unless_its_successor_would_be_stranded() {
         (&mut rebuild(&hosts, 2, "--stores 2 --wal-segment 64MiB"), "does not match"),
         (&mut rebuild(&hosts, 2, "--stores 2 --memory-max 1024GiB"), "the kernel may kill"),
         (&mut crate::back_ends::restricted("few-files", &inner), "ulimit -n"),
-        (&mut rebuild(&hosts, 2, "--stores 2"), "is in use"),
+        (&mut rebuild(&hosts, 2, "--stores 2"), "have passed"),
     ] {
         let refusal = failure(&run(command));
         assert!(refusal.contains(why), "{refusal}");
@@ -112,6 +119,15 @@ fn a_node_gets_more_stores_in_place_unless_its_successor_would_be_stranded() {
     let refusal = failure(&run(&mut rebuild(&hosts, 2, "--stores 2")));
     assert!(refusal.contains(&taken.local_addr().unwrap().port().to_string()), "{refusal}");
     assert!(!data_dir.join("rebuild.toml").exists() && present_nodes(&hosts).len() == 3, "nothing was begun");
+
+    // A start would continue an interrupted attempt unchecked, so a refusal gives it up.
+    let file = data_dir.join("rebuild.toml");
+    let interrupted = "format = 2\nnext_step = 'request_admission'\ngiven_up = false\nold_node = 1\nsuccessor = 2\n\
+                       proof = '1'\ninvitation = '1'\nnumber = 0\nstores = 2\nchanged_unix_seconds = 0\n";
+    fs::write(&file, with_checksum(interrupted)).unwrap();
+    failure(&run(rebuild(&hosts, 2, "--stores 2").env("DKC_STORES", "1")));
+    assert!(fs::read_to_string(&file).unwrap().contains("given_up = true"));
+    fs::remove_file(file).unwrap();
     drop(taken);
 
     // The node is admitted with two stores, and cannot save that. So a retry with another number gets two, too.
@@ -138,9 +154,7 @@ fn the_loop_of_the_manual_goes_to_four_stores_and_back_to_two_at_full_size() {
     let ledger = Ledger::start(&hosts);
     let script = script_after(include_str!("../../../docs/operating/sizing.md"), "### Change the number of stores");
     for (stores, last_node) in [(4, 6), (2, 9), (2, 9)] {
-        stdout(
-            &hosts.run(&format!("{}[ -z \"$refused\" ]", script.replace("--stores 8", &format!("--stores {stores}")))),
-        );
+        stdout(&hosts.run(&script.replace("--stores 8", &format!("--stores {stores}"))));
         (0..HOSTS.len()).for_each(|host| await_replicas(&hosts, host, stores));
         let numbers: Vec<u32> = present_nodes(&hosts).iter().map(|node| node.number.0).collect();
         assert_eq!(numbers, [last_node - 2, last_node - 1, last_node]);
