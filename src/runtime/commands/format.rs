@@ -55,17 +55,19 @@ pub fn run(wanted: &Format) -> Result<(), ServeError> {
 /// Checks that the node of a directory is the wanted node or its successor. The error says whose directory it is.
 fn check_is_own(data_dir: &Path, found: &Node, wanted: &Node) -> Result<(), NodeError> {
     let address = |node: &Node| node.member().map(|own| own.clients.clone());
+    let state = nodes_file::read(data_dir).unwrap_or_default();
     let whose = match address(found) {
-        _ if found.cluster != wanted.cluster && found.nodes.is_empty() => {
-            "a single server, such as a start without `member = true` makes. If that has no counts to keep, stop it \
-             and empty the directory; otherwise"
+        // A single server that has got other nodes lists no founders either.
+        _ if found.cluster != wanted.cluster && found.nodes.is_empty() && state.nodes().len() < 2 => {
+            "a single server. A start without `member = true` makes one. If it has no counts to keep, stop it and empty \
+             the directory; otherwise"
                 .to_owned()
         }
         other if found.cluster != wanted.cluster => {
             format!("{}, a node of another cluster; check --cluster-file, or", other.unwrap_or_default())
         }
         other => {
-            found.refuse_if_removed(data_dir, &nodes_file::read(data_dir).unwrap_or_default())?;
+            found.refuse_if_removed(data_dir, &state)?;
             // A node that has moved has its id, and a successor has the address.
             if found.node == wanted.node || other == address(wanted) {
                 return Ok(());

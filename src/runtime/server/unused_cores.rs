@@ -20,13 +20,18 @@ pub(crate) fn warning(node: &Node, state: &ClusterState, single_server_stores: u
 
     let neighbours = here.iter().map(|(.., stores)| u32::from(*stores)).sum::<u32>();
     let is_unused = 2 * (u32::from(own.stores) + neighbours) < u32::from(single_server_stores);
+    let copies = if state.is_empty() { node.copies } else { state.settings().copies };
     (is_unused && !elsewhere.is_empty()).then(|| {
+        let stores = u32::from(single_server_stores) - neighbours;
+        // A rebuild needs a majority without the node.
+        let remedy = match copies {
+            3.. => format!("run `dkc-server rebuild --stores {stores}` on one stopped node after another"),
+            _ => format!("add a node with `dkc-server join --stores {stores}`, and decommission this node"),
+        };
         format!(
-            "this node has {}, and each uses one core; a single server would choose {single_server_stores} here. To use \
-             the cores, run `dkc-server rebuild --stores {}` on one stopped node after another; see \
-             docs/operating/sizing.md",
-            show_stores(own.stores),
-            u32::from(single_server_stores) - neighbours
+            "this node has {}, and a store uses one core; a single server would choose {single_server_stores} here. To \
+             use the cores, {remedy}; see docs/operating/sizing.md",
+            show_stores(own.stores)
         )
     })
 }
@@ -44,11 +49,13 @@ mod tests {
     fn only_a_member_with_fewer_than_half_of_the_stores_is_warned() {
         let warning = |hosts: &[&str], stores, single_server_stores| {
             let addresses = (0..).zip(hosts).map(|(n, host)| (format!("{host}:7{n}00"), format!("{host}:8{n}00")));
-            let file = ClusterFile::new(&addresses.collect::<Vec<_>>(), stores, 12, 1).expect("possible");
+            let file = ClusterFile::new(&addresses.collect::<Vec<_>>(), stores, 12, hosts.len() as u8);
+            let file = file.expect("possible");
             warning(&file.node(1, 64 << 20).expect("there"), &ClusterState::default(), single_server_stores)
         };
         let three = ["db1", "db2", "db3"];
         assert!(warning(&three, 1, 3).is_some_and(|text| text.contains("`dkc-server rebuild --stores 3`")));
+        assert!(warning(&three[..2], 1, 3).is_some_and(|text| text.contains("`dkc-server join --stores 3`")));
         assert!(warning(&three, 7, 16).is_some());
         assert_eq!([warning(&three, 8, 16), warning(&three, 1, 2), warning(&three, 4, 1)], [None, None, None]);
 
