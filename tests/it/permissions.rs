@@ -108,7 +108,8 @@ fn a_denied_permission_is_named_and_is_no_damage() {
 
     // As an older release leaves the directory after a start as root.
     let log = data.join("store-001/wal");
-    for path in files(&log).into_iter().chain([data.join("store-000")]) {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    for path in files(&log).into_iter().filter(is_segment).chain([data.join("store-000")]) {
         let permissions = path.metadata().unwrap().permissions();
         chown(&path, Some(0), Some(0)).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
@@ -129,12 +130,12 @@ fn a_denied_permission_is_named_and_is_no_damage() {
         fs::set_permissions(&path, permissions).unwrap();
     }
 
-    // A directory that the server never reads may belong to anybody.
-    fs::create_dir(log.join("lost+found")).unwrap();
-    fs::set_permissions(log.join("lost+found"), Permissions::from_mode(0o700)).unwrap();
+    // A file that the server never reads may belong to anybody.
+    let notes = data.join("store-000/notes.txt");
+    fs::write(&notes, "").unwrap();
+    fs::set_permissions(&notes, Permissions::from_mode(0o600)).unwrap();
     assert!(doctor(&mut service.tool(&["doctor"])).starts_with("ok"));
     stdout(&run(&salvage));
-    fs::remove_dir(log.join("lost+found")).unwrap();
     stdout(&run(&service.tool(&["--verify"])));
     assert_eq!(count(&mut service.as_owner(&service.server()), "1"), "106\n");
 }

@@ -15,6 +15,7 @@ use thiserror::Error;
 
 use crate::node_file;
 use crate::runtime::data_dir::{nodes_file, rebuild_file};
+use crate::wal::{CheckpointFile, parse_segment_file_name};
 
 /// The directories of a store. Others, such as `lost+found`, are not the server's.
 const STORE_DIRECTORIES: [&str; 2] = ["wal", "checkpoint"];
@@ -83,11 +84,14 @@ fn all_files(directory: &Path) -> Vec<PathBuf> {
     [directory.to_path_buf()].into_iter().chain(small).chain(files_of_stores(directory)).collect()
 }
 
-/// Each directory comes before its content.
+/// The directories of the stores, each before the files in it that recovery reads.
 fn files_of_stores(directory: &Path) -> Vec<PathBuf> {
+    let is_read = |name: &str| {
+        name == "starts.toml" || parse_segment_file_name(name).is_some() || CheckpointFile::parse(name).is_some()
+    };
     let files_in = |directory: &Path| {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-        entries.filter(|entry| entry.file_type().is_ok_and(|kind| !kind.is_dir())).map(|entry| entry.path())
+        entries.filter(|entry| entry.file_name().to_str().is_some_and(is_read)).map(|entry| entry.path())
     };
     let mut paths = Vec::new();
     for store in rebuild_file::stores(directory).unwrap_or_default() {
