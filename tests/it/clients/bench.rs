@@ -1,13 +1,17 @@
 //! `dkc-bench` against a real server: after every kind of load the counts equal what was acknowledged.
 
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command_of, bench, dkc_bench, run_dkc, stdout};
+use dkc::types::ids::ShardId;
+use dkc::types::status::StoreStatus;
+use serde_json::{Value, json};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::Command;
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 #[test]
@@ -44,6 +48,42 @@ fn validation_detects_increments_of_other_clients() {
     assert!(String::from_utf8_lossy(&second.stdout).contains("NOT VALID"), "{second:?}");
 }
 
+/// Starts a proxy to the first node that accepts a connection. It drops the replies of one connection after
+/// `REPLY_BYTES`, so a closed loop stops there with requests in flight. Returns its address, and then that connection.
+fn start_stalling_proxy(nodes: Vec<String>) -> (String, mpsc::Receiver<TcpStream>) {
+    const REPLY_BYTES: u64 = 32 << 10;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (sender, stalled) = mpsc::channel();
+    let sender = Arc::new(Mutex::new(Some(sender)));
+    let reply = move |mut node: &TcpStream, mut client: &TcpStream| {
+        let is_long = io::copy(&mut node.take(REPLY_BYTES), &mut client)? == REPLY_BYTES;
+        if let Some(sender) = sender.lock().unwrap().take_if(|_| is_long) {
+            sender.send(client.try_clone()?).expect("the test waits");
+            return Ok(());
+        }
+        io::copy(&mut node, &mut client).and(client.shutdown(Shutdown::Both))
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Some(node) = nodes.iter().find_map(|node| TcpStream::connect(node).ok()) else { continue };
+            [&client, &node].iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+            let (mut from, mut to, reply) = (client.try_clone().unwrap(), node.try_clone().unwrap(), reply.clone());
+            thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Both)));
+            thread::spawn(move || reply(&node, &client));
+        }
+    });
+    (address, stalled)
+}
+
+/// `dkc-bench` with the arguments in `line`, and with timeouts for a busy machine.
+fn patient_bench(line: &str, endpoint: &str) -> Command {
+    let patience = TEST_TIMEOUT.as_secs().to_string();
+    let mut command = bare_command_of(dkc_bench());
+    command.args(line.split(' ')).args(["--endpoints", endpoint, "--dial-timeout", &patience, "--timeout", &patience]);
+    command
+}
+
 #[test]
 fn a_team_validates_its_events_although_a_leader_is_killed() {
     let mut cluster = Cluster::with_admin(3, SECURE);
@@ -51,30 +91,83 @@ fn a_team_validates_its_events_although_a_leader_is_killed() {
     stdout(&cluster.dkc(&["namespace", "create", "ads", "--max", "3"]));
     let team = cluster.save("ads.pem", &cluster.dkc(&["user", "create", "ads", "--may", "count", "-n", "ads"]));
 
-    // All connections go to the leader, so its death ends the run, with events in flight.
-    let leader = (0..3).max_by_key(|&node| cluster.led_by(node).len()).expect("there are nodes");
-    let mut endpoints = cluster.endpoints();
-    endpoints.swap(0, leader);
-    let load = "run -n ads --mix event=8,throttle=1,get=1 --keys 2000 --batch 20 --no-spread --warmup 0 \
-                --id-ttl 1d --validate --json";
-    let patience = TEST_TIMEOUT.as_secs().to_string();
-    let mut command = bare_command_of(dkc_bench());
-    command.args(load.split(' ')).args(["--seconds", &patience, "--dial-timeout", &patience, "--timeout", &patience]);
-    command.args(["--endpoints", &endpoints.join(",")]).arg("--credentials").arg(team);
-    let run = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("dkc-bench runs");
-
-    let mut admin = cluster.admin();
-    let ads = admin.namespace("ads").expect("created");
-    admin.select(ads.scope());
-    await_that("keys reach their bound", || admin.top_k(100).expect("read").counts.get(99) >= Some(&3));
-    cluster.kill(leader);
+    // The run cannot end before the kill, because it waits for replies that the proxy drops.
+    let (proxy, stalled) = start_stalling_proxy(cluster.endpoints());
+    let load = "run -n ads --mix event=8,throttle=1,get=1 --keys 2000 --batch 20 --no-spread --connections 1 --depth 16 \
+                --warmup 0 --requests 600 --id-ttl 1d --validate --json";
+    let run = patient_bench(load, &proxy).arg("--credentials").arg(team).spawn().expect("dkc-bench runs");
+    let connection = stalled.recv_timeout(TEST_TIMEOUT).expect("the run gets replies");
+    let mut leader = None;
+    await_that("a node leads a shard", || {
+        leader = (0..3).find(|&node| !cluster.led_by(node).is_empty());
+        leader.is_some()
+    });
+    cluster.kill(leader.expect("awaited"));
+    connection.shutdown(Shutdown::Both).expect("connected");
 
     let output = run.wait_with_output().expect("it ends");
-    assert_eq!(output.status.code(), Some(1), "connections broke: {output:?}");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(output.status.code(), Some(1), "a connection broke: {output:?}");
+    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let validation = &report["validation"];
     assert!(validation["valid"] == true && validation["unknown"] == 0, "{output:?}");
     assert!(validation["resent"].as_u64() > Some(0), "{validation}");
+    assert!(
+        report["generator"]["requests_sent"] == 600 && report["total"]["over_limit"].as_u64() > Some(0),
+        "{report}"
+    );
+    assert!(report["outages"][0]["end_seconds"].is_number(), "it went on: {report}");
+    let measured = ["nodes", "replication_factor", "tls"].map(|name| &report["cluster"][name]);
+    assert_eq!(json!(measured), json!([3, 3, true]));
+}
+
+/// Runs `dkc-bench` on three nodes whose stores lead one shard each.
+fn assert_that_runs_reach_the_whole_cluster(stores: u16) {
+    let shards = 3 * u32::from(stores);
+    let cluster = Cluster::start(Setup { stores, shards, ..Setup::default() });
+    let leaders = || {
+        let stores = cluster.statuses().into_iter().flat_map(|status| status.stores);
+        let led = |store: StoreStatus| {
+            store.shards.into_iter().find(|replica| replica.role == "leader" && replica.shard != ShardId::META)
+        };
+        stores.filter_map(led).collect::<Vec<_>>()
+    };
+    let await_shards_with_keys = |count: u32| {
+        await_that("each store leads a shard, and enough of them have keys", || {
+            let leaders = leaders();
+            let with_keys = leaders.iter().filter(|leader| leader.keys > 0).count();
+            (leaders.len(), with_keys) == (shards as usize, count as usize)
+        });
+    };
+    let run = |flags: &str| {
+        let line = format!("run --keys 2000 --batch 5 --warmup 0 --depth 1 --requests 48 --validate --json {flags}");
+        let output = patient_bench(line.trim_end(), &cluster.endpoints()[0]).output().expect("dkc-bench runs");
+        let report: Value = serde_json::from_str(&stdout(&output)).expect("JSON");
+        let reached = ["connected_nodes", "connected_stores", "loaded_shards"].map(|name| &report["cluster"][name]);
+        (json!(reached), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    await_shards_with_keys(0);
+
+    let (reached, said) = run("--route --connections 4");
+    assert!(said.contains(&format!("--route loads only 4 of {shards} shards")), "{said}");
+    assert_eq!(reached, json!([3, 4, 4]));
+    await_shards_with_keys(4);
+
+    let (reached, said) = run("--route");
+    assert_eq!((reached, said.contains("loads only")), (json!([3, shards, shards]), false), "{said}");
+    await_shards_with_keys(shards);
+
+    assert_eq!(run("").0, json!([3, 4, shards]));
+}
+
+#[test]
+fn runs_take_the_nodes_in_turn_and_routed_ones_write_to_all_shards() {
+    assert_that_runs_reach_the_whole_cluster(2);
+}
+
+#[test]
+#[ignore = "it starts 24 stores, with over 1 GiB of log files"]
+fn runs_take_the_nodes_in_turn_and_routed_ones_write_to_all_shards_at_full_size() {
+    assert_that_runs_reach_the_whole_cluster(8);
 }
 
 #[test]
@@ -191,4 +284,19 @@ fn the_events_benchmark_verifies_the_counts_and_leaves_no_data() {
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     bench_in(folder.path(), "report e.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("dkc, DKC.INCR"));
+}
+
+#[test]
+#[ignore = "each of its 18 loads has a second of warm-up"]
+fn the_speed_up_by_stores_is_measured_and_drawn() {
+    let folder = tempfile::tempdir().unwrap();
+    let table =
+        bench_in(folder.path(), "clusters --nodes 1 --stores 1,2 --seconds 1 --wal-segment 16MiB --save c.json");
+    assert!(table.contains("speed-up: ideal"), "{table}");
+    let saved: Value = serde_json::from_slice(&fs::read(folder.path().join("c.json")).unwrap()).expect("JSON");
+    for routed in [7, 8].map(|position| &saved["clusters"][1]["loads"][position]) {
+        assert!(routed["connected_stores"] == 2 && routed["speed_up"].as_f64() > Some(0.0), "{routed}");
+    }
+    bench_in(folder.path(), "report c.json");
+    assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("Speed-up by stores"));
 }

@@ -46,6 +46,9 @@ pub(crate) enum Command {
     /// a latency; refused ones are reported by error code and not retried. Keys that a bound or a token bucket refuses
     /// are reported as over the limit, which is no failure.
     ///
+    /// A broken connection is dialed again, and the run goes on, so it can show a rolling restart. Its unanswered
+    /// increments stay unknown, and the exit code is 1. The run ends early if no node answers for --timeout.
+    ///
     /// The counted keys stay in the server, with high counts: use a server of its own, or a namespace that you can
     /// clear. The right `count` in that namespace is enough.
     #[command(after_help = EXIT_CODES)]
@@ -61,7 +64,9 @@ pub(crate) enum Command {
     Compare(Box<CompareArgs>),
     /// Start local clusters with different numbers of shards or stores, and measure them idle and under load
     ///
-    /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards.
+    /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards. With --stores, it
+    /// also gets routed batches and events, with a connection for each store. Their rates show the speed-up by cores, as
+    /// long as each store and each thread of the generator has a core.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
     /// Start servers, load keys, and measure the memory of a counter, beside Valkey if it is installed
@@ -153,9 +158,9 @@ pub(crate) struct RunArgs {
     #[arg(short, long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) namespace: Option<String>,
 
-    /// Number of connections
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=20_000))]
-    pub(crate) connections: u32,
+    /// Number of connections; they take the nodes in turn [default: 4; with --route: at least one for each store]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    pub(crate) connections: Option<u32>,
 
     /// Threads that drive the connections, at most one per connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_024))]
@@ -173,7 +178,8 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with = "route")]
     pub(crate) mixed_batches: bool,
 
-    /// Requests in flight per connection, at most [default: 8; with --rate: as many as servers accept]
+    /// Requests in flight per connection, at most [default: 8; fewer with --route on more than 8 stores; with --rate:
+    /// as many as servers accept]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CONNECTION_REQUESTS_MAX as i64))]
     pub(crate) depth: Option<u32>,
 
@@ -325,7 +331,7 @@ pub(crate) struct ClustersArgs {
     )]
     pub(crate) stores: Vec<u16>,
 
-    /// Threads of the load generator. Each has all connections of a load, unless the load has only one connection
+    /// Threads of the load generator. Each has all connections of a load, unless the load is routed or has only one
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=128))]
     pub(crate) threads: u32,
 
@@ -482,7 +488,7 @@ mod tests {
     #[test]
     fn everything_has_a_default() {
         let args = parse(&[]).expect("valid");
-        assert_eq!((args.connections, args.depth, args.batch, args.keys), (4, None, 1_024, 1_000_000));
+        assert_eq!((args.connections, args.depth, args.batch, args.keys), (None, None, 1_024, 1_000_000));
         assert_eq!((args.op, args.distribution), (Operation::Increment, Distribution::Uniform));
         assert_eq!((args.seconds, args.requests, args.warmup, args.rate), (None, None, None, None));
         assert!(Args::try_parse_from(["dkc-bench", "compare"]).is_ok());

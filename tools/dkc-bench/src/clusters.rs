@@ -4,6 +4,9 @@
 //! Each load is a command line of `dkc-bench run`, so any of them can be repeated separately. All nodes share this
 //! machine's processors and disk, and there is no real network. So the figures compare shapes of clusters, and one
 //! version with the next. They do not tell what as many separate machines would do.
+//!
+//! The speed-up by cores is taken from routed loads, which grow with the cluster: each store has a connection that sends
+//! only its keys. The other loads have fixed numbers of connections, and most of their requests are forwarded.
 
 use crate::args::ClustersArgs;
 use crate::load::mix::Operation;
@@ -12,10 +15,13 @@ use crate::plan::Plan;
 use crate::process::{Folder, dkc_server};
 use crate::results::environment::Environment;
 use crate::results::processor::time_of;
-use crate::results::report::{grouped, micros};
+use crate::results::report::{grouped, micros, was_generator_the_limit};
 use crate::run;
+use crate::topology::{Topology, counted};
 use anyhow::{Context, bail};
 use dkc::client::blocking::Connection;
+use dkc::types::error::ErrorCode;
+use dkc::wire::client::Status;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::process::Command;
@@ -39,6 +45,17 @@ fn loads(threads: u32) -> [(&'static str, String); 7] {
         true => (name, format!("--threads {threads} --connections {} {others}", connections * threads)),
         false => (name, format!("--connections {connections} {others}")),
     })
+}
+
+/// The loads that `--stores` appends. A short TTL keeps the ids of a fast machine within its memory.
+const ROUTED_LOADS: [(&str, &str); 2] = [
+    ("routed batches of 1,024", "--route --depth 8 --batch 1024"),
+    ("routed batches of 1,024 events", "--route --depth 8 --batch 1024 --op event --id-ttl 1"),
+];
+
+/// The name and the arguments of each routed load.
+fn routed_loads(threads: u32, connections: u32) -> [(&'static str, String); 2] {
+    ROUTED_LOADS.map(|(name, others)| (name, format!("--threads {threads} --connections {connections} {others}")))
 }
 
 /// The numbers of shards if neither they nor the numbers of stores are given.
@@ -68,18 +85,57 @@ fn shapes(stores: &[u16], shards: &[u32]) -> Vec<Shape> {
 
 /// What was measured under one load.
 struct LoadResults {
+    name: &'static str,
+    arguments: String,
+    topology: Topology,
     rate: f64,
     p50_micros: f64,
     p99_micros: f64,
+    /// Keys of a routed load that were refused with `Overloaded`.
+    overloaded: u64,
+    was_generator_the_limit: bool,
+    steal_percent: Option<f64>,
 }
 
 /// What was measured on one cluster.
 struct ClusterResults {
-    stores: u16,
+    shape: Shape,
     shards: u32,
+    /// The stores of all nodes, and the generator's threads under a routed load.
+    threads: usize,
     /// CPU use of all nodes together, in percent of one core.
     idle: f64,
+    /// Those of [`LOADS`], and then the routed ones.
     loads: Vec<LoadResults>,
+}
+
+/// What was measured on all clusters.
+struct Results {
+    clusters: Vec<ClusterResults>,
+    /// 0 if the system does not tell.
+    cores: usize,
+}
+
+impl Results {
+    /// The cluster with the fewest stores among those with the same `--shards`.
+    fn base_of<'a>(&'a self, cluster: &'a ClusterResults) -> &'a ClusterResults {
+        let alike = self.clusters.iter().filter(|other| other.shape.shards == cluster.shape.shards);
+        alike.min_by_key(|other| other.shape.stores).unwrap_or(cluster)
+    }
+
+    /// The speed-up of the load at a position, if it is routed.
+    fn speed_up(&self, cluster: &ClusterResults, load: usize) -> Option<f64> {
+        let base = self.base_of(cluster).loads[load].rate;
+        (load >= LOADS.len() && base > 0.0).then(|| cluster.loads[load].rate / base)
+    }
+
+    fn ideal_speed_up(&self, cluster: &ClusterResults) -> f64 {
+        f64::from(cluster.shape.stores) / f64::from(self.base_of(cluster).shape.stores)
+    }
+
+    fn lacks_cores(&self, cluster: &ClusterResults) -> bool {
+        self.cores > 0 && cluster.threads > self.cores
+    }
 }
 
 /// Measures and reports.
@@ -87,31 +143,46 @@ struct ClusterResults {
 /// # Errors
 /// A cluster cannot be started, or a request failed or was refused.
 pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
-    let server = dkc_server(args.server.clone())?;
-    let environment = Environment::new(None);
-    let measure = |(number, Shape { stores, shards }): (usize, Shape)| {
-        let folder = Folder(args.dir.join(format!("dkc-bench-{}-{number}", std::process::id())));
-        let mut flags = vec![format!("--stores={stores}")];
-        flags.extend(shards.map(|shards| format!("--shards={shards}")));
-        flags.extend(args.wal_segment.iter().map(|size| format!("--wal-segment={size}")));
-        let cluster = LocalCluster::start(Command::new(&server), folder, args.nodes, &flags)?;
-        let shards = Connection::connect(std::slice::from_ref(&cluster.endpoint), CONNECT_MAX)?.welcome().shards.len();
-
-        let idle = idle_percent(&cluster, args.seconds)?;
-        let loads =
-            loads(args.threads).into_iter().map(|(name, load)| run_load(args, &cluster.endpoint, &load).context(name));
-        Ok(ClusterResults { stores, shards: shards as u32, idle, loads: loads.collect::<anyhow::Result<_>>()? })
-    };
-    let shapes = shapes(&args.stores, &args.shards).into_iter().enumerate();
-    let measured: Vec<ClusterResults> = shapes.map(measure).collect::<anyhow::Result<_>>()?;
-    let clusters: Value = measured.iter().map(|cluster| json_of(cluster, args.threads)).collect();
+    let mut environment = Environment::new(None);
+    let mut results = Results { clusters: Vec::new(), cores: environment.cpus() };
+    for (number, shape) in shapes(&args.stores, &args.shards).into_iter().enumerate() {
+        let (cluster, status) = measure(args, number, shape)?;
+        results.clusters.push(cluster);
+        if number == 0 {
+            environment = environment.with_server(Some(&status));
+        }
+    }
+    let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
     let json = json!({ "environment": environment.json(), "nodes": args.nodes, "clusters": clusters });
-    args.output.write(&json, |out| text(out, args, &measured))?;
+    args.output.write(&json, |out| text(out, args, &results))?;
     Ok(true)
 }
 
+/// Starts a cluster, and measures it. Also returns the status of its first node.
+fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(ClusterResults, Status)> {
+    let folder = Folder(args.dir.join(format!("dkc-bench-{}-{number}", std::process::id())));
+    let mut flags = vec![format!("--stores={}", shape.stores)];
+    flags.extend(shape.shards.map(|shards| format!("--shards={shards}")));
+    flags.extend(args.wal_segment.iter().map(|size| format!("--wal-segment={size}")));
+    let cluster = LocalCluster::start(Command::new(dkc_server(args.server.clone())?), folder, args.nodes, &flags)?;
+    let mut first = Connection::connect(std::slice::from_ref(&cluster.endpoint), CONNECT_MAX)?;
+    let (shards, status) = (first.welcome().shards.len() as u32, first.status()?);
+    drop(first);
+
+    // A store without a shard to lead would have no keys for its connection.
+    let stores = u32::from(args.nodes) * u32::from(shape.stores);
+    let connections = stores.min(shards);
+    let generators = args.threads.min(connections);
+    let routed = routed_loads(generators, connections).into_iter().filter(|_| !args.stores.is_empty());
+
+    let idle = idle_percent(&cluster, args.seconds)?;
+    let run = |(name, load)| run_load(args, &cluster.endpoint, name, load).context(name);
+    let loads = loads(args.threads).into_iter().chain(routed).map(run).collect::<anyhow::Result<_>>()?;
+    Ok((ClusterResults { shape, shards, threads: (stores + generators) as usize, idle, loads }, status))
+}
+
 /// Runs one load against a cluster.
-fn run_load(args: &ClustersArgs, endpoint: &str, load: &str) -> anyhow::Result<LoadResults> {
+fn run_load(args: &ClustersArgs, endpoint: &str, name: &'static str, load: String) -> anyhow::Result<LoadResults> {
     let seconds = args.seconds.as_secs_f64().to_string();
     let rate = args.rate.to_string();
     let mut words = vec!["--seconds", &seconds, "--keys", "100000"];
@@ -126,14 +197,28 @@ fn run_load(args: &ClustersArgs, endpoint: &str, load: &str) -> anyhow::Result<L
     }
     let operation = plan.mix.operations().next().unwrap_or(Operation::Increment);
     let tally = outcome.measured.tallies.of(operation);
-    if let Some((code, count)) = tally.refused_by_name().next() {
+    // A routed load grows with the stores. If they share too few cores, backpressure is a result and no failure.
+    let overloaded = tally.refused.get(&(ErrorCode::Overloaded as u8)).copied().filter(|_| plan.route).unwrap_or(0);
+    if tally.refused.values().sum::<u64>() > overloaded
+        && let Some((code, count)) = tally.refused_by_name().max_by_key(|(code, _)| code != "Overloaded")
+    {
         bail!("{count} keys were refused with {code}");
     }
     let at = |percent| micros(tally.latency.value_at_percentile(percent));
     // A top request has no keys.
     let answered = if operation == Operation::Top { tally.requests } else { tally.keys };
     let rate = answered as f64 / outcome.measured.elapsed.as_secs_f64().max(1e-9);
-    Ok(LoadResults { rate, p50_micros: at(50.0), p99_micros: at(99.0) })
+    Ok(LoadResults {
+        name,
+        arguments: load,
+        topology: outcome.topology,
+        rate,
+        p50_micros: at(50.0),
+        p99_micros: at(99.0),
+        overloaded,
+        was_generator_the_limit: was_generator_the_limit(&outcome.measured),
+        steal_percent: outcome.measured.steal.map(|steal| steal.percent),
+    })
 }
 
 /// CPU use without any requests, in percent of one core.
@@ -145,49 +230,148 @@ fn idle_percent(cluster: &LocalCluster, seconds: Duration) -> anyhow::Result<f64
     Ok(100.0 * (time_of(&cluster.nodes)? - before).as_secs_f64() / since.elapsed().as_secs_f64())
 }
 
-fn text(out: &mut impl Write, args: &ClustersArgs, measured: &[ClusterResults]) -> io::Result<()> {
-    let seconds = args.seconds.as_secs_f64();
-    writeln!(out, "{} nodes on this machine, {seconds} s per load; latencies in µs", args.nodes)?;
+fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Result<()> {
+    let (seconds, nodes) = (args.seconds.as_secs_f64(), counted(args.nodes.into(), "node"));
+    writeln!(out, "{nodes} on this machine, {seconds} s per load; latencies in µs")?;
     if args.threads > 1 {
-        writeln!(out, "each of {} threads has the connections of a load, unless it has only one", args.threads)?;
+        writeln!(
+            out,
+            "each of {} threads has the connections of a load, unless it is routed or has only one",
+            args.threads
+        )?;
     }
-    if !args.stores.is_empty() {
-        write!(out, "\n{:<32}", "stores of each node")?;
-        measured.iter().try_for_each(|cluster| write!(out, "{:>30}", cluster.stores))?;
-    }
-    write!(out, "\n{:<32}", "shards")?;
-    measured.iter().try_for_each(|cluster| write!(out, "{:>30}", grouped(cluster.shards.into())))?;
-    write!(out, "\n{:<32}", "CPU when idle, % of a core")?;
-    measured.iter().try_for_each(|cluster| write!(out, "{:>30.2}", cluster.idle))?;
     writeln!(out)?;
-    for (position, (name, ..)) in LOADS.iter().enumerate() {
-        write!(out, "{name:<32}")?;
-        for LoadResults { rate, p50_micros, p99_micros } in measured.iter().map(|cluster| &cluster.loads[position]) {
-            let cell = format!("{}/s {p50_micros:.0} / {p99_micros:.0}", grouped(rate.round() as u64));
-            write!(out, "{cell:>30}")?;
-        }
-        writeln!(out)?;
+    if !args.stores.is_empty() {
+        row(out, results, "stores of each node", |cluster| cluster.shape.stores.to_string())?;
     }
-    writeln!(out, "\neach cell: answers per second, p50 / p99")
+    row(out, results, "shards", |cluster| grouped(cluster.shards.into()))?;
+    row(out, results, "CPU when idle, % of a core", |cluster| format!("{:.2}", cluster.idle))?;
+    for (position, load) in results.clusters.iter().take(1).flat_map(|cluster| &cluster.loads).enumerate() {
+        row(out, results, load.name, |cluster| {
+            let LoadResults { rate, p50_micros, p99_micros, .. } = cluster.loads[position];
+            format!("{}/s {p50_micros:.0} / {p99_micros:.0}", grouped(rate.round() as u64))
+        })?;
+    }
+    writeln!(out, "\neach cell: answers per second, p50 / p99")?;
+    if args.stores.len() > 1 { text_of_speed_up(out, results) } else { Ok(()) }
 }
 
-fn json_of(measured: &ClusterResults, threads: u32) -> Value {
-    let load = |((name, load), figures): ((&str, String), &LoadResults)| {
+fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
+    writeln!(out)?;
+    row(out, results, "speed-up: ideal", |cluster| format!("{:.2}", results.ideal_speed_up(cluster)))?;
+    for (position, (name, _)) in (LOADS.len()..).zip(ROUTED_LOADS) {
+        row(out, results, name, |cluster| {
+            let limit = match cluster.loads[position] {
+                LoadResults { overloaded: 1.., .. } => "(overloaded) ",
+                LoadResults { was_generator_the_limit: true, .. } => "(generator's limit) ",
+                _ => "",
+            };
+            results.speed_up(cluster, position).map(|factor| format!("{limit}{factor:.2}")).unwrap_or_default()
+        })?;
+    }
+    row(out, results, "stores and generator threads", |cluster| {
+        let mark = if results.lacks_cores(cluster) { "(too few cores) " } else { "" };
+        format!("{mark}{}", cluster.threads)
+    })?;
+    if results.clusters.iter().any(|cluster| results.lacks_cores(cluster)) {
+        let cores = counted(results.cores, "core");
+        writeln!(
+            out,
+            "\nthis machine has {cores}; with more threads, the speed-up does not show what more cores give"
+        )?;
+    }
+    Ok(())
+}
+
+/// Prints a row with a cell for each cluster.
+fn row(
+    out: &mut impl Write,
+    results: &Results,
+    name: &str,
+    cell: impl Fn(&ClusterResults) -> String,
+) -> io::Result<()> {
+    write!(out, "{name:<32}")?;
+    results.clusters.iter().try_for_each(|cluster| write!(out, " {:>29}", cell(cluster)))?;
+    writeln!(out)
+}
+
+fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
+    let load = |(position, load): (usize, &LoadResults)| {
         json!({
-            "name": name,
-            "arguments": load,
-            "per_second": figures.rate,
-            "p50_micros": figures.p50_micros,
-            "p99_micros": figures.p99_micros,
+            "name": load.name,
+            "arguments": load.arguments,
+            "per_second": load.rate,
+            "p50_micros": load.p50_micros,
+            "p99_micros": load.p99_micros,
+            "speed_up": results.speed_up(cluster, position),
+            "connected_stores": load.topology.connected_stores,
+            "overloaded": load.overloaded,
+            "generator_was_limit": load.was_generator_the_limit,
+            "steal_percent": load.steal_percent,
         })
     };
-    let loads = loads(threads).into_iter().zip(&measured.loads).map(load).collect::<Value>();
-    json!({ "stores": measured.stores, "shards": measured.shards, "idle_percent": measured.idle, "loads": loads })
+    json!({
+        "stores": cluster.shape.stores,
+        "shards": cluster.shards,
+        "shards_asked": cluster.shape.shards,
+        "replication_factor": cluster.loads.first().and_then(|load| load.topology.replication_factor),
+        "idle_percent": cluster.idle,
+        "ideal_speed_up": results.ideal_speed_up(cluster),
+        "threads": cluster.threads,
+        "lacks_cores": results.lacks_cores(cluster),
+        "loads": cluster.loads.iter().enumerate().map(load).collect::<Value>(),
+    })
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// One node with 4, 2 and 8 stores on 5 cores, with 8 and with 16 shards.
+    fn results() -> Results {
+        let cluster = |(stores, shards, rate): (u16, u32, f64)| {
+            let load = |(name, arguments)| LoadResults {
+                name,
+                arguments,
+                topology: Topology::default(),
+                rate,
+                p50_micros: 1.0,
+                p99_micros: 2.0,
+                overloaded: if (stores, shards) == (8, 8) { 9 } else { 0 },
+                was_generator_the_limit: (stores, shards) == (8, 16),
+                steal_percent: Some(f64::from(stores)),
+            };
+            let loads = loads(1).into_iter().chain(routed_loads(1, stores.into())).map(load).collect();
+            let shape = Shape { stores, shards: Some(shards) };
+            ClusterResults { shape, shards, threads: usize::from(stores) + 1, idle: 0.0, loads }
+        };
+        let measured = [(4, 8, 190.0), (4, 16, 75.0), (2, 8, 100.0), (2, 16, 50.0), (8, 8, 220.0), (8, 16, 60.0)];
+        Results { clusters: measured.map(cluster).into(), cores: 5 }
+    }
+
+    pub(crate) fn json_of_results() -> Value {
+        let results = results();
+        let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
+        json!({ "nodes": 1, "clusters": clusters })
+    }
+
+    #[test]
+    fn the_speed_up_is_relative_to_the_fewest_stores_with_the_same_shards() {
+        let json = json_of_results();
+        let column = |pointer| -> Value {
+            json["clusters"].as_array().expect("a list").iter().map(|at| json!(at.pointer(pointer))).collect()
+        };
+        assert_eq!(column("/loads/7/speed_up"), json!([1.9, 1.5, 1.0, 1.0, 2.2, 1.2]));
+        assert_eq!(column("/loads/6/speed_up"), json!([null, null, null, null, null, null]), "it is not routed");
+        assert_eq!(column("/ideal_speed_up"), json!([2.0, 2.0, 1.0, 1.0, 4.0, 4.0]));
+        assert_eq!(column("/lacks_cores"), json!([false, false, false, false, true, true]));
+
+        let mut text = Vec::new();
+        text_of_speed_up(&mut text, &results()).expect("a Vec");
+        let text = String::from_utf8(text).expect("text");
+        let marks = ["(too few cores) 9", "(too few", "(overloaded) 2.20", "(generator's limit) 1.20"];
+        assert_eq!(marks.map(|mark| text.matches(mark).count()), [2; 4], "{text}");
+    }
 
     #[test]
     fn each_number_of_stores_is_measured_with_each_number_of_shards() {
@@ -201,7 +385,7 @@ mod tests {
 
     #[test]
     fn every_load_is_a_run() {
-        for (name, load) in [1, 128].into_iter().flat_map(loads) {
+        for (name, load) in [1, 128].into_iter().flat_map(loads).chain(routed_loads(128, 4_096)) {
             let rate = load.ends_with("--rate").then_some("1000");
             let words: Vec<&str> = load.split(' ').chain(rate).collect();
             assert!(Plan::parse(&words).is_ok(), "{name}");

@@ -4,7 +4,7 @@
 use crate::control;
 use crate::load::mix::Operation;
 use crate::plan::{LoopKind, Plan, Until};
-use dkc::client::blocking::{Survey, survey_with};
+use dkc::client::blocking::Survey;
 use dkc::types::units::show_micros;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -21,9 +21,9 @@ pub(crate) fn ask(plan: &Plan, is_given: bool) -> anyhow::Result<bool> {
     if !plan.mix.writes() {
         return Ok(true);
     }
-    let endpoint = control::connect(plan, &plan.options)?.endpoint().to_owned();
-    let options = plan.options.clone().with_endpoints(std::slice::from_ref(&endpoint)).timeout(plan.dial_timeout);
-    let keys = keys_of(&survey_with(&options)?);
+    let connection = control::connect(plan, &plan.options)?;
+    let (endpoint, keys) = (connection.endpoint().to_owned(), keys_of(&control::survey(plan, &connection)?));
+    drop(connection);
     let is_asked = !is_given && io::stdin().is_terminal() && io::stderr().is_terminal();
     let answers = is_asked.then(|| io::stdin().lock());
     Ok(decide(&notice(plan, &endpoint, keys), keys, answers, &mut io::stderr())?)

@@ -169,7 +169,14 @@ impl Protocol for DkcProtocol {
     }
 
     fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String> {
-        let Some((id, reply)) = next_reply(received)? else { return Ok(None) };
+        let (id, reply) = loop {
+            match next_reply(received)? {
+                None => return Ok(None),
+                // The session of a broken connection was closed. If that has failed, it expires.
+                Some((SESSION_ID, _)) => {}
+                Some(answer) => break answer,
+            }
+        };
         if let Some(session) = &mut self.session {
             session.note_answer(id);
         }

@@ -8,16 +8,18 @@
 //! | `event_ids` | the ids of events, which differ between runs |
 //! | `schedule` | when the requests of an open loop are due |
 //! | `generator`, `connection`, `socket` | the event loop of a thread, one of its connections, and that one's socket |
+//! | `redial`, `outages` | dials broken connections again; records and prints when each node was lost |
+//! | `topology`, `owners` | the cluster's nodes, stores and replication factor; which store owns a key |
 //! | `control` | the connection and the client for requests before and after a run |
 //! | `protocol`, `dkc_protocol` | what the generator needs of a server's protocol, and its implementation for dkc |
 //! | `run`, `tally`, `timeline` | starts and joins the threads; what they measure, in all and second by second |
 //! | `validate` | reads all counts afterwards, and compares them with the acknowledged increments |
 //! | `ledger`, `resend` | what became of each increment; sends events without an answer again |
 //! | `results` | prints and saves the results, and the machine they were measured on |
-//! | `processor` | the processor time of servers on this machine |
+//! | `processor`, `steal` | the processor time of servers on this machine, and the machine's steal time |
 //! | `consent` | asks before a run adds keys to a server that has some |
 //! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
-//! | `clusters` | compares clusters with different numbers of shards |
+//! | `clusters` | compares clusters with different numbers of shards or stores |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
 //! | `events` | measures rate and memory with event ids |
 //! | `latency` | measures the latency of a light client beside heavy loads |
@@ -46,6 +48,7 @@ mod resend;
 mod reserved_address;
 mod results;
 mod run;
+mod topology;
 mod validate;
 
 use args::{Args, Command, RunArgs};
@@ -55,8 +58,10 @@ use plan::Plan;
 use results::environment::Environment;
 use results::output::Output;
 use results::report::Report;
+use run::Outcome;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use topology::counted;
 
 /// The validation failed, a connection broke, or any other failure without an exit code of its own.
 const EXIT_OTHER: u8 = 1;
@@ -118,27 +123,30 @@ fn plan_and_execute(args: RunArgs) -> anyhow::Result<bool> {
 
 /// Runs and reports. Returns whether everything succeeded.
 fn execute(mut plan: Plan, output: &Output) -> anyhow::Result<bool> {
-    let mut outcome = run::run(&mut plan)?;
-    let plan = &plan;
-    let measured = &outcome.measured;
+    // The load averages must not include the run.
+    let environment = Environment::new(None);
+    let Outcome { addresses, topology, measured, mut control } = run::run(&mut plan)?;
+    let (plan, addresses, measured) = (&plan, &addresses, &measured);
+
     // If the status, a file or the validation fails, the run has failed, but its figures are still valid.
-    let mut failures: Vec<String> = measured.failures().map(str::to_owned).collect();
-    if !failures.is_empty() {
-        // If connections broke, this one may be broken too. If it cannot be replaced, the requests below fail.
-        outcome.control = control::reconnect(plan).unwrap_or(outcome.control);
+    let mut failures = Vec::new();
+    match measured.failures().count() {
+        0 => {}
+        breaks => failures.push(format!("{} broke during the run", counted(breaks, "connection"))),
     }
     let mut note = |error: anyhow::Error| failures.push(format!("{error:#}"));
-    let status = outcome
-        .control
+    // The node of this connection may have restarted during the run.
+    let status = control
         .status()
+        .or_else(|_| control::reconnect(plan)?.status())
         .map_err(|error| note(anyhow::Error::new(error).context("cannot read the server's status")))
         .ok();
     results::hgrm::write_files(plan, &measured.tallies).unwrap_or_else(&mut note);
     let validate = || validate::validate(plan, &measured.records);
     let validation = plan.validate.then(validate).and_then(|validation| validation.map_err(&mut note).ok());
-    let environment = Environment::new(status.as_ref());
-    let addresses = &outcome.addresses;
-    let report = Report { plan, addresses, measured, validation: validation.as_ref(), environment: &environment };
+
+    let environment = &environment.with_server(status.as_ref());
+    let report = Report { plan, addresses, topology, measured, validation: validation.as_ref(), environment };
     let written = output.write(&report.json(), |out| report.text(out));
     failures.iter().for_each(|text| warn(text));
     written?;

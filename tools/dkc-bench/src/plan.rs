@@ -12,11 +12,19 @@ use clap::Parser;
 use dkc::client::batch::Batch;
 use dkc::client::{EventBatch, EventOptions, Namespace, Options, Throttle};
 use dkc::types::consistency::ReadConsistency;
+use dkc::types::ids::NodeNumber;
 use dkc::types::limits::CONNECTION_REQUESTS_MAX;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+const CONNECTIONS_DEFAULT: usize = 4;
+/// Requests in flight on each connection of a closed loop.
+const DEPTH_DEFAULT: usize = 8;
+/// With a connection for each store, the default depth shrinks so that a run has at most this many requests in flight,
+/// or one on each connection. Many stores may share few cores, and would refuse more requests as overloaded.
+const ROUTED_REQUESTS_MAX: usize = 64;
 /// Short, so that a run does not fill a cluster for a day. It outlasts a default run and a failover.
 const ID_TTL_SECONDS_DEFAULT: u32 = 60;
 /// The tokens that a bucket gains, and in which time.
@@ -47,6 +55,13 @@ pub(crate) enum LoopKind {
     },
 }
 
+/// The flags that apply once the number of stores, and so of connections, is known.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PerStore {
+    threads: usize,
+    has_default_depth: bool,
+}
+
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
@@ -61,6 +76,12 @@ pub(crate) struct Plan {
     pub(crate) connections: usize,
     /// At most one for each connection.
     pub(crate) threads: usize,
+    /// With `--route` and without `--connections`, each store gets a connection. See [`Plan::fit_to_stores`].
+    pub(crate) per_store: Option<PerStore>,
+    /// Whether broken connections are dialed again.
+    pub(crate) redials: bool,
+    /// The node at each store's address, once the server has sent its map.
+    pub(crate) nodes: BTreeMap<String, NodeNumber>,
     /// Connect to the stores in turn.
     pub(crate) spread: bool,
     /// Each connection only sends keys that its store owns.
@@ -132,21 +153,27 @@ impl Plan {
 
         let loop_kind = args.rate.map_or(LoopKind::Closed, |rate| LoopKind::Open { rate, arrivals: args.arrivals });
         let depth = args.depth.map(|depth| depth as usize);
+        let connections = args.connections.map_or(CONNECTIONS_DEFAULT, |connections| connections as usize);
+        let (threads, is_closed) = (args.threads as usize, loop_kind == LoopKind::Closed);
+        let per_store = PerStore { threads, has_default_depth: is_closed && depth.is_none() };
         let plan = Plan {
             options: args.server.options(),
             dial_timeout: args.server.dial_timeout,
             timeout: args.server.timeout,
             namespace: Namespace { name: args.namespace.unwrap_or_default(), ..Namespace::default() },
             clock: None,
-            connections: args.connections as usize,
-            threads: args.threads.min(args.connections) as usize,
+            connections,
+            threads: threads.min(connections),
+            per_store: (args.route && args.connections.is_none()).then_some(per_store),
+            redials: true,
+            nodes: BTreeMap::new(),
             spread: !args.no_spread,
             route: args.route,
             by_shard: false,
             allows_by_shard: !args.mixed_batches && !args.no_spread && !args.route,
             owners: None,
             replica_wait: None,
-            depth: depth.unwrap_or(if loop_kind == LoopKind::Closed { 8 } else { CONNECTION_REQUESTS_MAX }),
+            depth: depth.unwrap_or(if is_closed { DEPTH_DEFAULT } else { CONNECTION_REQUESTS_MAX }),
             batch: args.batch as usize,
             keys: args.keys,
             key_bytes: args.key_bytes as usize,
@@ -180,7 +207,23 @@ impl Plan {
         let Command::Run(mut args) = Args::try_parse_from(words)?.command else { unreachable!("the command is run") };
         // DKC_CREDENTIALS is for another cluster.
         args.server.credentials = None;
-        Plan::new(*args).map_err(anyhow::Error::msg)
+        // A broken connection makes such a measurement worthless, so it ends at once.
+        Ok(Plan { redials: false, ..Plan::new(*args).map_err(anyhow::Error::msg)? })
+    }
+
+    /// Gives each store the same number of connections, and at least one, unless the command line has set them.
+    pub(crate) fn fit_to_stores(&mut self, stores: usize) {
+        let Some(PerStore { threads, has_default_depth }) = self.per_store else { return };
+        self.connections = CONNECTIONS_DEFAULT.next_multiple_of(stores);
+        self.threads = threads.min(self.connections);
+        if has_default_depth {
+            self.depth = (ROUTED_REQUESTS_MAX / self.connections).clamp(1, DEPTH_DEFAULT);
+        }
+    }
+
+    /// The node at an address, if that is the address of a store.
+    pub(crate) fn node_at(&self, address: &str) -> Option<NodeNumber> {
+        self.nodes.get(address).copied()
     }
 
     /// Checks that the plan's parts fit together. What depends on the namespace is checked once that is looked up.
@@ -288,6 +331,25 @@ mod tests {
         assert_eq!(plan.loop_kind, LoopKind::Open { rate: 9, arrivals: Arrivals::Constant });
         let plan = Plan::parse(&["--distribution", "sequential"]).expect("valid");
         assert_eq!((plan.until, plan.warmup), (Until::Exhausted, Duration::ZERO));
+    }
+
+    #[test]
+    fn only_routed_runs_get_a_connection_for_each_store() {
+        for (line, stores, connections_threads_depth) in [
+            ("--threads 6", 24, (4, 4, 8)),
+            ("--route", 1, (4, 1, 8)),
+            ("--route", 3, (6, 1, 8)),
+            ("--route --threads 6", 24, (24, 6, 2)),
+            ("--route", 8, (8, 1, 8)),
+            ("--route", 4_096, (4_096, 1, 1)),
+            ("--route --depth 16", 96, (96, 1, 16)),
+            ("--route --rate 5", 96, (96, 1, CONNECTION_REQUESTS_MAX)),
+            ("--route --connections 4", 96, (4, 1, 8)),
+        ] {
+            let mut plan = Plan::parse(&line.split(' ').collect::<Vec<_>>()).expect("valid");
+            plan.fit_to_stores(stores);
+            assert_eq!((plan.connections, plan.threads, plan.depth), connections_threads_depth, "{line}, {stores}");
+        }
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Answer {
 }
 
 /// One connection's state of a protocol.
-pub(crate) trait Protocol: Sized {
+pub(crate) trait Protocol: Sized + Send + 'static {
     /// Buffers for encoding, which connections can share.
     type Writer: Default;
 
@@ -92,6 +92,7 @@ pub(crate) trait Protocol: Sized {
     fn next_answer(&mut self, received: &mut Decoder) -> Result<Option<(u64, Answer)>, String>;
 
     /// Appends the request that ends the connection's session, if it has one. Returns whether there will be an answer.
+    /// The request may go through another connection, whose [`next_answer`](Self::next_answer) skips that answer.
     fn close(&mut self, _out: &mut Vec<u8>) -> bool {
         false
     }

@@ -63,8 +63,8 @@ impl Validation {
                 format!("validated: {acknowledged} increments, every count equals what was acknowledged{retries}")
             }
             (0, _) => format!(
-                "validated: {acknowledged} increments, every count is what was acknowledged or, of {unknown} \
-                 increments without an answer, more{retries}"
+                "validated: {acknowledged} increments, every count has what was acknowledged, and at most its share \
+                 of the {unknown} increments without an answer{retries}"
             ),
             _ => format!(
                 "NOT VALID: {wrong} counts differ from what was acknowledged ({acknowledged} increments){retries}; has \

@@ -22,7 +22,7 @@ use crate::dkc_protocol::DkcProtocol;
 use crate::load::distribution::Distribution;
 use crate::load::event_ids::EventIds;
 use crate::load::mix::{Mix, Operation};
-use crate::load::owners::Owners;
+use crate::load::owners::{Owners, await_leaders};
 use crate::plan::{LoopKind, Plan, Until, random_prefix};
 use crate::protocol::Protocol;
 use crate::results::environment::Environment;
@@ -194,8 +194,17 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         let control = control::connect(&all, &options_of(args, Contestant::Other))?;
         servers.insert(Contestant::Other, Server::of_dkc(&all, &control));
     }
-    let welcome = || Ok(control::connect(&all, &all.options)?.welcome().clone());
-    let owners = Owners::await_leaders(args.server.timeout, welcome)?;
+    let welcome = || {
+        let connection = control::connect(&all, &all.options)?;
+        Ok(control::with_present_leaders(connection.welcome(), &control::survey(&all, &connection)?))
+    };
+    let owners = Owners::of(&await_leaders(args.server.timeout, welcome)?)?;
+    let (connections, stores) = (all.connections, owners.stores());
+    if args.loads.contains(&Load::Many) && connections < stores {
+        let (name, shards) = (Contestant::DkcRouted.name(), owners.shards_of_first(stores));
+        let loaded = owners.shards_of_first(connections);
+        warn(&format!("\"{name}\" loads only {loaded} of {shards} shards; use --connections {stores}"));
+    }
     let mut contest = Contest {
         args,
         servers,
@@ -254,6 +263,9 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         allows_by_shard: false,
         by_shard: false,
         owners: None,
+        nodes: BTreeMap::new(),
+        per_store: None,
+        redials: false,
         depth,
         batch,
         keys: args.keys,
@@ -397,7 +409,7 @@ fn one_at_a_time(
 }
 
 /// Loads a server. `used` returns its processor time so far, if that is known.
-fn drive<P: Protocol + Send>(
+fn drive<P: Protocol>(
     plan: &Plan,
     addresses: &[String],
     who: Contestant,

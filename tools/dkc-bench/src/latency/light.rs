@@ -78,7 +78,7 @@ pub(super) fn beside(server: &Server, load: impl FnOnce() -> anyhow::Result<Work
 ///
 /// # Errors
 /// A connection cannot be opened, or breaks.
-pub(super) fn send<P: Protocol + Send>(plan: &Plan, endpoint: &str) -> anyhow::Result<Tally> {
+pub(super) fn send<P: Protocol>(plan: &Plan, endpoint: &str) -> anyhow::Result<Tally> {
     let measured = run::measure::<P>(plan, &[endpoint.to_owned()])?;
     if let Some(failure) = measured.failures().next() {
         bail!("{failure}");

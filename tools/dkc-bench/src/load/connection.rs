@@ -5,6 +5,7 @@
 
 use crate::load::ledger::{Attempt, Ledger};
 use crate::load::mix::Operation;
+use crate::load::outages::place;
 use crate::load::socket::Socket;
 use crate::load::stream::{KeyColumn, RequestStream};
 use crate::load::tally::Tallies;
@@ -27,8 +28,8 @@ pub(crate) struct Record {
     pub(crate) sent: u64,
     /// What became of its increments and events. Only kept for a validation.
     pub(crate) ledger: Ledger,
-    /// Why the connection failed, if it did.
-    pub(crate) failure: Option<String>,
+    /// For each time that the connection broke: its node, and the reason.
+    pub(crate) failures: Vec<String>,
 }
 
 /// A request in flight.
@@ -109,7 +110,10 @@ impl<W: Default> EncodeBuffers<W> {
 pub(crate) struct LoadConnection<P: Protocol> {
     /// The connection's number, from 0.
     pub(crate) number: usize,
+    pub(crate) address: String,
     pub(crate) socket: Socket,
+    /// Whether the socket has failed, and was not replaced yet.
+    pub(crate) is_broken: bool,
     pub(crate) record: Record,
     /// When the last answer arrived, or, if that is later, when the first request was sent after a time with none in
     /// flight.
@@ -119,21 +123,29 @@ pub(crate) struct LoadConnection<P: Protocol> {
     protocol: P,
     stream: RequestStream,
     slots: Slots,
+    /// The operation of the request that was taken from the stream and not sent yet, and the numbers of its keys. After a
+    /// break it is encoded again, because the validation expects every request of the stream.
+    drawn: Option<Operation>,
+    numbers: Vec<u64>,
     next: Option<Next>,
     frame: Vec<u8>,
 }
 
 impl<P: Protocol> LoadConnection<P> {
-    pub(crate) fn new(plan: &Plan, number: usize, (socket, protocol): (Socket, P)) -> LoadConnection<P> {
+    pub(crate) fn new(plan: &Plan, number: usize, address: &str, (socket, protocol): (Socket, P)) -> Self {
         LoadConnection {
             number,
+            address: address.to_owned(),
             socket,
+            is_broken: false,
             record: Record::default(),
             last_progress: Instant::now(),
             is_send_buffer_full: false,
             protocol,
             stream: RequestStream::new(plan, number),
             slots: Slots::default(),
+            drawn: None,
+            numbers: Vec::new(),
             next: None,
             frame: Vec::new(),
         }
@@ -146,17 +158,23 @@ impl<P: Protocol> LoadConnection<P> {
 
     /// Whether another request may be sent.
     pub(crate) fn has_free_slot(&self, plan: &Plan) -> bool {
-        self.slots.in_flight < plan.depth && self.protocol.has_free_slot() && self.record.failure.is_none()
+        self.slots.in_flight < plan.depth && self.protocol.has_free_slot() && !self.is_broken
     }
 
     /// Encodes the next request, unless that is done already. Returns whether there is one.
     pub(crate) fn prepare(&mut self, plan: &Plan, buffers: &mut EncodeBuffers<P::Writer>) -> bool {
-        if self.next.is_some() || !self.protocol.has_free_slot() {
+        if self.next.is_some() || !self.protocol.has_free_slot() || self.is_broken {
             return self.next.is_some();
         }
+        if self.drawn.is_none() {
+            self.numbers.clear();
+            self.drawn = self.stream.next(|number| self.numbers.push(number));
+        }
+        let Some(operation) = self.drawn else { return false };
+
         let EncodeBuffers { writer, column, deltas, ids, no_keys } = buffers;
         column.clear();
-        let Some(operation) = self.stream.next(|number| column.push(number)) else { return false };
+        self.numbers.iter().for_each(|&number| column.push(number));
         let keys = if operation == Operation::Top { no_keys } else { column.keys() };
         deltas.resize(keys.len(), 1);
 
@@ -178,6 +196,7 @@ impl<P: Protocol> LoadConnection<P> {
     /// Gives the next request to the socket, which still has to send it.
     pub(crate) fn submit(&mut self, since: Instant, now: Instant, measured: bool) {
         let Next { slot, operation, keys, time } = self.next.take().expect("prepared");
+        self.drawn = None;
         self.slots.slots[slot] = Some(InFlight { number: self.record.sent, operation, keys, time, since, measured });
         if self.slots.in_flight == 0 {
             self.last_progress = now;
@@ -209,12 +228,21 @@ impl<P: Protocol> LoadConnection<P> {
         Ok(())
     }
 
-    /// Marks the connection as failed. The requests in flight will never be answered.
-    pub(crate) fn fail(&mut self, plan: &Plan, tallies: &mut Tallies, reason: String) {
+    /// Marks the connection as broken. The requests in flight will never be answered.
+    pub(crate) fn fail(&mut self, plan: &Plan, tallies: &mut Tallies, reason: &str) {
         let requests: Vec<InFlight> = self.slots.slots.iter_mut().filter_map(Option::take).collect();
         requests.iter().for_each(|request| self.note_whole(plan, tallies, request, ErrorCode::Unknown));
-        self.slots.in_flight = 0;
-        self.record.failure.get_or_insert(reason);
+        (self.slots, self.next, self.is_broken) = (Slots::default(), None, true);
+        self.frame.clear();
+        self.socket.shut_down();
+        self.record.failures.push(format!("{}: {reason}", place(plan.node_at(&self.address), &self.address)));
+    }
+
+    /// Replaces the socket of a broken connection. The new socket still has to send the end of the old session.
+    pub(crate) fn resume(&mut self, (socket, protocol): (Socket, P)) {
+        (self.socket, self.is_broken, self.is_send_buffer_full) = (socket, false, false);
+        std::mem::replace(&mut self.protocol, protocol).close(&mut self.frame);
+        self.socket.push(&mut self.frame);
     }
 
     /// Sends the request that ends the session, if there is one. Returns whether there will be an answer.

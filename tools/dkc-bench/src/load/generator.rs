@@ -8,6 +8,8 @@
 
 use crate::load::connection::{EncodeBuffers, LoadConnection, Record};
 use crate::load::distribution::Share;
+use crate::load::outages::Outages;
+use crate::load::redial::{self, Redialer};
 use crate::load::schedule::Schedule;
 use crate::load::socket::{TIMED_OUT, timespec};
 use crate::load::tally::{Tallies, histogram, record};
@@ -29,6 +31,8 @@ const EVENTS_MAX: usize = 256;
 /// Requests that an open loop sends before it checks for answers. Otherwise a generator that is too slow would fill all
 /// connections, and mistake its own unread answers for a server without free slots.
 const DUE_AT_ONCE_MAX: usize = 64;
+/// A connection that has broken this often is not dialed again. Each break takes memory for its reason.
+const BREAKS_MAX: usize = 1_000;
 /// Random streams from 0 on are for connections, those from this number on for schedules.
 const SCHEDULE_STREAM: u64 = 1 << 32;
 
@@ -89,6 +93,8 @@ pub(crate) struct Generator<'a, P: Protocol> {
     /// This thread's position among all threads.
     share: Share,
     connections: Vec<LoadConnection<P>>,
+    redialer: Redialer<'a, P>,
+    outages: &'a Outages,
     buffers: EncodeBuffers<P::Writer>,
     epoll: OwnedFd,
     start: Instant,
@@ -110,6 +116,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
         plan: &'a Plan,
         share: Share,
         connections: Vec<LoadConnection<P>>,
+        outages: &'a Outages,
         start: Instant,
     ) -> std::io::Result<Self> {
         let requests = if let Until::Requests(requests) = plan.until { requests } else { 0 };
@@ -121,6 +128,8 @@ impl<'a, P: Protocol> Generator<'a, P> {
             plan,
             share,
             connections,
+            redialer: Redialer::new(plan, outages),
+            outages,
             buffers: EncodeBuffers::new(plan),
             epoll,
             start,
@@ -147,7 +156,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
         };
         let cpu_time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
         let end = Instant::now();
-        self.close_sessions(end + self.plan.timeout);
+        self.close_sessions();
         ThreadResults {
             records: self.connections.into_iter().map(|connection| (connection.number, connection.record)).collect(),
             tallies: self.tallies,
@@ -160,9 +169,12 @@ impl<'a, P: Protocol> Generator<'a, P> {
 
     /// Ends the sessions of all connections. Otherwise servers would keep them for hours, and run out of slots for those
     /// of applications. If that fails, they expire in the end.
-    fn close_sessions(&mut self, deadline: Instant) {
-        let is_usable = |connection: &&mut LoadConnection<P>| connection.record.failure.is_none();
-        let mut closing: Vec<_> = self.connections.iter_mut().filter(is_usable).collect();
+    fn close_sessions(&mut self) {
+        for (position, opened) in self.redialer.finish() {
+            self.connections[position].resume(opened);
+        }
+        let deadline = Instant::now() + self.plan.timeout;
+        let mut closing: Vec<_> = self.connections.iter_mut().filter(|connection| !connection.is_broken).collect();
         closing.retain_mut(|connection| connection.close());
         for connection in closing {
             let _ = connection.finish_close(deadline);
@@ -172,12 +184,15 @@ impl<'a, P: Protocol> Generator<'a, P> {
     fn run_closed(&mut self) {
         let mut events = Vec::with_capacity(EVENTS_MAX);
         (0..self.connections.len()).for_each(|position| self.fill(position));
-        // Only an answer makes room for the next request, so the loop ends when nothing is in flight.
-        while self.is_waiting() {
+        // Only an answer or a connection that is back makes room for the next request.
+        while self.is_waiting() || (self.redialer.is_trying() && !self.has_ended(Instant::now())) {
             self.wait(&mut events, TICK);
             for event in events.drain(..) {
                 let position = event.data.u64() as usize;
                 self.read_answers(position);
+                self.fill(position);
+            }
+            for position in self.resume() {
                 self.fill(position);
             }
         }
@@ -237,14 +252,21 @@ impl<'a, P: Protocol> Generator<'a, P> {
             for event in events.drain(..) {
                 let position = event.data.u64() as usize;
                 self.read_answers(position);
-                self.flush(position);
-                if open.is_blocked && self.connections[position].has_free_slot(self.plan) {
-                    open.is_blocked = false;
-                    open.free_slot_since = Instant::now();
-                }
+                self.flush_and_unblock(position, &mut open);
+            }
+            for position in self.resume() {
+                self.flush_and_unblock(position, &mut open);
             }
         }
         open.lateness
+    }
+
+    fn flush_and_unblock(&mut self, position: usize, open: &mut Open) {
+        self.flush(position);
+        if open.is_blocked && self.connections[position].has_free_slot(self.plan) {
+            open.is_blocked = false;
+            open.free_slot_since = Instant::now();
+        }
     }
 
     /// Assigns the requests that are due to connections with free slots, and sends them. Requests that were due before
@@ -252,7 +274,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
     fn send_due(&mut self, open: &mut Open) {
         while !self.is_over && open.to_flush.len() < DUE_AT_ONCE_MAX {
             let (due, now) = (self.start + open.schedule.next(), Instant::now());
-            if due > now {
+            if due > now || self.has_ended(due) {
                 break;
             }
             let Some(position) = self.next_free_connection(open) else { break };
@@ -282,7 +304,7 @@ impl<'a, P: Protocol> Generator<'a, P> {
         for step in 0..count {
             let position = (open.search_from + step) % count;
             let connection = &mut self.connections[position];
-            if connection.record.failure.is_some() {
+            if connection.is_broken {
                 continue;
             }
             if !connection.has_free_slot(self.plan) {
@@ -292,44 +314,52 @@ impl<'a, P: Protocol> Generator<'a, P> {
                 return Some(position);
             }
         }
+        may_have_later |= self.redialer.is_trying();
         open.is_blocked = may_have_later;
         self.is_over |= !may_have_later;
         None
     }
 
-    /// Whether a request at this time is part of the run, and if so, whether it is measured.
-    fn admit(&mut self, moment: Instant) -> Option<bool> {
-        let measured = moment >= self.measure_from;
-        self.is_over |= measured
+    /// Whether the run is over for a request at this time.
+    fn has_ended(&mut self, moment: Instant) -> bool {
+        self.is_over |= moment >= self.measure_from
             && match self.plan.until {
                 Until::Elapsed(duration) => moment >= self.measure_from + duration,
                 Until::Requests(_) => self.requests_left == 0,
                 Until::Exhausted => false,
             };
         self.is_over |= self.plan.stop_at.get().is_some_and(|stop_at| moment >= *stop_at);
-        if self.is_over {
+        self.is_over
+    }
+
+    /// Whether a request at this time is part of the run, and if so, whether it is measured.
+    fn admit(&mut self, moment: Instant) -> Option<bool> {
+        if self.has_ended(moment) {
             return None;
         }
+        let measured = moment >= self.measure_from;
         self.requests_left = self.requests_left.saturating_sub(u64::from(measured));
         Some(measured)
     }
 
     /// Waits until connections are readable or writable, or until the time is over. Also checks for timeouts.
     fn wait(&mut self, events: &mut Vec<Event>, time: Duration) {
+        let time = if self.redialer.is_empty() { time } else { time.min(redial::POLL) };
         match epoll_wait(&self.epoll, events, Some(&timespec(time))) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => (0..self.connections.len()).for_each(|position| self.fail(position, error.to_string())),
+            Err(error) => (0..self.connections.len()).for_each(|position| self.fail(position, &error.to_string())),
         }
         let now = Instant::now();
         if now < self.next_tick {
             return;
         }
         self.next_tick = now + TICK;
+        self.share_last_answer();
         for position in 0..self.connections.len() {
             let connection = &self.connections[position];
             if connection.in_flight() > 0 && now.saturating_duration_since(connection.last_progress) > self.plan.timeout
             {
-                self.fail(position, TIMED_OUT.to_owned());
+                self.fail(position, TIMED_OUT);
             }
         }
     }
@@ -337,19 +367,19 @@ impl<'a, P: Protocol> Generator<'a, P> {
     /// Reads answers from a connection.
     fn read_answers(&mut self, position: usize) {
         let connection = &mut self.connections[position];
-        if connection.record.failure.is_some() {
+        if connection.is_broken {
             return;
         }
         match connection.receive(self.plan, &mut self.tallies) {
             Ok(()) => self.last_answer = self.last_answer.max(Some(connection.last_progress)),
-            Err(reason) => self.fail(position, reason),
+            Err(reason) => self.fail(position, &reason),
         }
     }
 
     /// Sends as much as a connection accepts. If something is left, epoll reports when it accepts more.
     fn flush(&mut self, position: usize) {
         let connection = &mut self.connections[position];
-        if connection.record.failure.is_some() || (connection.socket.unsent() == 0 && !connection.is_send_buffer_full) {
+        if connection.is_broken || (connection.socket.unsent() == 0 && !connection.is_send_buffer_full) {
             return;
         }
         let sent = connection.socket.flush();
@@ -365,16 +395,49 @@ impl<'a, P: Protocol> Generator<'a, P> {
         if let Err(reason) = result {
             // The received bytes may contain answers, and the reason.
             self.read_answers(position);
-            self.fail(position, reason);
+            self.fail(position, &reason);
         }
     }
 
-    fn fail(&mut self, position: usize, reason: String) {
+    fn fail(&mut self, position: usize, reason: &str) {
+        self.share_last_answer();
         let connection = &mut self.connections[position];
-        if connection.record.failure.is_none() {
-            // The socket is not waited for any more. If removing it fails, closing it soon does the same.
-            let _ = epoll::delete(&self.epoll, &connection.socket);
-            connection.fail(self.plan, &mut self.tallies, reason);
+        if connection.is_broken {
+            return;
         }
+        // The socket is not waited for any more. If removing it fails, closing it soon does the same.
+        let _ = epoll::delete(&self.epoll, &connection.socket);
+        connection.fail(self.plan, &mut self.tallies, reason);
+        if self.plan.redials {
+            self.outages.note_break(self.plan, &connection.address, reason);
+            if connection.record.failures.len() < BREAKS_MAX {
+                self.redialer.add(position, connection.address.clone());
+            }
+        }
+    }
+
+    /// Tells all threads that the cluster still replies, so that they go on dialing.
+    fn share_last_answer(&self) {
+        if let Some(at) = self.last_answer {
+            self.outages.note_answer(at);
+        }
+    }
+
+    /// Takes the connections that are back into the loop. Returns their positions.
+    #[inline]
+    fn resume(&mut self) -> Vec<usize> {
+        let mut positions = Vec::new();
+        if self.redialer.is_empty() {
+            return positions;
+        }
+        for (position, opened) in self.redialer.poll() {
+            self.connections[position].resume(opened);
+            let data = EventData::new_u64(position as u64);
+            match epoll::add(&self.epoll, &self.connections[position].socket, data, EventFlags::IN) {
+                Ok(()) => positions.push(position),
+                Err(error) => self.fail(position, &error.to_string()),
+            }
+        }
+        positions
     }
 }

@@ -1,59 +1,90 @@
 //! Which shard and store own a key, for connections that only send keys of their own store.
 
-use dkc::types::ids::{KeyHash, NamespaceId};
-use dkc::wire::client::Welcome;
+use crate::load::distribution::Distribution;
+use crate::load::stream::KeyColumn;
+use crate::plan::Plan;
+use dkc::types::ids::{KeyHash, NamespaceId, NodeId};
+use dkc::wire::client::{StoreAddress, Welcome};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// The pause between two looks at the leaders of a cluster.
-const LEADERS_PAUSE: Duration = Duration::from_millis(100);
+const LEADERS_PAUSE: Duration = Duration::from_millis(250);
+/// A list of this many keys takes 64 MiB.
+const LISTED_KEYS_MAX: u64 = 1 << 24;
 
-/// Maps keys to stores. A store is identified by its position in the server's list of addresses.
+/// The stores in the order in which they get connections: the first store of each node, then the second, and so on.
+pub(crate) fn in_turn(stores: &[StoreAddress]) -> Vec<&StoreAddress> {
+    let mut earlier: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut turns = Vec::with_capacity(stores.len());
+    for store in stores {
+        let turn = earlier.entry(store.node).or_default();
+        turns.push((*turn, store));
+        *turn += 1;
+    }
+    turns.sort_by_key(|&(turn, _)| turn);
+    turns.into_iter().map(|(_, store)| store).collect()
+}
+
+/// The map without the stores that lead no shard, such as those of a drained node. A connection to one of them would
+/// have no keys.
+pub(crate) fn leaders_of(welcome: &Welcome) -> Welcome {
+    let leaders: BTreeSet<_> = welcome.shards.iter().map(|range| (range.node, range.store)).collect();
+    let mut map = welcome.clone();
+    map.stores.retain(|store| leaders.contains(&(store.node, store.store)));
+    map
+}
+
+/// Asks for a new welcome until each store leads a shard, or each shard has a store of its own. A new cluster needs some
+/// seconds to spread its leaders. After the timeout, returns the last welcome.
+///
+/// # Errors
+/// Those of `ask`.
+pub(crate) fn await_leaders(
+    timeout: Duration,
+    mut ask: impl FnMut() -> anyhow::Result<Welcome>,
+) -> anyhow::Result<Welcome> {
+    let since = Instant::now();
+    loop {
+        let welcome = ask()?;
+        let leaders = leaders_of(&welcome);
+        let is_spread = leaders.stores.len() >= welcome.stores.len().min(welcome.shards.len());
+        if (is_spread && Owners::of(&leaders).is_ok()) || since.elapsed() >= timeout {
+            return Ok(welcome);
+        }
+        std::thread::sleep(LEADERS_PAUSE);
+    }
+}
+
+/// Maps keys to stores. A store is identified by its position in [`in_turn`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Owners {
     routing_seed: u64,
     /// Start of each range of hashes, and the position of its store; sorted.
     ranges: Vec<(KeyHash, usize)>,
+    /// The numbers of the keys of each store. Empty if they are not listed.
+    numbers: Vec<Vec<u32>>,
 }
 
 impl Owners {
     /// # Errors
     /// The server sent no address for a store, or a store leads no shard.
     pub(crate) fn of(welcome: &Welcome) -> anyhow::Result<Owners> {
+        let stores = in_turn(&welcome.stores);
         let mut ranges = Vec::with_capacity(welcome.shards.len());
         for range in &welcome.shards {
-            let is_its_store = |position: &usize| {
-                let store = &welcome.stores[*position];
-                (store.node, store.store) == (range.node, range.store)
-            };
-            let position = (0..welcome.stores.len()).find(is_its_store);
+            let position = stores.iter().position(|store| (store.node, store.store) == (range.node, range.store));
             ranges.push((
                 range.start,
                 position.ok_or_else(|| anyhow::anyhow!("the server sent no address for a store in its map"))?,
             ));
         }
-        let idle = (0..welcome.stores.len()).find(|position| ranges.iter().all(|(_, owner)| owner != position));
+        let idle = (0..stores.len()).find(|position| ranges.iter().all(|(_, owner)| owner != position));
         anyhow::ensure!(
             idle.is_none() && !ranges.is_empty(),
-            "--route: a store of the cluster leads no shard, so a connection to it would have no keys to send"
+            "a store of the cluster leads no shard, so a routed connection to it would have no keys to send"
         );
-        Ok(Owners { routing_seed: welcome.routing_seed, ranges })
-    }
-
-    /// Asks for a new welcome until each store leads a shard. A new cluster needs some seconds to spread its leaders.
-    ///
-    /// # Errors
-    /// Those of `ask`, and after the timeout those of [`Owners::of`].
-    pub(crate) fn await_leaders(
-        timeout: Duration,
-        mut ask: impl FnMut() -> anyhow::Result<Welcome>,
-    ) -> anyhow::Result<Owners> {
-        let since = Instant::now();
-        loop {
-            match Owners::of(&ask()?) {
-                Err(_) if since.elapsed() < timeout => std::thread::sleep(LEADERS_PAUSE),
-                result => return result,
-            }
-        }
+        Ok(Owners { routing_seed: welcome.routing_seed, ranges, numbers: Vec::new() })
     }
 
     /// The owners of a namespace's keys. Each namespace hashes them with a seed of its own.
@@ -64,6 +95,33 @@ impl Owners {
     /// Number of stores. Each of them owns some keys.
     pub(crate) fn stores(&self) -> usize {
         self.ranges.iter().map(|(_, position)| position + 1).max().unwrap_or(1)
+    }
+
+    /// Number of shards that the first `stores` stores lead.
+    pub(crate) fn shards_of_first(&self, stores: usize) -> usize {
+        self.ranges.iter().filter(|(_, position)| *position < stores).count()
+    }
+
+    /// Lists the keys of each store, if the plan's keys are uniform and not too many. Without the list, a connection
+    /// draws keys until its store owns one, so the generator's work for a key grows with the number of stores.
+    pub(crate) fn with_listed_keys(mut self, plan: &Plan) -> Owners {
+        if plan.distribution != Distribution::Uniform || plan.keys > LISTED_KEYS_MAX || self.stores() == 1 {
+            return self;
+        }
+        let (mut numbers, mut column) = (vec![Vec::new(); self.stores()], KeyColumn::new(plan));
+        for number in 0..plan.keys {
+            column.clear();
+            column.push(number);
+            numbers[self.of_key(&column.keys().bytes).1].push(number as u32);
+        }
+        self.numbers = numbers;
+        self
+    }
+
+    /// The numbers of a store's keys, if they are listed.
+    #[inline]
+    pub(crate) fn listed_keys(&self, store: usize) -> Option<&[u32]> {
+        self.numbers.get(store).map(Vec::as_slice)
     }
 
     /// The positions of the shard and of the store that own a key.
@@ -78,8 +136,8 @@ impl Owners {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use dkc::types::ids::{NodeId, ShardId, StoreId};
-    use dkc::wire::client::{ShardRange, StoreAddress};
+    use dkc::types::ids::{ShardId, StoreId};
+    use dkc::wire::client::ShardRange;
 
     pub(crate) fn welcome(owners: &[u16], stores: u16) -> Welcome {
         let width = (u64::MAX / owners.len() as u64).wrapping_add(1);
@@ -120,12 +178,28 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_store_that_leads_no_shard_is_awaited_until_the_timeout() {
-        let wait = |timeout| {
-            let mut welcomes = [welcome(&[0, 0], 2), welcome(&[0, 1], 2)].into_iter();
-            Owners::await_leaders(timeout, || Ok(welcomes.next().expect("the second one fits")))
+    fn stores_take_the_nodes_in_turn_and_keep_their_keys() {
+        // Node 9 has three stores, node 4 has one, and node 6 has two. Each store leads one shard.
+        let mut map = welcome(&[0, 1, 2, 3, 4, 5], 6);
+        for (position, node) in [9, 9, 9, 4, 6, 6].into_iter().enumerate() {
+            (map.stores[position].node, map.shards[position].node) = (NodeId(node), NodeId(node));
+        }
+        let stores = in_turn(&map.stores);
+        assert_eq!(stores.iter().map(|store| store.store.0).collect::<Vec<_>>(), [0, 3, 4, 1, 5, 2]);
+        let owners = Owners::of(&map).expect("a map");
+        for number in 0..100_u32 {
+            let (shard, position) = owners.of_key(&number.to_le_bytes());
+            assert_eq!(stores[position].store, map.shards[shard].store);
+        }
+    }
+
+    #[test]
+    fn leaders_are_awaited_until_they_are_spread_or_the_timeout() {
+        let leaders = |timeout, stores| {
+            let mut welcomes = [welcome(&[0, 0], stores), welcome(&[0, 1], stores)].into_iter();
+            let last = await_leaders(timeout, || Ok(welcomes.next().expect("the second one fits"))).expect("asked");
+            leaders_of(&last).stores.len()
         };
-        assert_eq!(wait(Duration::MAX).expect("a leader has moved").stores(), 2);
-        assert!(wait(Duration::ZERO).is_err_and(|error| error.to_string().contains("leads no shard")));
+        assert_eq!([leaders(Duration::MAX, 2), leaders(Duration::MAX, 3), leaders(Duration::ZERO, 2)], [2, 2, 1]);
     }
 }

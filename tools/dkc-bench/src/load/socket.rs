@@ -5,7 +5,7 @@ use dkc::client::{ClientError, Options, Transport};
 use dkc::wire::frame::Decoder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
@@ -77,6 +77,11 @@ impl Socket {
             Err(error) => return Err(error.to_string()),
         }
         Ok(true)
+    }
+
+    /// Tells the server that the connection has ended, unless it is broken anyway.
+    pub(crate) fn shut_down(&self) {
+        let _ = self.stream.shutdown(Shutdown::Both);
     }
 
     /// The bytes that were read and not consumed yet.

@@ -72,9 +72,12 @@ impl RequestStream {
     }
 
     fn draw(&mut self, operation: Operation) -> Option<u64> {
-        match self.store_filter {
-            None => draw_number(&mut self.sampler, &mut self.prng, operation),
-            Some(_) => self.draw_owned(operation).map(|(_, number)| number),
+        let Some(filter) = &self.store_filter else { return draw_number(&mut self.sampler, &mut self.prng, operation) };
+        // The list has only the keys of counters.
+        match filter.owners.listed_keys(filter.position).filter(|_| operation != Operation::Throttle) {
+            Some([]) => None,
+            Some(numbers) => Some(numbers[self.prng.below(numbers.len() as u64) as usize].into()),
+            None => self.draw_owned(operation).map(|(_, number)| number),
         }
     }
 
@@ -271,6 +274,24 @@ mod tests {
         }
         assert!(all.len() > 900, "drawn from a million");
         assert!(Plan::parse(&["--route", "--distribution", "sequential"]).is_err());
+    }
+
+    #[test]
+    fn listed_keys_are_those_that_a_routed_connection_would_find_by_drawing() {
+        let plan = Plan::parse(&["--route", "--keys", "40", "--mix", "increment=1,throttle=1"]).expect("valid");
+        let drawn = crate::load::owners::tests::halves();
+        let listed = drawn.clone().with_listed_keys(&plan);
+        assert!(listed.listed_keys(1).is_some());
+        let sent = |owners: &Owners, connection| {
+            let plan = Plan { owners: Some(Arc::new(owners.clone())), ..plan.clone() };
+            let (mut stream, mut numbers) = (RequestStream::new(&plan, connection), BTreeSet::new());
+            (0..20).for_each(|_| _ = stream.next(|number| _ = numbers.insert(number)));
+            numbers
+        };
+        assert_eq!([sent(&listed, 0), sent(&listed, 1)], [sent(&drawn, 0), sent(&drawn, 1)]);
+        assert_eq!(sent(&listed, 0).len() + sent(&listed, 1).len(), 2 * 40);
+        let skewed = Plan::parse(&["--distribution", "zipf:0.99"]).expect("valid");
+        assert!(drawn.with_listed_keys(&skewed).listed_keys(0).is_none());
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub(super) fn sections(inputs: &[Input]) -> Vec<Section> {
                 input,
                 latency: &totals.latency,
             })),
-            Content::Comparison(_) => {}
+            Content::Comparison(_) | Content::Clusters(..) => {}
         }
     }
     curves.chunks(COLORS).map(section).collect()

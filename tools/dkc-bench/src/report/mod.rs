@@ -3,7 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `input` | reads and checks a file, and tells which command wrote it |
-//! | `latency`, `timeline`, `peers` | make the sections: by percentile, second by second, side by side |
+//! | `latency`, `timeline`, `peers`, `speed_up` | make the sections: by percentile, second by second, side by side, by stores |
 //! | `chart` | draws axes, lines and bars into a panel |
 //! | `page` | lays sections out as HTML or SVG. All text passes through its `escape` |
 //!
@@ -14,6 +14,7 @@ mod input;
 mod latency;
 mod page;
 mod peers;
+mod speed_up;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -57,10 +58,15 @@ pub(crate) fn execute(args: &ReportArgs) -> anyhow::Result<()> {
 }
 
 fn sections(inputs: &[Input], servers_only: bool) -> Vec<Section> {
-    let own = inputs.iter().filter_map(|input| match &input.content {
-        Content::Run(run) => Some(timeline::section(input, run)),
-        Content::Histogram(_) => None,
-        Content::Comparison(comparison) => Some(peers::section(input, comparison, servers_only)),
+    let own = inputs.iter().flat_map(|input| match &input.content {
+        Content::Run(run) => vec![timeline::section(input, run)],
+        Content::Histogram(_) => Vec::new(),
+        Content::Comparison(comparison) => vec![peers::section(input, comparison, servers_only)],
+        Content::Clusters(comparison, speed_up) => {
+            let mut sections = speed_up::sections(input, speed_up);
+            sections.push(peers::section(input, comparison, servers_only));
+            sections
+        }
     });
     latency::sections(inputs).into_iter().chain(own).collect()
 }

@@ -36,6 +36,7 @@ impl Note {
         let origin = &input.origin;
         let name = with_name.then_some(("File", &input.name));
         let facts = [("Command", &origin.command), ("Machine", &origin.machine), ("Durability", &origin.durability)];
+        let facts = facts.into_iter().chain(origin.facts.iter().map(|(label, text)| (*label, text)));
         let lines = name.into_iter().chain(facts).chain(origin.warnings.iter().map(|warning| (WARNING, warning)));
         Note(lines.map(|(label, text)| (label, text.clone())).collect())
     }

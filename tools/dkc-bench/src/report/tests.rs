@@ -2,13 +2,16 @@
 
 use super::input::Input;
 use super::{page, sections};
+use crate::clusters::tests::json_of_results;
 use crate::load::mix::Operation;
 use crate::load::tally::Tallies;
 use crate::plan::Plan;
 use crate::results::environment::Environment;
 use crate::results::hgrm;
 use crate::results::report::Report;
+use crate::results::steal::Steal;
 use crate::run::{Cost, Measured};
+use crate::topology::Topology;
 use dkc::types::error::ErrorCode;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -34,13 +37,29 @@ fn measured(stall: Duration) -> Measured {
         );
         tallies.note_keys(Operation::Increment, now, ErrorCode::OutOfBounds, 2);
     }
-    let cost = Cost { cpu_time: Duration::ZERO, elapsed, requests: 0 };
-    Measured { elapsed, tallies, records: Vec::new(), cost, lateness: None }
+    let cost = Cost { cpu_time: Duration::ZERO, busiest_thread_percent: 0.0, elapsed, requests: 0 };
+    Measured { elapsed, tallies, records: Vec::new(), outages: Vec::new(), cost, steal: None, lateness: None }
 }
 
 fn run_json(stall_millis: u64) -> Value {
     let (plan, measured) = (&Plan::parse(&[]).expect("valid"), &measured(Duration::from_millis(stall_millis)));
-    Report { plan, addresses: &[], measured, validation: None, environment: &Environment::new(None) }.json()
+    text_and_json(plan, Topology::default(), measured).1
+}
+
+fn text_and_json(plan: &Plan, topology: Topology, measured: &Measured) -> (String, Value) {
+    let environment = &Environment::new(None);
+    let report = Report { plan, addresses: &[], topology, measured, validation: None, environment };
+    let mut text = Vec::new();
+    report.text(&mut text).expect("a Vec");
+    (String::from_utf8(text).expect("text"), report.json())
+}
+
+/// A run in which node 2 restarts, and node 3 stops for ever.
+fn run_with_outages() -> Value {
+    let mut json = run_json(300);
+    let outage = |node, start: f64, end: Option<f64>| json!({ "node": node, "address": "db:1", "reason": "reset", "start_seconds": start, "end_seconds": end });
+    json["outages"] = json!([outage(2, 1.0, Some(2.5)), outage(3, 4.0, None)]);
+    json
 }
 
 /// The HTML and the SVG of one file.
@@ -159,10 +178,10 @@ fn replace(json: &mut Value, new: &impl Fn(&Value) -> Option<Value>) {
 #[test]
 fn names_in_files_stay_text() {
     const NAME: &str = "\"><x y='&z;]]>\u{1b}\u{202e}\u{ffff}";
-    let mut run = run_json(300);
+    let mut run = run_with_outages();
     run["operations"] = json!({ NAME: run["total"] });
     run["failures"] = json!([""]);
-    for mut json in [run, serde_json::from_str(RELEASED_COMPARISON).expect("JSON")] {
+    for mut json in [run, serde_json::from_str(RELEASED_COMPARISON).expect("JSON"), json_of_results()] {
         replace(&mut json, &|value| value.is_string().then(|| json!(NAME)));
         for page in report(NAME, &json.to_string()).expect("valid") {
             assert!(page.contains("&quot;&gt;&lt;x y='&amp;z;]]&gt;\u{fffd}\u{fffd}\u{fffd}"));
@@ -174,7 +193,9 @@ fn names_in_files_stay_text() {
 #[test]
 fn extreme_numbers_are_drawn() {
     for number in [0.0, 1e-300, 1.0, 1e18] {
-        for mut json in [run_json(300), serde_json::from_str(RELEASED_COMPARISON).expect("JSON")] {
+        for mut json in
+            [run_with_outages(), serde_json::from_str(RELEASED_COMPARISON).expect("JSON"), json_of_results()]
+        {
             replace(&mut json, &|value| value.is_number().then(|| json!(number)));
             let [_, svg] = report("a", &json.to_string()).expect("valid");
             assert!(!svg.contains("NaN") && !svg.contains("\"inf") && svg.len() < 100_000, "{number}");
@@ -229,8 +250,77 @@ fn clusters_are_named_by_their_stores_if_a_node_has_several() {
         svg
     };
     let curve = drawn([json!(1), json!(8)]);
-    assert!(["Numbers of stores", ">1 / 48<", ">8 / 48<"].iter().all(|text| curve.contains(text)), "{curve}");
+    assert!(
+        ["Numbers of stores", ">1 store, 48 shards<", ">8 stores, 48 shards<"].iter().all(|text| curve.contains(text)),
+        "{curve}"
+    );
     let released = drawn([Value::Null, Value::Null]);
     assert!(released.contains("Numbers of shards") && released.contains(">48 shards<"), "{released}");
     assert_eq!(drawn([json!(1), json!(1)]), released);
+}
+
+#[test]
+fn text_and_page_name_the_cluster_the_steal_time_and_the_validation() {
+    let topology = Topology {
+        nodes: 3,
+        stores: 24,
+        shards: 48,
+        replication_factor: Some(3),
+        is_tls: true,
+        connected_nodes: 3,
+        connected_stores: 4,
+        loaded_shards: 8,
+        leading_stores: Some(24),
+    };
+    let measured = Measured { steal: Some(Steal { seconds: 0.25, percent: 2.5 }), ..measured(Duration::ZERO) };
+    for (flags, verdict) in [(&[][..], "not validated: the run had no"), (&["--validate"], "NOT VALIDATED")] {
+        let (text, json) = text_and_json(&Plan::parse(flags).expect("valid"), topology, &measured);
+        let [html, _] = report("a", &json.to_string()).expect("valid");
+        for expected in [
+            "3 nodes, 24 stores, 48 shards, replication factor 3, TLS; connections to 4 stores of 3 nodes",
+            "2.5 % of the CPU time (0.25 s)",
+            "CPUs for 2.5 % of the time",
+            "--route loads only 8 of 48 shards (16 %)",
+            verdict,
+        ] {
+            assert!(text.contains(expected) && html.contains(expected), "{expected}: {text}");
+        }
+    }
+}
+
+#[test]
+fn a_closed_loop_warns_if_a_thread_of_the_generator_had_no_idle_time() {
+    for (percent, millis, was_limit) in [(97.0, 5_000, true), (70.0, 5_000, false), (97.0, 20, false)] {
+        let mut measured = measured(Duration::ZERO);
+        (measured.cost.busiest_thread_percent, measured.cost.elapsed) = (percent, Duration::from_millis(millis));
+        let (text, json) = text_and_json(&Plan::parse(&[]).expect("valid"), Topology::default(), &measured);
+        let [html, _] = report("a", &json.to_string()).expect("valid");
+        assert_eq!([text, html].map(|page| page.contains("the generator was the limit")), [was_limit; 2]);
+        assert_eq!(json["generator"]["was_limit"], was_limit);
+    }
+}
+
+#[test]
+fn outages_are_drawn_by_node() {
+    let [html, svg] = report("a", &run_with_outages().to_string()).expect("valid");
+    assert!(html.contains("<td>node 2</td><td>db:1</td><td>1.0 s</td><td>2.5 s</td><td>reset</td>"), "{html}");
+    assert!(html.contains("<td>4.0 s</td><td>not back</td>") && svg.contains(">node 3</text>"), "{html}");
+    assert_eq!(svg.matches("<rect class=\"c4\"").count(), 2);
+    assert!(!report("a", &run_json(0).to_string()).expect("valid")[0].contains("broken connections"));
+}
+
+#[test]
+fn the_speed_up_is_drawn_beside_the_ideal_line_and_shaded_where_cores_lack() {
+    let mut json = json_of_results();
+    let [html, svg] = report("a", &json.to_string()).expect("valid");
+    let row = "<td>routed batches of 1,024, 16 shards</td><td>8</td><td>60</td><td>1.20</td><td>4.00</td>";
+    assert!(html.contains(&format!("{row}<td>too few cores, the generator</td>")), "{html}");
+    assert!(svg.contains("events, 8 shards: 2.20 × with 8 stores") && svg.contains("at most 8.0 %"), "{svg}");
+    assert_eq!(["class=\"ideal\"", "class=\"line c"].map(|class| svg.matches(class).count()), [1, 4]);
+    // From 6 stores on, between 4 and 8.
+    assert!(svg.contains("<rect class=\"crowded\" x=\"603.4\""), "{svg}");
+
+    replace(&mut json, &|value| value.is_boolean().then_some(Value::Bool(false)));
+    let [html, _] = report("a", &json.to_string()).expect("valid");
+    assert!(!html.contains("class=\"crowded\"") && !html.contains("outnumber") && html.contains("class=\"ideal\""));
 }

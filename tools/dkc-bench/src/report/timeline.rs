@@ -5,8 +5,9 @@
 
 use super::chart::{Axis, Panel, Plot, Unit, WIDTH, whole};
 use super::input::Input;
-use super::input::run::{Interval, Run, Totals};
+use super::input::run::{Interval, Outage, Run, Totals};
 use super::page::{Note, Section, Table};
+use std::collections::BTreeMap;
 
 /// An interval has a stall if a reply took this long, and also this many times the usual p99.
 const STALL_MICROS_MIN: f64 = 100_000.0;
@@ -15,6 +16,9 @@ const STALL_FACTOR: f64 = 4.0;
 const LABEL_DISTANCE: f64 = 56.0;
 /// With more intervals, dots and gaps would merge.
 const SPARSE_INTERVALS_MAX: usize = 120;
+/// Heights of the plot of outages without its rows, and of the row of a node, in pixels.
+const OUTAGES_MARGIN: f64 = 66.0;
+const OUTAGE_ROW: f64 = 20.0;
 
 struct Timeline<'a> {
     intervals: &'a [Interval],
@@ -47,9 +51,11 @@ pub(super) fn section(input: &Input, run: &Run) -> Section {
             section.summary = format!("{} {pace}", timeline.verdict());
             section.panels = vec![timeline.rate(), timeline.latency()];
             section.panels.extend(timeline.over_limit().into_iter().chain([timeline.refusals()]));
-            section.tables.push(intervals_table(intervals));
+            section.panels.extend(timeline.outages(&run.outages));
         }
     }
+    section.tables.extend((!run.outages.is_empty()).then(|| outages_table(&run.outages)));
+    section.tables.extend(run.timeline.as_deref().filter(|intervals| !intervals.is_empty()).map(intervals_table));
     section
 }
 
@@ -162,6 +168,26 @@ impl Timeline<'_> {
         has_any.then(|| self.columns(title, 160.0, [("c2", |at| at.over_limit)]).panel)
     }
 
+    /// A row for each node that was lost, with a bar for each of its outages.
+    fn outages(&self, outages: &[Outage]) -> Option<Panel> {
+        let mut nodes: BTreeMap<Option<u64>, Vec<&Outage>> = BTreeMap::new();
+        outages.iter().for_each(|outage| nodes.entry(outage.node.map(|node| node as u64)).or_default().push(outage));
+        let rows = nodes.len() as f64;
+        let mut y = Axis::up_to(rows);
+        let middles = (0..nodes.len()).rev().map(|row| row as f64 + 0.5);
+        y.ticks = middles.clone().zip(nodes.values()).map(|(middle, outages)| (middle, name_of(outages[0]))).collect();
+
+        let mut plot = Plot::new("Nodes with broken connections", OUTAGES_MARGIN + OUTAGE_ROW * rows, &self.time, y);
+        for (middle, outages) in middles.zip(nodes.values()) {
+            for outage in outages {
+                let (left, top) = plot.point(outage.start, middle + 0.3);
+                let (right, bottom) = plot.point(outage.end.unwrap_or(f64::MAX), middle - 0.3);
+                plot.panel.rectangle("c4", (left, top), (right.max(left + 2.0), bottom));
+            }
+        }
+        (!outages.is_empty()).then_some(plot.panel)
+    }
+
     fn refusals(&self) -> Panel {
         if self.intervals.iter().all(|interval| interval.refused + interval.unknown == 0.0) {
             let text = "No failed keys, and no unknown outcomes";
@@ -188,6 +214,19 @@ fn totals_table(operations: &[Totals]) -> Table {
     let header =
         ["", "requests", "requests per second", "keys per second", "refused keys", "unknown outcomes", "over a limit"];
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows: operations.iter().map(row).collect() }
+}
+
+fn name_of(outage: &Outage) -> String {
+    outage.node.map_or_else(|| "server".to_owned(), |node| format!("node {}", whole(node)))
+}
+
+fn outages_table(outages: &[Outage]) -> Table {
+    let row = |outage: &Outage| {
+        let end = outage.end.map_or_else(|| "not back".to_owned(), |seconds| format!("{seconds:.1} s"));
+        vec![name_of(outage), outage.address.clone(), format!("{:.1} s", outage.start), end, outage.reason.clone()]
+    };
+    let header = ["", "address", "lost at", "back at", "reason"];
+    Table { folded_title: None, header: header.map(str::to_owned).into(), rows: outages.iter().map(row).collect() }
 }
 
 fn intervals_table(intervals: &[Interval]) -> Table {

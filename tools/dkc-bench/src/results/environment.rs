@@ -67,6 +67,16 @@ impl Environment {
         }
     }
 
+    /// Adds a server's status that was read later.
+    pub(crate) fn with_server(self, status: Option<&Status>) -> Environment {
+        Environment { server: status.map(Server::new), ..self }
+    }
+
+    /// The CPUs that this process may use; 0 if the system does not tell.
+    pub(crate) fn cpus(&self) -> usize {
+        self.cpus
+    }
+
     /// A warning, if the machine was busy when the run began.
     pub(crate) fn busy(&self) -> Option<String> {
         let load: f64 = self.load.split(' ').next()?.parse().ok()?;
@@ -87,7 +97,7 @@ impl Environment {
         match &self.server {
             Some(Server { version, stores, shards, direct_io, .. }) => {
                 let writes = if *direct_io { "direct I/O" } else { "through the page cache" };
-                writeln!(out, "server {version}: stores {stores}, shards {shards}, {writes}")?;
+                writeln!(out, "server {version}: stores {stores}, replicas {shards}, {writes}")?;
             }
             None => writeln!(out, "server: did not report its status")?,
         }

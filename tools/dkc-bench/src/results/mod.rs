@@ -5,3 +5,4 @@ pub(crate) mod hgrm;
 pub(crate) mod output;
 pub(crate) mod processor;
 pub(crate) mod report;
+pub(crate) mod steal;

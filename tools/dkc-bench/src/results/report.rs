@@ -2,10 +2,13 @@
 
 use crate::load::generator::Lateness;
 use crate::load::mix::Operation;
+use crate::load::outages::Outage;
 use crate::load::tally::Tally;
 use crate::plan::{LoopKind, Plan, Until};
 use crate::results::environment::Environment;
+use crate::results::steal::Steal;
 use crate::run::{Cost, Measured};
+use crate::topology::Topology;
 use crate::validate::Validation;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::units::show_micros;
@@ -22,11 +25,20 @@ const CURVE_POINTS_PER_HALVING: u32 = 3;
 /// A generator keeps up if it sends 90 % of the requests at most this late, not counting the time without a free slot.
 const KEPT_UP_PERCENT: f64 = 90.0;
 const KEPT_UP_MAX: Duration = Duration::from_millis(1);
+/// The generator is the limit of a closed loop if one of its threads uses this much of a core. In a shorter run, filling
+/// the connections at the start would decide that.
+const SATURATED_PERCENT: f64 = 90.0;
+const SATURATED_RUN_MIN: Duration = Duration::from_secs(1);
+/// From this steal time on, the host's pauses catch enough requests to decide the p99.
+const STEAL_PERCENT_WARNED: f64 = 1.0;
+/// Addresses that the text names. The JSON has all.
+const ADDRESSES_SHOWN_MAX: usize = 4;
 
 /// Everything that is reported of a run.
 pub(crate) struct Report<'a> {
     pub(crate) plan: &'a Plan,
     pub(crate) addresses: &'a [String],
+    pub(crate) topology: Topology,
     pub(crate) measured: &'a Measured,
     pub(crate) validation: Option<&'a Validation>,
     pub(crate) environment: &'a Environment,
@@ -51,7 +63,10 @@ impl Report<'_> {
     pub(crate) fn text(&self, out: &mut impl Write) -> io::Result<()> {
         let Report { plan, addresses, measured, .. } = self;
         writeln!(out, "{}", describe(plan))?;
-        writeln!(out, "at {}, prefix {}, seed {}", addresses.join(", "), plan.prefix, plan.seed)?;
+        let (shown, others) = addresses.split_at(addresses.len().min(ADDRESSES_SHOWN_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        writeln!(out, "at {}{more}, prefix {}, seed {}", shown.join(", "), plan.prefix, plan.seed)?;
+        writeln!(out, "cluster: {}", self.topology.text())?;
         self.environment.text(out)?;
         let rows = self.rows();
         self.text_of_rates(out, &rows)?;
@@ -67,12 +82,42 @@ impl Report<'_> {
                 lateness(all)
             )?;
         }
-        if let Some(validation) = self.validation {
-            writeln!(out)?;
-            writeln!(out, "{}", validation.verdict())?;
-            validation.shown.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
+        match measured.steal {
+            Some(steal) => writeln!(out, "steal time of this machine: {}", describe_steal(steal))?,
+            None => writeln!(out, "steal time of this machine: unknown")?,
+        }
+        measured.outages.iter().try_for_each(|outage| writeln!(out, "{}", describe_outage(outage)))?;
+        self.warnings().iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))?;
+
+        writeln!(out)?;
+        match self.validation {
+            Some(validation) => {
+                writeln!(out, "{}", validation.verdict())?;
+                validation.shown.iter().try_for_each(|line| writeln!(out, "  {line}"))?;
+            }
+            None => writeln!(out, "{}", without_validation(plan.validate))?,
         }
         out.flush()
+    }
+
+    /// The reasons why the figures may not show what the cluster can do.
+    fn warnings(&self) -> Vec<String> {
+        let Measured { cost, steal, lateness, .. } = self.measured;
+        let mut warnings = self.topology.warnings();
+        if lateness.is_none() && is_saturated(*cost) {
+            warnings.push(format!(
+                "the generator was the limit: one of its threads used {:.0} % of a core, so the cluster may be faster; \
+                 use more --threads, with as many --connections or more",
+                cost.busiest_thread_percent
+            ));
+        }
+        if let Some(Steal { percent, .. }) = steal.filter(|steal| steal.percent >= STEAL_PERCENT_WARNED) {
+            warnings.push(format!(
+                "the host paused this machine's CPUs for {percent:.1} % of the time (steal time); the slowest requests \
+                 may show these pauses, and not the cluster"
+            ));
+        }
+        warnings
     }
 
     fn text_of_rates(&self, out: &mut impl Write, rows: &[(&str, Tally)]) -> io::Result<()> {
@@ -143,6 +188,8 @@ impl Report<'_> {
         json!({
             "environment": self.environment.json(),
             "plan": plan_json(self.plan, self.addresses),
+            "cluster": self.topology.json(),
+            "steal": measured.steal.map(|steal| json!({ "seconds": steal.seconds, "percent": steal.percent })),
             "elapsed_seconds": seconds,
             "operations": operations,
             "total": of_tally(&measured.tallies.total()),
@@ -151,6 +198,8 @@ impl Report<'_> {
                 "busy_seconds": measured.cost.cpu_time.as_secs_f64(),
                 "elapsed_seconds": measured.cost.elapsed.as_secs_f64(),
                 "requests_sent": measured.cost.requests,
+                "busiest_thread_percent": measured.cost.busiest_thread_percent,
+                "was_limit": was_generator_the_limit(measured),
                 "lateness": measured.lateness.as_ref().map(|lateness| json!({
                     "own_micros": latency_json(&lateness.own),
                     "all_micros": latency_json(&lateness.all),
@@ -158,6 +207,8 @@ impl Report<'_> {
                 })),
             },
             "failures": measured.failures().collect::<Vec<_>>(),
+            "outages": measured.outages.iter().map(outage_json).collect::<Value>(),
+            "warnings": self.warnings(),
             "validation": self.validation.map(|validation| json!({
                 "valid": validation.is_ok(),
                 "acknowledged": validation.acknowledged,
@@ -169,6 +220,17 @@ impl Report<'_> {
             })),
         })
     }
+}
+
+fn outage_json(outage: &Outage) -> Value {
+    json!({
+        "node": outage.node.map(|node| node.0),
+        "address": outage.address,
+        "reason": outage.reason,
+        "start_seconds": outage.start_seconds,
+        "end_seconds": outage.end_seconds,
+        "dial_error": outage.dial_error,
+    })
 }
 
 fn tally_json(tally: &Tally, seconds: f64) -> Value {
@@ -228,6 +290,7 @@ fn plan_json(plan: &Plan, addresses: &[String]) -> Value {
         "requests": requests,
         "warmup_seconds": plan.warmup.as_secs_f64(),
         "seed": plan.seed,
+        "validate": plan.validate,
     })
 }
 
@@ -276,6 +339,37 @@ fn describe_cost(cost: Cost) -> String {
     let share = 100.0 * cost.cpu_time.as_secs_f64() / cost.elapsed.as_secs_f64().max(1e-9);
     let each = cost.cpu_time.as_secs_f64() * 1e6 / cost.requests.max(1) as f64;
     format!("generator: {share:.0} % of a CPU core, {each:.2} µs per request sent, including system calls")
+}
+
+pub(crate) fn describe_steal(Steal { seconds, percent }: Steal) -> String {
+    format!("{percent:.1} % of the CPU time ({seconds:.2} s)")
+}
+
+fn describe_outage(outage: &Outage) -> String {
+    let end = match (outage.end_seconds, &outage.dial_error) {
+        (Some(seconds), _) => format!("back at {seconds:.1} s"),
+        (None, Some(error)) => format!("NOT BACK at the end: {error}"),
+        (None, None) => "NOT BACK at the end".to_owned(),
+    };
+    format!("{}: lost at {:.1} s ({}), {end}", outage.place(), outage.start_seconds, outage.reason)
+}
+
+/// What a report says in place of a verdict.
+pub(crate) fn without_validation(was_asked: bool) -> &'static str {
+    if was_asked {
+        "NOT VALIDATED: the validation could not be finished"
+    } else {
+        "not validated: the run had no --validate"
+    }
+}
+
+fn is_saturated(cost: Cost) -> bool {
+    cost.busiest_thread_percent >= SATURATED_PERCENT && cost.elapsed >= SATURATED_RUN_MIN
+}
+
+/// Whether the generator has limited the rate of a closed loop, or has missed the schedule of an open one.
+pub(crate) fn was_generator_the_limit(measured: &Measured) -> bool {
+    measured.lateness.as_ref().map_or(is_saturated(measured.cost), |lateness| !kept_up(&lateness.own))
 }
 
 /// Mean, percentiles and maximum, in microseconds, with their names.

@@ -33,7 +33,7 @@ const SHAPES: [Shape; 3] = [
 ];
 
 /// Flags of `dkc-bench run`. A lone request waits for the disk, which may be slow, so its load has a fixed time. None
-/// has `--route`, which fails while leaders move.
+/// has `--route`, which waits while leaders move.
 const NATIVE_LOADS: [&str; 11] = [
     "--distribution sequential",
     "--requests 300",

@@ -6,6 +6,7 @@ use super::field::Field;
 use crate::latency::table::PERCENTILES;
 use crate::memory::large::FIGURES;
 use crate::report::chart::{Bar, Unit, whole};
+use crate::topology::counted;
 use anyhow::{Context, Result};
 
 pub(crate) struct Comparison {
@@ -209,9 +210,9 @@ pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
     let stores = |cluster: &Field<'_>| anyhow::Ok(cluster.get("stores").optional_number()?.unwrap_or(1.0));
     let has_stores = root.get("clusters").each(|cluster| stores(&cluster))?.iter().any(|stores| *stores > 1.0);
     let clusters = root.get("clusters").each(|cluster| {
-        let shards = whole(cluster.get("shards").number()?);
+        let shards = format!("{} shards", whole(cluster.get("shards").number()?));
         let name =
-            if has_stores { format!("{} / {shards}", whole(stores(&cluster)?)) } else { format!("{shards} shards") };
+            if has_stores { format!("{}, {shards}", counted(stores(&cluster)? as usize, "store")) } else { shards };
         let load = |load: Field<'_>| {
             Ok((load.get("name").text()?.to_owned(), single(name.clone(), &load, ["per_second", "p99_micros"])?))
         };
@@ -220,16 +221,17 @@ pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
     let mut cases: Vec<Case> = Vec::new();
     for (position, (title, contestant)) in clusters.into_iter().flat_map(|loads| loads.into_iter().enumerate()) {
         if position == cases.len() {
-            let figures = [("replies per second", Unit::Count), P99];
+            let rate = if title.starts_with("top") { "requests per second" } else { "keys per second" };
+            let figures = [(rate, Unit::Count), P99];
             cases.push(Case { title, figures, contestants: Vec::new(), ratios: Vec::new() });
         }
         cases[position].contestants.push(contestant);
     }
     let (title, legend) = match has_stores {
-        true => ("Numbers of stores", " Each bar is named by the stores of a node / the shards of the cluster."),
+        true => ("Numbers of stores", " Each bar is named by the stores of one node, and the shards of the cluster."),
         false => ("Numbers of shards", ""),
     };
-    let summary = format!("{} nodes on one machine.{legend}", root.get("nodes").number()?);
+    let summary = format!("{} on one machine.{legend}", counted(root.get("nodes").number()? as usize, "node"));
     Ok(Comparison { title, summary, cases })
 }
 

@@ -3,11 +3,13 @@
 pub(super) mod comparison;
 mod field;
 pub(super) mod run;
+pub(super) mod speed_up;
 
 use anyhow::{Context, Result, bail, ensure};
 use comparison::Comparison;
 use field::Field;
 use run::{Distribution, Run};
+use speed_up::SpeedUp;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -28,8 +30,9 @@ pub(super) enum Content {
     Run(Run),
     /// From an `.hgrm` file.
     Histogram(Distribution),
-    /// From `compare`, `memory`, `events`, `large`, `latency` or `clusters`.
+    /// From `compare`, `memory`, `events`, `large` or `latency`.
     Comparison(Comparison),
+    Clusters(Comparison, SpeedUp),
 }
 
 /// How results were measured. It is shown under each drawing.
@@ -37,6 +40,8 @@ pub(super) struct Origin {
     pub(super) command: String,
     pub(super) machine: String,
     pub(super) durability: String,
+    /// What only some commands record, with labels.
+    pub(super) facts: Vec<(&'static str, String)>,
     /// Reasons to distrust the results.
     pub(super) warnings: Vec<String>,
 }
@@ -79,7 +84,7 @@ impl Input {
         } else if has("latency_cases") {
             Content::Comparison(comparison::of_latency(&root, &mut origin)?)
         } else if has("clusters") {
-            Content::Comparison(comparison::of_clusters(&root)?)
+            Content::Clusters(comparison::of_clusters(&root)?, speed_up::read(&root, &mut origin)?)
         } else {
             bail!(NOT_A_RESULT)
         };
@@ -90,7 +95,7 @@ impl Input {
 impl Origin {
     fn unknown() -> Origin {
         let [command, machine, durability] = [NOT_RECORDED; 3].map(str::to_owned);
-        Origin { command, machine, durability, warnings: Vec::new() }
+        Origin { command, machine, durability, facts: Vec::new(), warnings: Vec::new() }
     }
 
     fn of(environment: &Field<'_>) -> Result<Origin> {
@@ -117,6 +122,7 @@ impl Origin {
             }
         };
         let busy = environment.get("busy").present().map(|busy| busy.text().map(str::to_owned));
-        Ok(Origin { command: words.join(" "), machine, durability, warnings: busy.into_iter().collect::<Result<_>>()? })
+        let warnings = busy.into_iter().collect::<Result<_>>()?;
+        Ok(Origin { command: words.join(" "), machine, durability, facts: Vec::new(), warnings })
     }
 }

@@ -2,7 +2,9 @@
 
 use super::Origin;
 use super::field::{Field, is_measurement};
-use crate::results::report::PERCENTILES;
+use crate::results::report::{PERCENTILES, describe_steal, without_validation};
+use crate::results::steal::Steal;
+use crate::topology::Topology;
 use anyhow::{Context, Result, ensure};
 
 /// Latencies in microseconds.
@@ -42,10 +44,22 @@ pub(crate) struct Interval {
     pub(crate) max: Option<f64>,
 }
 
+/// A time in which a node had broken connections.
+pub(crate) struct Outage {
+    /// `None` if the address belongs to no store.
+    pub(crate) node: Option<f64>,
+    pub(crate) address: String,
+    pub(crate) reason: String,
+    pub(crate) start: f64,
+    /// `None` if it lasted until the end of the run.
+    pub(crate) end: Option<f64>,
+}
+
 pub(crate) struct Run {
     pub(crate) operations: Vec<Totals>,
     /// Released versions do not record it.
     pub(crate) timeline: Option<Vec<Interval>>,
+    pub(crate) outages: Vec<Outage>,
     /// Whether requests followed a schedule.
     pub(crate) is_open_loop: bool,
 }
@@ -53,10 +67,11 @@ pub(crate) struct Run {
 pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<Run> {
     let failures = root.get("failures").each(|failure| failure.text())?;
     if let Some(first) = failures.first() {
-        origin.warnings.push(format!("failed connections: {}; the first: {first}", failures.len()));
+        origin.warnings.push(format!("broken connections: {}; one of them: {first}", failures.len()));
     }
-    if root.get("validation").get("valid").flag() == Some(false) {
-        origin.warnings.push(root.get("validation").get("verdict").text()?.to_owned());
+    read_facts(root, origin)?;
+    if let Some(warnings) = root.get("warnings").present() {
+        origin.warnings.extend(warnings.each(|warning| warning.text().map(str::to_owned))?);
     }
     if root.get("generator").get("lateness").get("kept_up").flag() == Some(false) {
         origin.warnings.push("the load generator did not keep up with its schedule".to_owned());
@@ -64,7 +79,53 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<Run> {
     Ok(Run {
         operations: root.get("operations").each_named(|name, field| totals(name, &field))?,
         timeline: root.get("timeline").present().map(|list| list.each(|field| interval(&field))).transpose()?,
+        outages: root.get("outages").present().map_or(Ok(Vec::new()), |list| list.each(|field| outage(&field)))?,
         is_open_loop: root.get("plan").get("rate").present().is_some(),
+    })
+}
+
+/// Adds what the run has recorded about the cluster, the machine and the validation.
+fn read_facts(root: &Field<'_>, origin: &mut Origin) -> Result<()> {
+    if let Some(cluster) = root.get("cluster").present() {
+        let count = |name| cluster.get(name).number().map(|count| count as usize);
+        let topology = Topology {
+            nodes: count("nodes")?,
+            stores: count("stores")?,
+            shards: count("shards")?,
+            replication_factor: cluster.get("replication_factor").optional_number()?.map(|factor| factor as usize),
+            is_tls: cluster.get("tls").flag() == Some(true),
+            connected_nodes: count("connected_nodes")?,
+            connected_stores: count("connected_stores")?,
+            ..Topology::default()
+        };
+        origin.facts.push(("Cluster", topology.text()));
+    }
+    if let Some(steal) = root.get("steal").present() {
+        let steal = Steal { seconds: steal.get("seconds").number()?, percent: steal.get("percent").number()? };
+        origin.facts.push(("Steal time", describe_steal(steal)));
+    }
+
+    // Released versions do not record whether a validation was asked for.
+    let (verdict, is_warning) = match (root.get("validation").present(), root.get("plan").get("validate").flag()) {
+        (Some(validation), _) => (validation.get("verdict").text()?, validation.get("valid").flag() == Some(false)),
+        (None, Some(was_asked)) => (without_validation(was_asked), was_asked),
+        (None, None) => ("not validated", false),
+    };
+    if is_warning {
+        origin.warnings.push(verdict.to_owned());
+    } else {
+        origin.facts.push(("Counts", verdict.to_owned()));
+    }
+    Ok(())
+}
+
+fn outage(field: &Field<'_>) -> Result<Outage> {
+    Ok(Outage {
+        node: field.get("node").optional_number()?,
+        address: field.get("address").text()?.to_owned(),
+        reason: field.get("reason").text()?.to_owned(),
+        start: field.get("start_seconds").number()?,
+        end: field.get("end_seconds").optional_number()?,
     })
 }
 

@@ -1,0 +1,74 @@
+//! The routed loads of `clusters --stores`, as curves.
+
+use super::Origin;
+use super::field::Field;
+use crate::report::chart::whole;
+use crate::topology::counted;
+use anyhow::Result;
+
+pub(crate) struct SpeedUp {
+    /// The CPUs of the machine.
+    pub(crate) cores: f64,
+    /// Each has two points or more. Released versions measured no routed loads.
+    pub(crate) curves: Vec<Curve>,
+}
+
+/// One load on clusters that differ only in their stores.
+pub(crate) struct Curve {
+    pub(crate) name: String,
+    /// Sorted by their stores.
+    pub(crate) points: Vec<Point>,
+}
+
+pub(crate) struct Point {
+    /// Of each node.
+    pub(crate) stores: f64,
+    pub(crate) per_second: f64,
+    /// The rate and the stores, relative to the cluster with the fewest stores.
+    pub(crate) speed_up: f64,
+    pub(crate) ideal: f64,
+    /// Whether the stores of all nodes and the generator's threads outnumber the cores.
+    pub(crate) lacks_cores: bool,
+    pub(crate) was_generator_the_limit: bool,
+    /// Whether the cluster has refused keys because it could not keep up.
+    pub(crate) was_overloaded: bool,
+}
+
+pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
+    let mut curves: Vec<Curve> = Vec::new();
+    let mut steal_percent = None::<f64>;
+    for cluster in root.get("clusters").each(Ok)? {
+        let asked = cluster.get("shards_asked").optional_number()?;
+        let shards = asked.map(|shards| format!(", {} shards", whole(shards))).unwrap_or_default();
+        for load in cluster.get("loads").each(Ok)? {
+            let steal = load.get("steal_percent").optional_number()?;
+            steal_percent = steal_percent.into_iter().chain(steal).reduce(f64::max);
+            let Some(speed_up) = load.get("speed_up").optional_number()? else { continue };
+            let point = Point {
+                stores: cluster.get("stores").number()?,
+                per_second: load.get("per_second").number()?,
+                speed_up,
+                ideal: cluster.get("ideal_speed_up").number()?,
+                lacks_cores: cluster.get("lacks_cores").flag() == Some(true),
+                was_generator_the_limit: load.get("generator_was_limit").flag() == Some(true),
+                was_overloaded: load.get("overloaded").optional_number()? > Some(0.0),
+            };
+            let name = format!("{}{shards}", load.get("name").text()?);
+            match curves.iter_mut().find(|curve| curve.name == name) {
+                Some(curve) => curve.points.push(point),
+                None => curves.push(Curve { name, points: vec![point] }),
+            }
+        }
+    }
+    curves.retain(|curve| curve.points.len() > 1);
+    curves.iter_mut().for_each(|curve| curve.points.sort_by(|a, b| a.stores.total_cmp(&b.stores)));
+
+    if let Some(first) = root.get("clusters").each(Ok)?.first()
+        && let Some(factor) = first.get("replication_factor").optional_number()?
+    {
+        let nodes = counted(root.get("nodes").number()? as usize, "node");
+        origin.facts.push(("Clusters", format!("{nodes} on this machine, replication factor {factor}")));
+    }
+    origin.facts.extend(steal_percent.map(|most| ("Steal time", format!("at most {most:.1} % during a load"))));
+    Ok(SpeedUp { cores: root.get("environment").get("cpus").optional_number()?.unwrap_or(0.0), curves })
+}
