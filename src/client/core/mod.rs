@@ -135,7 +135,8 @@ pub enum Delivery {
     /// Exactly once, under this sequence number of the named session. The content must be the same each time that the
     /// number is sent, in this process and in later ones.
     Numbered(Sequence),
-    /// Exactly once, in a named session that tracks its input. The answer has no new counts.
+    /// Exactly once, in a named session that tracks its input. Each sending of a number must have the same
+    /// `want_values`, also in a later process: shards repeat their first answer, and otherwise it stays unknown.
     Tracked {
         /// The sequence number.
         number: Sequence,
@@ -867,11 +868,8 @@ fn check(op: &Op) -> Result<(), SubmitError> {
         Op::TopRecent { k, .. } => check_top_k(*k).map_err(SubmitError::Refused),
 
         // Increments of tracked input.
-        Op::Increment { want_values, delivery: Delivery::Tracked { input_digest, .. }, .. }
-            if *want_values || *input_digest == 0 =>
-        {
-            let text = "a request of tracked input needs a digest, and cannot return counts";
-            Err(refused(ErrorCode::Malformed, text.to_owned()))
+        Op::Increment { delivery: Delivery::Tracked { input_digest: 0, .. }, .. } => {
+            Err(refused(ErrorCode::Malformed, "a request of tracked input needs a digest".to_owned()))
         }
 
         // Sessions.

@@ -380,14 +380,16 @@ impl Pending {
         }
 
         match &self.request {
-            Request::Increment { batch, delivery: Delivery::Tracked { input_digest, .. }, .. }
+            Request::Increment { batch, want_values, delivery: Delivery::Tracked { input_digest, .. } }
                 if let Some(stamp) = stamp =>
             {
-                let expected = Expected::Increments { count: batch.len(), values: false };
+                let expected = Expected::Increments { count: batch.len(), values: *want_values };
                 // The flag is `unbounded`: counts may leave the bounds of the namespace.
                 let tracking = (*input_digest, batch.update() != Update::Add);
-                pipeline.request(expected, |encoder, out, id| {
-                    encoder.tracked_increment(out, id, (batch.keys(), batch.deltas()), stamp, tracking);
+                let increments = (batch.keys(), batch.deltas());
+                pipeline.request(expected, |encoder, out, id| match want_values {
+                    true => encoder.tracked_increment_with_values(out, id, increments, stamp, tracking),
+                    false => encoder.tracked_increment(out, id, increments, stamp, tracking),
                 })
             }
             Request::Increment { batch, want_values, .. } => pipeline.increment(batch, *want_values, stamp),

@@ -118,6 +118,18 @@ impl Encoder {
         self.increments(out, request_id, increments, false, Some(stamp), Tracking { input_digest, unbounded });
     }
 
+    /// Like [`Encoder::tracked_increment`], and asks for the new counts.
+    pub(crate) fn tracked_increment_with_values(
+        &mut self,
+        out: &mut Vec<u8>,
+        request_id: u64,
+        increments: (&PackedKeys, &[i64]),
+        stamp: &SessionStamp,
+        (input_digest, unbounded): (u64, bool),
+    ) {
+        self.increments(out, request_id, increments, true, Some(stamp), Tracking { input_digest, unbounded });
+    }
+
     /// A batch with bounds, or of keys to delete. Each delta of a delete is 0.
     ///
     /// # Panics
