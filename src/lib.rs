@@ -97,6 +97,10 @@ pub mod sim;
 #[doc(hidden)]
 pub mod skip;
 
+#[cfg(test)]
+#[path = "../tests/environment.rs"]
+mod environment;
+
 /// Compiles the examples of the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/rust.md")]

@@ -1,5 +1,7 @@
 //! Compares the documentation with the product: numbers, tables, and examples that people copy.
 
+#[path = "../environment.rs"]
+mod environment;
 mod protocol;
 mod settings;
 

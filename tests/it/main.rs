@@ -7,6 +7,8 @@ mod clients;
 mod console;
 mod deployment;
 mod disasters;
+#[path = "../environment.rs"]
+mod environment;
 mod faults;
 mod freed_memory;
 mod harness;

@@ -22,6 +22,8 @@
 
 mod cluster;
 mod commands;
+#[path = "../environment.rs"]
+mod environment;
 mod paper;
 mod rules;
 

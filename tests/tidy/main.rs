@@ -10,6 +10,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test that reads the repository's files")]
 
+#[path = "../environment.rs"]
+mod environment;
 mod imports;
 mod manual;
 mod modules;
@@ -30,6 +32,9 @@ const LONG_FUNCTIONS: &[(&str, &str, &str)] = &[];
 /// Files that may be longer: path, reason.
 const LONG_FILES: &[(&str, &str)] = &[];
 
+/// The module that removes variables such as `DKC_CREDENTIALS` before the first test.
+const ENVIRONMENT: &str = "tests/environment.rs";
+
 /// Where `unsafe` is allowed: the start of the path, and the reason.
 const UNSAFE: &[(&str, &str)] = &[
     (GENERATED[0], "written by flatc; every frame is verified before it is read"),
@@ -45,6 +50,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("src/runtime/os/c_library.rs", "the clocks and system parameters of rustix crash under valgrind"),
     ("src/runtime/os/file_reader.rs", "glommio takes a file that is open already only as a raw descriptor"),
     ("src/runtime/os/memory.rs", "returns free memory to the kernel"),
+    (ENVIRONMENT, "changes the environment, which is sound only before a second thread starts"),
     ("tests/it/clients/fork.rs", "forks, as applications do"),
     ("benches/capacity/allocator.rs", "counts allocations, so that a check can fail when they grow"),
     ("benches/capacity/callgrind.rs", "valgrind takes requests only as a sequence of instructions"),
@@ -356,18 +362,23 @@ fn modules_have_names_that_say_something() {
 
 #[test]
 fn every_file_is_compiled_by_something() {
-    let manifests: Vec<(String, String)> = paths()
-        .into_iter()
-        .filter_map(|path| Some((path.strip_suffix("Cargo.toml")?.to_owned(), read(&path))))
-        .collect();
     let files = all_sources();
-    let live = modules::live(&files, &manifests);
+    let live = modules::live(&files, &manifests());
     check(
         files
             .iter()
             .filter(|file| !live.contains(&file.path))
             .map(|file| format!("{}: no `mod` and no target of a Cargo.toml leads here", file.path)),
     );
+}
+
+#[test]
+fn every_crate_with_tests_ignores_the_settings_in_the_environment() {
+    let files = all_sources();
+    let with_tests: Vec<_> = files.iter().filter(|file| file.code.contains("#[test]")).map(|file| &file.path).collect();
+    let mut crates = modules::crates(&files, &manifests());
+    crates.retain(|_, paths| with_tests.iter().any(|path| paths.contains(*path)) && !paths.contains(ENVIRONMENT));
+    check(crates.keys().map(|root| format!("{root}: it has tests, so it needs {ENVIRONMENT} as a module")));
 }
 
 #[test]
@@ -465,6 +476,11 @@ fn walk(folder: &str, paths: &mut Vec<String>) {
             paths.push(path);
         }
     }
+}
+
+/// The folder of each package, with the text of its Cargo.toml.
+fn manifests() -> Vec<(String, String)> {
+    paths().into_iter().filter_map(|path| Some((path.strip_suffix("Cargo.toml")?.to_owned(), read(&path)))).collect()
 }
 
 fn all_sources() -> Vec<Source> {

@@ -7,20 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The paths of all compiled files. `manifests` are pairs of a package's folder (empty, or with `/` at its end) and the
 /// text of its Cargo.toml.
 pub(crate) fn live(files: &[Source], manifests: &[(String, String)]) -> BTreeSet<String> {
+    crates(files, manifests).into_values().flatten().collect()
+}
+
+/// The same for each crate, by the path of its root.
+pub(crate) fn crates(files: &[Source], manifests: &[(String, String)]) -> BTreeMap<String, BTreeSet<String>> {
     let by_path: BTreeMap<&str, &Source> = files.iter().map(|file| (file.path.as_str(), file)).collect();
-    let mut live = BTreeSet::new();
-    // Each file, with the folder of its submodules.
-    let mut found: Vec<(String, String)> = Vec::new();
-    for file in files.iter().filter(|file| is_target(&file.path, manifests)) {
-        found.push((file.path.clone(), folder(&file.path).to_owned()));
-    }
-    while let Some((path, modules)) = found.pop() {
-        let Some(file) = by_path.get(path.as_str()) else { continue };
-        if live.insert(path) {
-            found.extend(children(file, &modules));
+    let files_of = |root: &str| {
+        let mut live = BTreeSet::new();
+        // Each file, with the folder of its submodules.
+        let mut found = vec![(root.to_owned(), folder(root).to_owned())];
+        while let Some((path, modules)) = found.pop() {
+            let Some(file) = by_path.get(path.as_str()) else { continue };
+            if live.insert(path) {
+                found.extend(children(file, &modules));
+            }
         }
-    }
-    live
+        live
+    };
+    let roots = files.iter().map(|file| &file.path).filter(|path| is_target(path, manifests));
+    roots.map(|root| (root.clone(), files_of(root))).collect()
 }
 
 /// Whether cargo compiles the file as the root of a library, binary, test, bench, example or build script.

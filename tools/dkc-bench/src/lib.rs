@@ -34,6 +34,9 @@ mod compare;
 mod consent;
 mod control;
 mod dkc_protocol;
+#[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
 mod events;
 mod latency;
 mod load;

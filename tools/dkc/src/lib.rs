@@ -3,6 +3,9 @@
 #![allow(missing_docs, reason = "what is shown as help says it")]
 
 pub mod args;
+#[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
 
 /// The definition of the command line.
 #[must_use]

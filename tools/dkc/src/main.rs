@@ -10,6 +10,9 @@ mod backup;
 mod commands;
 mod connect;
 mod count;
+#[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
 mod export;
 mod export_folder;
 mod import;

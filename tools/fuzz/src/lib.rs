@@ -54,6 +54,9 @@ mod before_login;
 mod checkpoint;
 mod client_frame;
 mod damaged_log;
+#[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
 mod gateway;
 mod key_codes;
 mod lua;

@@ -2,6 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "a test that reads the repository's files")]
 
+#[path = "../../../tests/environment.rs"]
+mod environment;
+
 use std::fs;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};

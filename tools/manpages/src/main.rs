@@ -53,6 +53,9 @@ fn write(folder: &Path) -> Result<()> {
 }
 
 #[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
+#[cfg(test)]
 mod readme;
 
 #[cfg(test)]
@@ -65,6 +68,23 @@ mod tests {
         let flags = command.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(|flag| flag.get_long());
         found.push((page.clone(), flags.map(str::to_owned).collect()));
         command.get_subcommands().for_each(|below| pages(&format!("{page}-"), below, found));
+    }
+
+    fn variables(command: &Command) -> Vec<String> {
+        let own = command.get_arguments().filter_map(|flag| Some(flag.get_env()?.to_str()?.to_owned()));
+        own.chain(command.get_subcommands().flat_map(variables)).collect()
+    }
+
+    #[test]
+    fn tests_run_without_the_variables_of_the_programs_and_with_their_own() {
+        let of_server = ["DKC_CONFIG", "DKC_DATA_DIR", "DKC_MEMBER"].map(String::from);
+        for variable in programs().iter().flat_map(variables).chain(of_server) {
+            assert!(environment::is_removed(&variable), "add {variable} to tests/environment.rs");
+            assert_eq!(std::env::var_os(&variable), None, "{variable}");
+        }
+        for variable in ["DKC_IO", "DKC_NO_SKIPS", "DKC_PROGRAMS", "DKC_KILLS", "DKC_DATA", "PATH"] {
+            assert!(!environment::is_removed(variable), "{variable}");
+        }
     }
 
     /// Columns by which the help of arguments is indented.

@@ -19,6 +19,9 @@ mod check;
 mod clients;
 mod codegen;
 mod console;
+#[cfg(test)]
+#[path = "../../../tests/environment.rs"]
+mod environment;
 mod executables;
 mod guards;
 mod long_tests;

@@ -18,6 +18,9 @@
 
 mod abi;
 mod client;
+#[cfg(test)]
+#[path = "../../../../tests/environment.rs"]
+mod environment;
 mod ffi;
 mod options;
 mod outcome;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes, and listen")]
 
+#[path = "../../../../tests/environment.rs"]
+mod environment;
 mod operations;
 
 use dkc::sim::host::{ClosedPort, Server};
