@@ -11,6 +11,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 
+use crate::stalls::with_short_timeout;
+
 fn dkc_with_input<A: AsRef<OsStr>>(endpoint: &str, args: &[A], input: &[u8]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_dkc"))
         .args(args)
@@ -43,6 +45,25 @@ fn assert_fails(output: &Output, code: i32, said: &str) {
     assert_eq!(output.status.code(), Some(code), "{stderr}");
     assert!(stderr.contains(said), "{stderr}");
     assert!(output.stdout.is_empty());
+}
+
+/// Runs a command that ends at its timeout, against a server from `start`. It has done its work in time if it says
+/// `progress`.
+#[track_caller]
+fn timed_out(start: impl Fn() -> Server, args: &[&str], input: &str, progress: &str) -> (Server, Output) {
+    with_short_timeout(2, |timeout| {
+        let server = start();
+        let output = dkc_with_input(&server.endpoint(), &[&["--timeout", timeout], args].concat(), input.as_bytes());
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        if said.contains(progress) { Ok((server, output)) } else { Err(said) }
+    })
+}
+
+/// A server that sends only this many replies to requests of a kind.
+fn start_holding(kind: FrameKind, replies: u64) -> Server {
+    let server = Server::start();
+    server.hold_answers_after(kind, replies);
+    server
 }
 
 #[test]
@@ -197,43 +218,41 @@ fn utf16_without_a_byte_order_mark_is_refused_by_name() {
 
 #[test]
 fn what_is_never_answered_is_unknown() {
-    let server = Server::start();
-    let endpoint = server.endpoint();
-    server.hold_answers(true);
-    let output = dkc(&endpoint, &["--timeout", "2", "incr", "a"]);
+    let (_, output) = timed_out(|| start_holding(FrameKind::Increment, 0), &["incr", "a"], "", "dkc resolve ");
     assert_fails(&output, 5, "may have been applied");
     assert_fails(&output, 5, "to find out whether it was applied: dkc resolve 1_1_1_1_");
     // The second request is never answered, so only the first is acknowledged.
     let text = format!("{}{}", "a\n".repeat(1_024), "b\n".repeat(1_024));
-    server.hold_answers_after(FrameKind::Increment, 1);
-    let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], text.as_bytes());
+    let (_, output) = timed_out(|| start_holding(FrameKind::Increment, 1), &["count"], &text, "1,024 lines counted");
     assert_fails(&output, 5, "1,024 lines counted");
     assert_fails(&output, 5, "1,024 lines were sent but not answered");
 }
 
 #[test]
 fn a_session_that_does_not_open_has_counted_nothing() {
-    let server = Server::start();
-    server.hold_answers_after(FrameKind::OpenSession, 0);
-    let output = dkc_with_input(&server.endpoint(), &["--timeout", "2", "count", "--session", "job"], b"a\n");
+    let start = || start_holding(FrameKind::OpenSession, 0);
+    let (_, output) = timed_out(start, &["count", "--session", "job"], "a\n", "a server was reached");
     assert_fails(&output, 3, "no answer in time");
 }
 
 #[test]
 fn refusals_are_counted_and_stop_the_counting() {
-    let server = Server::start_cluster(1, 2);
-    let endpoint = server.endpoint();
-    server.fill_disk_of(ShardId(2));
+    let start = || {
+        let server = Server::start_cluster(1, 2);
+        server.fill_disk_of(ShardId(2));
+        server
+    };
+    let server = start();
     let client =
         dkc::client::blocking::Client::connect(server.endpoints(), std::time::Duration::from_secs(60)).expect("served");
     let key_of =
         |shard| (0..).map(|number| format!("key{number}")).find(|key| client.shard_of(key.as_bytes()) == shard);
     let (free, full) = (key_of(0).expect("found"), key_of(1).expect("found"));
     let input = format!("{free}\n{full}\n{full}\n{free}\n");
-    assert_fails(&dkc(&endpoint, &["--timeout", "2", "incr", &full]), 4, "the increment was not applied: refused: ");
     // If an attempt has no answer yet when the time is up, the outcome is unknown.
-    let count = |_| dkc_with_input(&endpoint, &["--timeout", "2", "count"], input.as_bytes());
-    let output = (0..9).map(count).find(|output| output.status.code() != Some(5)).expect("an attempt takes no second");
+    let (_, output) = timed_out(start, &["incr", &full], "", "refused: ");
+    assert_fails(&output, 4, "the increment was not applied: refused: ");
+    let (_, output) = timed_out(start, &["count"], &input, "refused and not counted");
     assert_fails(&output, 4, "2 lines counted");
     assert_fails(&output, 4, "2 lines were refused and not counted");
 }
@@ -468,9 +487,8 @@ fn what_cannot_be_exported_or_imported_is_said() {
 
 #[test]
 fn an_unknown_outcome_is_resolved() {
-    let server = Server::start_breaking(1);
+    let (server, output) = timed_out(|| Server::start_breaking(1), &["incr", "apples"], "", "dkc resolve ");
     let endpoint = server.endpoint();
-    let output = dkc(&endpoint, &["--timeout", "2", "incr", "apples"]);
     assert_fails(&output, 5, "dkc resolve ");
     let said = String::from_utf8(output.stderr).expect("text");
     let id = said.split("dkc resolve ").nth(1).expect("an id").trim();
@@ -491,9 +509,9 @@ fn an_unknown_outcome_is_resolved() {
 /// Every request with an unknown outcome must be listed, not only the first.
 #[test]
 fn every_request_whose_outcome_is_unknown_is_named_and_can_be_resolved() {
-    let server = Server::start_breaking(1);
+    let text = "a\n".repeat(3 * 1_024);
+    let (server, output) = timed_out(|| Server::start_breaking(1), &["count"], &text, "3,072 lines were sent");
     let endpoint = server.endpoint();
-    let output = dkc_with_input(&endpoint, &["--timeout", "2", "count"], "a\n".repeat(3 * 1_024).as_bytes());
     assert_fails(&output, 5, "3,072 lines were sent but not answered");
     let said = String::from_utf8(output.stderr).expect("text");
     let (lines, _) =

@@ -12,6 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use crate::stalls::with_short_timeout;
+
 /// Timeout for every step.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -278,15 +280,21 @@ enum Trouble {
 
 /// Runs a count that ends with an error in the middle of its input, and then the command that it prints.
 fn count_in_trouble(trouble: Trouble, text: &str, args: &[&str], unit: &str) -> (Numbers, i64) {
-    let (server, folder) = (Server::start(), tempfile::tempdir().expect("a directory"));
+    let folder = tempfile::tempdir().expect("a directory");
     let file = folder.path().join("input.txt");
     std::fs::write(&file, text).expect("written");
-    match trouble {
-        Trouble::Silent => server.hold_answers(true),
-        Trouble::Full => server.fill_memory_after(Some(5)),
-    }
     let path = file.to_str().expect("text");
-    let (code, said) = Run::start(&server, &[&["--timeout", "1"], args, &[path]].concat()).end();
+    let (server, code, said) = with_short_timeout(1, |timeout| {
+        let server = Server::start();
+        match trouble {
+            Trouble::Silent => server.hold_answers(true),
+            Trouble::Full => server.fill_memory_after(Some(5)),
+        }
+        let (code, said) = Run::start(&server, &[&["--timeout", timeout], args, &[path]].concat()).end();
+        // Nothing was sent, or a refusal has not come yet.
+        let is_early = code == Some(3) || (trouble == Trouble::Full && code == Some(5));
+        if is_early { Err(said) } else { Ok((server, code, said)) }
+    });
     server.hold_answers(false);
     server.fill_memory_after(None);
     assert_eq!(code, Some(if trouble == Trouble::Silent { 5 } else { 4 }), "{said}");

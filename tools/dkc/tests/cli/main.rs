@@ -4,6 +4,8 @@
 
 mod backups;
 mod commands;
+#[path = "../../../../tests/environment.rs"]
+mod environment;
 mod files;
 mod image;
 mod interrupt;
@@ -13,3 +15,4 @@ mod namespaces;
 mod nodes;
 mod options;
 mod quotas;
+mod stalls;

@@ -7,21 +7,28 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::stalls::with_short_timeout;
+
 /// Timeout for every step.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Six lines with three keys.
 const LINES: &str = "a\nb\na\nc\na\nb\n";
 
-/// Runs a command line beside the file `input`. It must end with `code`. Returns all that it prints.
-#[track_caller]
-fn run(server: &Server, input: &str, code: i32, line: &str) -> String {
+/// Runs a command line beside the file `input`. Returns its exit code, and all that it prints.
+fn try_run(server: &Server, input: &str, line: &str) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().expect("a directory");
     std::fs::write(folder.path().join("input"), input).expect("written");
     let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
     command.args(line.split(' ')).env("DKC_ENDPOINTS", server.endpoint()).current_dir(&folder);
     let output = command.output().expect("dkc runs");
-    let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
-    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
+}
+
+/// The same for a command line that must end with `code`.
+#[track_caller]
+fn run(server: &Server, input: &str, code: i32, line: &str) -> String {
+    let (ended_with, text) = try_run(server, input, line);
+    assert_eq!(ended_with, Some(code), "{line}: {text}");
     text
 }
 
@@ -83,10 +90,14 @@ fn a_sum_beyond_a_maximum_that_was_set_during_the_run_is_counted_up_to_it() {
 
 #[test]
 fn unknown_outcomes_are_reported_and_resolved_in_lines() {
-    let server = Server::start();
-    server.hold_answers(true);
-    let said = run(&server, LINES, 5, "--timeout 1 count input");
+    let (server, code, said) = with_short_timeout(1, |timeout| {
+        let server = Server::start();
+        server.hold_answers(true);
+        let (code, said) = try_run(&server, LINES, &format!("--timeout {timeout} count input"));
+        if code == Some(3) { Err(said) } else { Ok((server, code, said)) }
+    });
     server.hold_answers(false);
+    assert_eq!(code, Some(5), "{said}");
     assert!(said.contains("6 lines were sent but not answered"), "{said}");
 
     let (_, ids) = said.split_once("<<END\n").expect("a command");

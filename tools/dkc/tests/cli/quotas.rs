@@ -8,6 +8,7 @@ use dkc::types::limits::QUOTAS_MAX;
 use serde_json::{Value, json};
 
 use crate::backups::Site;
+use crate::stalls::until_it_warns;
 
 pub(crate) const SET: &str = "cluster set --operator-key key";
 
@@ -81,7 +82,7 @@ fn a_quota_that_is_reached_at_once_is_pointed_out() {
     let said = |quota: &str| site.run(0, &format!("{SET} --memory-quota {quota}")).1;
     assert_eq!(said("ads=4MiB"), "");
     for (quota, named) in [("ads=4B", r#"4B for "ads""#), ("=4B", "4B for the default namespace")] {
-        let said = said(quota);
+        let (_, said) = until_it_warns(|| site.run(0, &format!("{SET} --memory-quota {quota}")));
         assert!(said.contains("reached at once") && said.contains(named) && said.lines().count() == 1, "{said}");
     }
     assert_eq!(said("ads=4MiB"), "");
@@ -95,7 +96,7 @@ fn a_plan_with_moves_shows_the_fullest_quota() {
     assert_eq!(site.run(0, PLAN).1, "");
 
     site.printed(&format!("{SET} --memory-quota =1GiB --memory-quota ads=4MiB"));
-    let (printed, said) = site.run(0, PLAN);
+    let (printed, said) = until_it_warns(|| site.run(0, PLAN));
     assert!(said.contains("moves change the use of memory quotas") && said.contains(r#"is 4MiB for "ads""#), "{said}");
     assert_eq!(printed.lines().count(), 1, "{printed}");
     assert_eq!(site.run(0, "cluster plan").1, "", "nothing would move");

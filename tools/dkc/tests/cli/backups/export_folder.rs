@@ -7,6 +7,7 @@ use dkc::sim::host::ClosedPort;
 use dkc::types::ids::UnixSeconds;
 
 use super::{DAY, START, Site};
+use crate::stalls::with_short_timeout;
 
 impl Site {
     /// Exports three files with keys, and returns the path of the folder.
@@ -23,14 +24,21 @@ impl Site {
         self.folder.path().join("nested/export").display().to_string()
     }
 
-    /// Begins to count 5,000 rows with the count 1, and stops after the first request.
-    fn interrupt(&self, line: &str) {
-        fs::write(self.folder.path().join("rows.csv"), "key,1\n".repeat(5_000)).expect("written");
-        self.printed("namespace create daily --every 1d --keep 3");
-        self.server.fill_memory_after(Some(1));
-        // The refused request is retried until the timeout.
-        self.assert_says(4, &format!("--timeout 2 {line}"), "use --at 2020-06-1");
-        self.server.fill_memory_after(None);
+    /// A site in which a command has begun to count 5,000 rows with the count 1, and has stopped after the first
+    /// request.
+    fn interrupted(line: &str) -> Site {
+        let (site, code, said) = with_short_timeout(2, |timeout| {
+            let site = Site::start();
+            fs::write(site.folder.path().join("rows.csv"), "key,1\n".repeat(5_000)).expect("written");
+            site.printed("namespace create daily --every 1d --keep 3");
+            site.server.fill_memory_after(Some(1));
+            // The refused request is retried until the timeout.
+            let (code, _, said) = site.try_run(&format!("--timeout {timeout} {line}"));
+            if matches!(code, Some(3 | 5)) { Err(said) } else { Ok((site, code, said)) }
+        });
+        assert!(code == Some(4) && said.contains("use --at 2020-06-1"), "{line}: {code:?}: {said}");
+        site.server.fill_memory_after(None);
+        site
     }
 }
 
@@ -129,8 +137,7 @@ fn an_empty_manifest_does_not_block_an_export() {
 
 #[test]
 fn an_import_resumes_in_the_period_where_it_began() {
-    let site = Site::start();
-    site.interrupt("-n daily import rows.csv");
+    let site = Site::interrupted("-n daily import rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
     site.assert_says(0, "-n daily import rows.csv", "is resumed there");
     assert_eq!(site.printed("-n daily --at 1d list"), "key\t5000\n");
@@ -142,8 +149,7 @@ fn an_import_resumes_in_the_period_where_it_began() {
 
 #[test]
 fn a_relative_time_does_not_move_an_unfinished_import() {
-    let site = Site::start();
-    site.interrupt("-n daily --at 1d import rows.csv");
+    let site = Site::interrupted("-n daily --at 1d import rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
     site.assert_says(1, "-n daily --at 1d import rows.csv", "to resume it, use --at 2020-06-14T00:00:00Z");
     site.printed("-n daily --at 2020-06-14T00:00:00Z import rows.csv");
@@ -153,8 +159,7 @@ fn a_relative_time_does_not_move_an_unfinished_import() {
 
 #[test]
 fn a_named_count_counts_nothing_twice_in_the_next_period() {
-    let site = Site::start();
-    site.interrupt("-n daily --at 1d count --session job rows.csv");
+    let site = Site::interrupted("-n daily --at 1d count --session job rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
     site.printed("-n daily --at 1d count --session job rows.csv");
     assert_eq!(site.printed("-n daily --at 2d get key,1") + &site.printed("-n daily --at 1d get key,1"), "4096\n904\n");
@@ -162,8 +167,7 @@ fn a_named_count_counts_nothing_twice_in_the_next_period() {
 
 #[test]
 fn an_import_begins_again_once_its_period_has_expired() {
-    let site = Site::start();
-    site.interrupt("-n daily import rows.csv");
+    let site = Site::interrupted("-n daily import rows.csv");
     site.server.set_time(UnixSeconds(START + 4 * DAY));
     site.printed("-n daily import rows.csv");
     assert_eq!(site.printed("-n daily list"), "key\t5000\n");

@@ -139,10 +139,9 @@ fn a_mistyped_key_restores_nothing() {
 
 #[test]
 fn only_an_unfinished_restore_that_adds_blocks_missing() {
-    let (from, to) = (Site::start(), Site::start());
+    let from = Site::start();
     let restore = format!("restore {}", from.fill_and_back_up());
-    to.server.fill_memory_after(Some(2));
-    to.assert_says(5, &format!("{restore} --timeout 1s"), "the restore is unfinished");
+    let (to, _) = Site::restore_until_full(Site::with_room_for_two_blocks, &restore, 1);
     to.server.fill_memory_after(None);
     to.assert_says(4, &format!("{restore} --missing"), "`dkc session forget dkc-restore-");
     to.printed(&restore);

@@ -41,12 +41,18 @@ impl Site {
         command
     }
 
-    /// Runs a command line, which must end with `code`. Returns standard output and standard error.
-    #[track_caller]
-    pub(crate) fn run(&self, code: i32, line: &str) -> (String, String) {
+    /// Runs a command line. Returns its exit code, standard output and standard error.
+    fn try_run(&self, line: &str) -> (Option<i32>, String, String) {
         let output = self.command(line).output().expect("dkc runs");
         let [printed, said] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
-        assert_eq!(output.status.code(), Some(code), "{line}: {said}");
+        (output.status.code(), printed, said)
+    }
+
+    /// The same for a command line that must end with `code`.
+    #[track_caller]
+    pub(crate) fn run(&self, code: i32, line: &str) -> (String, String) {
+        let (ended_with, printed, said) = self.try_run(line);
+        assert_eq!(ended_with, Some(code), "{line}: {said}");
         (printed, said)
     }
 

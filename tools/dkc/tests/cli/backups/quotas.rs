@@ -45,15 +45,19 @@ fn only_the_full_restore_of_an_admin_sets_quotas_and_it_does_so_after_the_keys()
 fn restore_across_a_quota(from: &Site) -> Site {
     from.printed("backup night.dkc");
     let restore = format!("restore {}", from.path("night.dkc"));
-    let to = Site::with_key(Server::start_cluster(1, 3));
-    to.printed(&format!("{SET} --memory-quota =128KiB"));
+    let start = || {
+        let to = Site::with_key(Server::start_cluster(1, 3));
+        to.printed(&format!("{SET} --memory-quota =128KiB"));
+        to
+    };
 
-    let (_, said) = to.run(5, &format!("{restore} --timeout 3"));
+    let (to, said) = Site::restore_until_full(start, &restore, 3);
     assert!(said.contains("the memory quota of the default namespace is reached; first raise it"), "{said}");
     assert_ne!(to.printed("top 1"), "", "it has stopped half way");
 
     to.printed(&format!("{SET} --memory-quota =1GiB"));
-    to.printed(&restore);
+    let (_, said) = to.run(0, &restore);
+    assert!(!said.contains("clients"), "only the restore has written: {said}");
     assert!(to.printed("list --sorted") == from.printed("list --sorted"));
     to
 }

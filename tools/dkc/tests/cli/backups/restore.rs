@@ -17,6 +17,7 @@ use dkc::types::user::{Right, Rights, Token, User};
 use dkc::wire::calls::users::{CreateUser, ListUsers};
 
 use super::{DAY, START, Site};
+use crate::stalls::with_short_timeout;
 
 impl Site {
     /// Runs a command with these bytes in a pipe. Returns its exit code.
@@ -61,6 +62,26 @@ impl Site {
             "backup night.dkc",
         ]);
         self.path("night.dkc")
+    }
+
+    /// Runs a restore in a site from `start`, until it gives up for lack of memory. Also returns its messages.
+    #[track_caller]
+    pub(super) fn restore_until_full(start: impl Fn() -> Site, restore: &str, seconds: u64) -> (Site, String) {
+        let (site, code, said) = with_short_timeout(seconds, |timeout| {
+            let site = start();
+            let (code, _, said) = site.try_run(&format!("{restore} --timeout {timeout}"));
+            // Each text about full memory names the quotas, too.
+            if said.contains("memory quota") { Ok((site, code, said)) } else { Err(said) }
+        });
+        assert!(code == Some(5) && said.contains("the restore is unfinished"), "{code:?}: {said}");
+        (site, said)
+    }
+
+    /// A site whose memory is full after two blocks of a restore.
+    pub(super) fn with_room_for_two_blocks() -> Site {
+        let site = Site::start();
+        site.server.fill_memory_after(Some(2));
+        site
     }
 
     /// All counts that [`Site::fill_and_back_up`] can have made.
@@ -159,11 +180,10 @@ fn only_the_backup_of_an_admin_has_users_and_only_a_full_restore_brings_them_bac
 
 #[test]
 fn an_interrupted_restore_resumes_after_a_period_has_expired() {
-    let (from, to) = (Site::start(), Site::start());
+    let from = Site::start();
     let restore = format!("restore {}", from.fill_and_back_up());
     // The default namespace and `shop` are applied, and the periods of `daily` are refused.
-    to.server.fill_memory_after(Some(2));
-    to.assert_says(5, &format!("{restore} --timeout 1s"), "the restore is unfinished");
+    let (to, _) = Site::restore_until_full(Site::with_room_for_two_blocks, &restore, 1);
     assert!(to.run(1, "status").0.contains("a restore is unfinished"));
     to.server.fill_memory_after(None);
     to.server.set_time(UnixSeconds(START + DAY));
