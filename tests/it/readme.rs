@@ -4,13 +4,15 @@
 
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
+use dkc::skip::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{ReservedAddress, TEST_TIMEOUT, bare_command_of, dkc};
+use crate::harness::time_zones::zone_or_utc;
 
 const README: &str = concat!(
     include_str!("../../README.md"),
@@ -22,13 +24,15 @@ const README: &str = concat!(
 );
 /// A line that stands for any others.
 const ANY_LINES: &str = "...";
+/// The time zone in the tutorials.
+const ZONE: &str = "Europe/Berlin";
 /// What the servers of a test need, and users do not.
 const SMALL_LOG: &str = "--wal-segment 16MiB";
 
 /// The commands in the README, each with the output that it shows.
-fn transcript() -> Vec<(&'static str, Vec<&'static str>)> {
+fn transcript(readme: &str) -> Vec<(&str, Vec<&str>)> {
     let mut commands: Vec<(&str, Vec<&str>)> = Vec::new();
-    for block in README.split("```console\n").skip(1) {
+    for block in readme.split("```console\n").skip(1) {
         for line in block.lines().take_while(|line| *line != "```") {
             match line.strip_prefix("$ ") {
                 Some(command) => commands.push((command.split("  #").next().unwrap().trim(), Vec::new())),
@@ -142,6 +146,14 @@ impl Reader {
         assert_eq!(reply, list + &items.join(" "), "{command}");
     }
 
+    /// Runs a command that draws bars, which need a terminal.
+    fn run_on_terminal(&self, command: &str, shown: &[&str]) {
+        if Command::new("script").arg("--version").output().is_err() {
+            return skip(format_args!("`{command}` needs the program script"));
+        }
+        self.run(&format!("script -qec '{command}' /dev/null </dev/null"), shown);
+    }
+
     fn run(&self, command: &str, shown: &[&str]) {
         // Messages go to standard error, and the README shows them like a terminal. No result follows an error.
         let is_message = |line: &&str| line.starts_with("dkc: ");
@@ -161,7 +173,8 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
     let (clients, peers) = (ReservedAddress::new(), ReservedAddress::new());
     let mut reader = Reader { servers: Vec::new(), folder, names: Vec::new() };
     let mut done = Vec::new();
-    for (command, shown) in transcript() {
+    let readme = README.replace(ZONE, zone_or_utc(ZONE));
+    for (command, shown) in transcript(&readme) {
         let words: Vec<&str> = command.split(' ').take(2).collect();
         match words[..] {
             ["redis-cli", _] => reader.ask_redis(command, &shown),
@@ -183,10 +196,7 @@ fn a_node_is_lost_as_the_readme_shows_and_the_counts_stay_right() {
                 reader.serve(&format!("{} {own}", reader.translate(command)), &shown);
             }
             _ if command.ends_with(" --watch") => reader.watch(command, &shown),
-            // Bars need a terminal.
-            _ if shown.concat().contains('█') => {
-                reader.run(&format!("script -qec '{command}' /dev/null </dev/null"), &shown);
-            }
+            _ if shown.concat().contains('█') => reader.run_on_terminal(command, &shown),
             _ => reader.run(&reader.translate(command), &shown),
         }
         done.push(words.join(" "));

@@ -1,23 +1,19 @@
 //! Calendar periods on real nodes, which read their tz databases.
 
 use std::fs;
-use std::path::Path;
 
 use dkc::client::blocking::Client;
 use dkc::client::{CalendarUnit, CreateCalendar};
-use dkc::skip::skip;
 use dkc::types::error::ErrorCode;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, run_dkc, stdout};
+use crate::harness::time_zones::zone_file;
 
 #[test]
 fn nodes_with_different_tz_databases_share_a_quota_that_survives_salvage() {
-    let tokyo = Path::new("/usr/share/zoneinfo/Asia/Tokyo");
-    if !tokyo.exists() {
-        return skip("it needs tzdata");
-    }
+    let Some(tokyo) = zone_file("Asia/Tokyo") else { return };
     let mut cluster = Cluster::start(Setup::default());
     fs::create_dir_all(cluster.path("wrong/Europe")).expect("created");
     fs::copy(tokyo, cluster.path("wrong/Europe/Berlin")).expect("copied");

@@ -12,6 +12,7 @@ use dkc::wire::client::Reply;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::time_zones::zone_or_utc;
 
 const KEYS: u64 = 50;
 
@@ -112,7 +113,8 @@ fn redis_clients_and_dkc_share_the_ids_and_the_quota_of_a_calendar_month() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let server = Server::start(folder.path(), &["--stores", "1"]);
     let dkc = |line: &str| run_dkc(&server, &line.split(' ').collect::<Vec<_>>());
-    stdout(&dkc("namespace create usage --every month --zone Asia/Kathmandu --keep 3 --max 10"));
+    let zone = zone_or_utc("Asia/Kathmandu");
+    stdout(&dkc(&format!("namespace create usage --every month --zone {zone} --keep 3 --max 10")));
     let mut client = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).expect("connected");
     let usage = client.namespace("usage").expect("it exists");
     client.select(usage.scope());

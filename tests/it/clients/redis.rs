@@ -8,6 +8,7 @@ use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::proxy::LinkFault;
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{ReservedAddress, Server, TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::time_zones::zone_or_utc;
 
 /// The sum of all samples of a metric that begin like this.
 fn metric(admin: &str, start: &str) -> u64 {
@@ -148,8 +149,9 @@ fn a_redis_client_alone_bills_last_month_and_lists_the_best_scores_of_last_week(
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path(), &["--stores", "1"]);
     let mut native = Client::connect(std::slice::from_ref(&server.address), TEST_TIMEOUT).expect("connected");
+    let zone = zone_or_utc("Asia/Kathmandu");
     let [last_month, last_week] = [("usage", "month"), ("best", "week")].map(|(name, unit)| {
-        let create = format!("namespace create {name} --every {unit} --zone Asia/Kathmandu --keep 2 --max 700");
+        let create = format!("namespace create {name} --every {unit} --zone {zone} --keep 2 --max 700");
         stdout(&run_dkc(&server, &create.split(' ').collect::<Vec<_>>()));
         let scope = native.namespace(name).expect("it exists").scope();
         native.select(scope);

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::raw::RawConnection;
 use crate::harness::server::{TEST_TIMEOUT, await_that, run_dkc, stdout};
+use crate::harness::time_zones::zone_or_utc;
 
 const KEY: &str = "key";
 /// The number of local reads after the node continues. The first ones are answered before it has processed the messages
@@ -89,7 +90,8 @@ fn the_last_node_has_the_true_numbers_and_serves_local_reads_in_a_namespace() {
     let mut cluster = Cluster::start(Setup { shards: 1, ..Setup::default() });
     let dkc =
         |cluster: &Cluster, line: &str| run_dkc(cluster.node(2).expect("it runs"), &Vec::from_iter(line.split(' ')));
-    stdout(&dkc(&cluster, "namespace create usage --every month --zone Europe/Berlin --keep 2"));
+    let zone = zone_or_utc("Europe/Berlin");
+    stdout(&dkc(&cluster, &format!("namespace create usage --every month --zone {zone} --keep 2")));
     stdout(&dkc(&cluster, "-n usage incr acme 650"));
 
     // Node 4 replaces node 1, so the position of a node is no longer its number.

@@ -11,4 +11,5 @@ pub(crate) mod raw;
 pub(crate) mod redis_client;
 pub(crate) mod server;
 pub(crate) mod slow_link;
+pub(crate) mod time_zones;
 pub(crate) mod writers;
