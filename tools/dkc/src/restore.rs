@@ -72,10 +72,11 @@ pub(crate) fn run(client: &mut Client, args: &RestoreArgs) -> anyhow::Result<u8>
     let restore = Restore { args, mode: Mode::of(args), sources, part };
     in_scope(client, Scope::default(), |client| {
         let Some(Prepared { name, target, ids }) = restore.prepare(client).context(UNCHANGED)? else { return Ok(0) };
-        let sender = Sender::open(client, &name, target, tally, ids)?;
+        let mut sender = Sender::open(client, &name, target, tally, ids)?;
         let interrupt = Interrupt::listen()?;
         interrupt.stop_calls(client);
-        let result = restore.apply(client, sender, &interrupt, started);
+        let result = restore.apply(client, &mut sender, &interrupt, started);
+        sender.tally.warn_of_sums();
         let result = result.map_err(|error| failed_after(true, cluster::name_reached_quotas(client, error)));
         let result = result.context("the restore is unfinished; run the same command again, and nothing counts twice");
         let code = report_result(result);
@@ -137,17 +138,10 @@ impl Restore<'_> {
             return known_ids::check(client, &self.part, target, self.mode);
         }
 
-        // Clients count as soon as the namespace exists. Their counts are newer than the backup, so the sums are right,
-        // unless they come from events that were delivered again.
-        let has_keys = target.has_keys(client, &self.part)?;
-        if has_keys || self.part.prefix.as_ref().is_none_or(Vec::is_empty) {
+        // Clients count as soon as the namespace exists. Their events may be in the backup too, so they stop the restore
+        // while that is still possible. The replies to the blocks show all other writes.
+        if self.part.prefix.as_ref().is_none_or(Vec::is_empty) || target.has_keys(client, &self.part)? {
             known_ids::check_new_namespace(client, &self.part, target)?;
-        }
-        if has_keys {
-            warn(
-                "clients have counted in the namespace since this restore created it; the saved counts are added to \
-                 theirs",
-            );
         }
         Ok(())
     }
@@ -255,7 +249,7 @@ impl Restore<'_> {
     fn apply(
         &self,
         client: &mut Client,
-        mut sender: Sender,
+        sender: &mut Sender,
         interrupt: &Interrupt,
         started: Instant,
     ) -> anyhow::Result<u8> {

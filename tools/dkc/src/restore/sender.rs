@@ -7,6 +7,12 @@
 //! A backup of many periods has many small blocks. These are gathered into *groups* of the size of one full block. What
 //! must precede or follow an increment then takes one round trip for the whole group: the reads of --add, and the event
 //! ids.
+//!
+//! A plain restore asks for the new counts: one that differs from the saved count shows that a client has written the
+//! key. A block that is sent again must ask exactly as before, because shards repeat their first answer. But --add and
+//! versions before 0.7.0 do not ask, and share the name of the session. So requests that ask have another input digest.
+//! A run that resumes gets the digest of the last request. It sends the blocks of earlier runs in the same way, and its
+//! own in a new session, so that no session has both kinds.
 
 use super::event_ids::IdSender;
 use super::sources::Content;
@@ -23,7 +29,9 @@ use dkc::types::consistency::ReadConsistency;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{Sequence, SessionId};
 use dkc::types::keys::PackedKeys;
-use dkc::types::limits::{CLIENT_SESSION_MICROS_MIN, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX};
+use dkc::types::limits::{
+    CLIENT_SESSION_MICROS_MIN, CLIENT_WINDOW_BYTES_MAX, ROUND_REQUESTS_MAX, SESSION_AGE_MICROS_MAX,
+};
 use dkc::types::namespace::PartScope;
 use dkc::types::session::InputProgress;
 use dkc::wire::client::IncrementReply;
@@ -32,6 +40,11 @@ use std::time::{Duration, Instant};
 
 /// A group is sent when it has this many event ids. A hot key can have any number.
 const GROUP_IDS_MAX: u64 = 32_768;
+/// The most that a shard keeps for a key whose new count was asked for: the count, its position, and a refusal.
+const KEPT_BYTES_PER_KEY: usize = 16;
+
+// The replies to a full window and one more block fit into the session.
+const _: () = assert!((WINDOW + 1) * BLOCK_KEYS_MAX * KEPT_BYTES_PER_KEY < CLIENT_WINDOW_BYTES_MAX);
 
 pub(super) struct Sender {
     pub(super) target: Target,
@@ -78,7 +91,7 @@ impl Sender {
     ) -> anyhow::Result<Sender> {
         let (named, renew_at) = open_session(client, name)?;
         let digest = named.input.map_or(0, |input| input.digest);
-        if digest != 0 && digest != target.digest() {
+        if ![0, target.digest(), target.digest_with_counts()].contains(&digest) {
             let text = "a namespace was cleared or dropped since this restore began; begin again in an empty cluster";
             return Err(ClientError::Refused { code: ErrorCode::OtherContent, text: text.to_owned() }.into());
         }
@@ -237,10 +250,21 @@ impl Sender {
             return Ok(());
         }
         let batch = self.tally.mode.batch(&request.block)?;
-        let delivery = Delivery::Tracked { number: request.number, input_digest: self.target.digest() };
+        let want_values = self.asks_for_counts(request.number);
+        let input_digest = if want_values { self.target.digest_with_counts() } else { self.target.digest() };
+        let delivery = Delivery::Tracked { number: request.number, input_digest };
         client.select(request.scope);
-        self.in_flight.push_back((client.submit(Op::Increment { batch, want_values: false, delivery })?, request));
+        self.in_flight.push_back((client.submit(Op::Increment { batch, want_values, delivery })?, request));
         Ok(())
+    }
+
+    /// Whether the request with this number asks for the new counts. If an earlier run may have sent it, that run has
+    /// decided.
+    fn asks_for_counts(&self, number: Sequence) -> bool {
+        if number > self.named.reached {
+            return self.tally.mode == Mode::Empty;
+        }
+        self.named.input.is_some_and(|input| input.digest == self.target.digest_with_counts())
     }
 
     /// Restores the event ids of answered requests. More ids of the last block may follow.
@@ -317,7 +341,8 @@ fn open_session(client: &mut Client, name: &str) -> anyhow::Result<(Named, Insta
     if named.input.is_none_or(|input| input.is_complete) {
         bail!("another program has used the session {name}");
     }
-    // The age of a session that is resumed is unknown.
+    // A session that is resumed is renewed before the first new block. Its age is unknown, and its requests may differ
+    // from those of this run in asking for counts.
     let micros = (named.age_micros_max / 2).clamp(CLIENT_SESSION_MICROS_MIN, SESSION_AGE_MICROS_MAX);
     Ok((named, Instant::now() + Duration::from_micros(if named.resumed { 0 } else { micros })))
 }

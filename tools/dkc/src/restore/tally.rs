@@ -19,7 +19,7 @@ use std::io::{self, Write};
 /// What happens to keys that exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// The restore does not begin.
+    /// The restore does not begin. Keys that clients write after that get the saved count added, with a warning.
     Empty,
     /// They get the saved count added.
     Add,
@@ -61,6 +61,8 @@ pub(super) struct Tally {
     pub(super) restored: u64,
     /// Keys that existed before this run came to them.
     pub(super) existed: u64,
+    /// Keys whose replies show that the saved count was added to another count.
+    summed: u64,
     /// Skipped keys with a lower count than in the backup.
     lower: u64,
     expired: u64,
@@ -79,7 +81,7 @@ impl Tally {
     }
 
     pub(super) fn of_mode(mode: Mode) -> Tally {
-        Tally { mode, restored: 0, existed: 0, lower: 0, expired: 0, overflows: 0, skipped: None }
+        Tally { mode, restored: 0, existed: 0, summed: 0, lower: 0, expired: 0, overflows: 0, skipped: None }
     }
 
     /// Notes the reply to a block. Its only refusals are overflows. `table` describes a table that the options do not
@@ -104,7 +106,10 @@ impl Tally {
                     }
                 }
                 Some(_) => self.expired += 1,
-                None if reply.outcome(position) == ErrorCode::Ok => restored.push(key),
+                None if reply.outcome(position) == ErrorCode::Ok => {
+                    self.summed += u64::from(shows_sum(reply, position, saved.count));
+                    restored.push(key);
+                }
                 None => self.overflows += 1,
             }
         }
@@ -116,6 +121,21 @@ impl Tally {
     /// Completes the file of --skipped.
     pub(super) fn save_skipped(&mut self) -> anyhow::Result<()> {
         written(self.skipped.take().map_or(Ok(()), OutputFile::finish))
+    }
+
+    /// Warns if clients have written keys during a plain restore. A run that fails has to say it too, because the next
+    /// run does not get the same replies again.
+    pub(super) fn warn_of_sums(&self) {
+        if self.mode != Mode::Empty || self.summed == 0 {
+            return;
+        }
+        warn(&format!(
+            "clients had written at least {} before the restore reached them, and the saved counts were added to \
+             theirs; that is right for plain increments, but events that were delivered again now count twice, and \
+             set counts and best scores are summed; if you have such clients, stop them, delete the restored keys \
+             (with event ids, clear the namespace or use a new cluster), and restore again",
+            counted(self.summed, "key")
+        ));
     }
 
     /// Prints all numbers but that of the restored keys. Returns the exit code.
@@ -141,6 +161,14 @@ impl Tally {
             return EXIT_REFUSED;
         }
         0
+    }
+}
+
+/// Whether a reply shows that a key existed when it got its `saved` count. New counts cannot show a key that had 0.
+fn shows_sum(reply: &IncrementReply, position: usize, saved: i64) -> bool {
+    match reply.operation(position) {
+        Some(outcome) => outcome.before.is_some(),
+        None => reply.values.get(position).is_some_and(|count| *count != saved),
     }
 }
 

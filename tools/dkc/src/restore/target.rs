@@ -72,6 +72,11 @@ impl Target {
         self.namespaces.values().fold(1, add).max(1)
     }
 
+    /// The input digest of requests that ask for the new counts. Never 0. Later versions need the same one to resume.
+    pub(super) fn digest_with_counts(&self) -> u64 {
+        (!self.digest()).max(1)
+    }
+
     /// Refuses a namespace whose periods have another length. Its other settings stay as they are.
     pub(super) fn check_settings(&self, part: &Part) -> Result<(), ClientError> {
         for saved in &part.namespaces {

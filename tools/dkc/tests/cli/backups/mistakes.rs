@@ -193,7 +193,7 @@ fn a_restore_adds_to_a_client_that_was_faster_in_the_namespace_that_it_has_creat
     for options in ["", " --prefix a"] {
         let site = Site::start();
         let (code, said) = restore_behind_client(&site, options, |client| client.increment("a", 2).map(drop));
-        assert!(code == Some(0) && said.contains("the saved counts are added to theirs"), "{said}");
+        assert!(code == Some(0) && said.contains("clients had written at least 1 key before"), "{said}");
         site.assert_says(0, &format!("restore b -n shop{options}"), "has finished before");
         assert_eq!(site.printed("-n shop get a"), "7\n");
 

@@ -7,6 +7,7 @@ mod mistakes;
 mod quotas;
 mod restore;
 mod splits;
+mod sums;
 
 use std::process::Command;
 
