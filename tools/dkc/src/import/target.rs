@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
-//! session, it looks for an unfinished one of the same file.
+//! session, it looks for an unfinished one of the same file. A finished one gets a note: the command may be a retry,
+//! or the file may be the same in each period.
 
 use crate::commands::namespace::{is_at_relative, session_name};
 use crate::commands::session;
@@ -61,8 +62,9 @@ pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoi
         let mut start = retention.start_of(client.scope().at.unwrap_or(retention.periods.start(retention.present)));
         if let (Naming::Content(content), false) = (naming, choice == PeriodChoice::Absolute) {
             let mut earlier = earlier_imports(client, &namespace, content)?;
-            earlier.retain(|import| !retention.has_expired(import.period));
+            earlier.retain(|import| import.is_complete || !retention.has_expired(import.period));
             start = period_to_use(start, choice, &earlier, retention.calendar.as_ref())?;
+            note_repetition(start, &earlier, retention.calendar.as_ref());
         }
         client.select(namespace.at(start.0));
         period = Some(start);
@@ -122,4 +124,18 @@ fn period_to_use(
     }
     warn(&format!("{unfinished}, and is resumed there; {instead}"));
     Ok(period)
+}
+
+/// Says so if a new import into the `selected` period repeats one that was finished in an earlier period.
+fn note_repetition(selected: UnixSeconds, earlier: &[EarlierImport], calendar: Option<&Calendar>) {
+    if earlier.iter().any(|import| import.period == selected) {
+        return;
+    }
+    let finished = earlier.iter().filter(|import| import.is_complete && import.period < selected);
+    let Some(last) = finished.map(|import| import.period).max() else { return };
+    let [last, selected] = [last, selected].map(|start| periods::start(start, calendar));
+    warn(&format!(
+        "this file was already imported into the period since {last}, and now counts again in the period since \
+         {selected}; a job that may be retried needs --at with a date, or --session"
+    ));
 }

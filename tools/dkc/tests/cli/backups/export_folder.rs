@@ -148,6 +148,35 @@ fn an_import_resumes_in_the_period_where_it_began() {
 }
 
 #[test]
+fn an_import_that_was_finished_in_an_earlier_period_says_so_and_counts_again() {
+    const NOTE: &str = "already imported into the period since";
+    // The last one has no earlier period left.
+    for (keep, at, first_day, days) in [(3, "", 15, 1), (3, " --at 1d", 14, 1), (1, "", 15, 5)] {
+        let site = Site::start();
+        fs::write(site.path("bill.csv"), "acme,650\n").expect("written");
+        fs::write(site.path("other.csv"), "bolt,1\n").expect("written");
+        site.printed(&format!("namespace create bill --every 1d --keep {keep}"));
+        let import = |options: &str| site.run(0, &format!("-n bill{at} import {options}")).1;
+        let is_quiet = |options: &str| !import(options).contains(NOTE);
+        assert!(is_quiet("bill.csv") && is_quiet("bill.csv") && is_quiet("--session job other.csv"));
+
+        site.server.set_time(UnixSeconds(START + days * DAY));
+        let said = import("bill.csv");
+        let note = said.lines().next().expect("a message");
+        assert!(note.contains(&format!("{NOTE} 2020-06-{first_day}")) && note.contains("--session"), "{said}");
+        assert!(is_quiet("bill.csv") && is_quiet("--session job other.csv"), "they count nothing");
+        assert_eq!(site.printed(&format!("-n bill{at} list")), "acme\t650\n");
+
+        // Another file, a period that is named, and a namespace that was cleared.
+        assert!(is_quiet("other.csv"));
+        site.server.set_time(UnixSeconds(START + 6 * DAY));
+        assert!(!site.run(0, "-n bill --at 2020-06-21 import bill.csv").1.contains(NOTE));
+        site.printed("namespace clear bill");
+        assert!(is_quiet("other.csv"));
+    }
+}
+
+#[test]
 fn a_relative_time_does_not_move_an_unfinished_import() {
     let site = Site::interrupted("-n daily --at 1d import rows.csv");
     site.server.set_time(UnixSeconds(START + DAY));
