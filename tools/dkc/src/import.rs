@@ -124,7 +124,7 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     };
 
     input.finish();
-    let undo_advice = undo::explain(&mut outcome, &name, naming);
+    let undo_advice = undo::explain(client, &mut outcome, &name, naming);
     let code = report.write(&input.stats, &outcome, started.elapsed());
     undo_advice.iter().for_each(|text| warn(text));
     if code != 0 && choice != PeriodChoice::Absolute {

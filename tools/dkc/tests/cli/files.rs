@@ -46,6 +46,25 @@ impl Site {
     fn assert_counts(&self, expected: &str) {
         assert_eq!(self.pipe("", 0, "top -o csv"), expected);
     }
+
+    /// Undoes the `earlier` import, with the commands that a refusal has printed.
+    #[track_caller]
+    fn undo(&self, earlier: &str, said: &str) {
+        let step = |start: &str| said.lines().find_map(|line| line.split_once(start)).expect(start).1;
+        self.assert_says(0, earlier, "has counted all of this");
+        let commands = [
+            format!("{earlier} {}", step("at its end: ")),
+            step("same period: dkc ").to_owned(),
+            step("free the name: dkc ").to_owned(),
+            step("of step 3: dkc ").to_owned(),
+        ];
+        for command in commands {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", &format!("\"$0\" {command}"), env!("CARGO_BIN_EXE_dkc")]).current_dir(&self.folder);
+            let output = shell.env("DKC_ENDPOINTS", self.server.endpoint()).output().expect("sh runs");
+            assert!(output.status.success(), "{command}: {output:?}");
+        }
+    }
 }
 
 #[test]
@@ -121,19 +140,33 @@ fn a_file_that_was_counted_in_another_reading_is_refused_until_that_is_undone() 
         assert_eq!(said.contains("free the name to count all of it"), !session.is_empty(), "{said}");
         site.assert_counts("c,7\na,-5120\n");
 
-        // The steps, with the commands of the message.
-        let step = |start: &str| said.lines().find_map(|line| line.split_once(start)).expect(start).1;
-        let earlier = format!("{import} --format text");
-        site.assert_says(0, &earlier, "has counted all of this");
-        let script = format!("\"$0\" {earlier} {}", step("at its end: "));
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &script, env!("CARGO_BIN_EXE_dkc")]).current_dir(&site.folder);
-        assert!(shell.output().expect("sh runs").status.success());
-        site.pipe("", 0, step("same period: dkc "));
-        site.pipe("", 0, step("free the name: dkc "));
+        site.undo(&format!("{import} --format text"), &said);
         site.assert_says(0, &format!("{import} --format csv"), "3 rows counted");
         site.assert_counts("a,5400\nb,180\nc,2\n");
         site.assert_says(4, &import, "took a quoted text for one column");
+    }
+}
+
+#[test]
+fn imports_that_need_the_same_subtraction_are_each_undone_as_often_as_needed() {
+    let logs: [(&str, &[u8]); 2] =
+        [("a.log", b"acme \"POST /chat\" 200 7 1000\n"), ("b.log", b"acme \"POST /chat\" 200 3 1000\n")];
+    for scope in ["", "-n bill "] {
+        let site = Site::with_files(&logs);
+        site.pipe("", 0, "namespace create bill");
+        let import = |file: &str, format: &str| {
+            format!("{scope}import --separator space --key-column 1 --count-column 4 {file} --format {format}")
+        };
+        for (file, _) in logs {
+            site.pipe("", 0, &import(file, "text"));
+        }
+        for (earlier, later, count) in [("text", "csv", "10\n"), ("csv", "text", "400\n"), ("text", "csv", "10\n")] {
+            for (file, _) in logs {
+                site.undo(&import(file, earlier), &site.pipe("", 4, &import(file, later)));
+                site.pipe("", 0, &import(file, later));
+            }
+            assert_eq!(site.pipe("", 0, &format!("{scope}get acme")), count);
+        }
     }
 }
 
