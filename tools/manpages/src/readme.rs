@@ -47,7 +47,7 @@ fn the_commands_in_the_documents_exist() {
     let pages = pages();
     let lines = pages.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
-        let command = command.split(" > ").next().unwrap_or_default();
+        let command = command.split(" > ").next().unwrap_or_default().replace("\"$event_time\"", "2026-12-24T18:30");
         let is_prefix = |word: &&str| *word == "sudo" || word.starts_with("REDISCLI_AUTH=");
         // The shell removes the quotes around a pattern.
         let words: Vec<&str> = command.split(' ').skip_while(is_prefix).map(|word| word.trim_matches('\'')).collect();

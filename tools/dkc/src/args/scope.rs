@@ -228,7 +228,11 @@ fn parse_every(text: &str) -> Result<Every, String> {
     let every = whole_time(text).filter(|every| (1..=NAMESPACE_PERIOD_SECONDS_MAX.into()).contains(&every.as_secs()));
     let fixed = every.map(|every| Every::Fixed(every.as_secs() as u32));
     let every = CalendarUnit::named(text).map(Every::Calendar).or(fixed);
-    every.ok_or_else(|| "expected day, week, month, or a time from 1s to 366d, such as 1m, 1h or 1d".into())
+    every.ok_or_else(|| {
+        "expected day, week, month, or a time from 1s to 366d, such as 1m, 1h or 1d; there is no calendar year, so \
+         count by month with --keep 12, and read with --periods 12"
+            .into()
+    })
 }
 
 fn parse_at(text: &str) -> Result<At, String> {
