@@ -39,6 +39,8 @@ impl Site {
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dkc"));
         command.args(line.split(' ')).env("DKC_ENDPOINTS", self.server.endpoint()).current_dir(&self.folder);
+        // On a busy machine, a large import or restore can need more than the default.
+        command.env("DKC_TIMEOUT", "120");
         command
     }
 

@@ -26,7 +26,7 @@ impl Site {
 
     /// Starts a restore, and waits until it has come far enough.
     fn restore_until(&self, line: &str, mut has_come: impl FnMut() -> bool) -> Child {
-        let mut restore = self.command(line).env("DKC_TIMEOUT", "120").stderr(Stdio::piped()).spawn().unwrap();
+        let mut restore = self.command(line).stderr(Stdio::piped()).spawn().unwrap();
         while !has_come() {
             assert_eq!(restore.try_wait().unwrap(), None, "{line}");
         }
