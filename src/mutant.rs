@@ -594,6 +594,11 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
     Mutant { name: "leaving-nodes-awaited", what: "a move waits for a silent node although that is leaving" },
+    Mutant { name: "returning-replicas-replaced", what: "replicas are re-replicated while their node is starting" },
+    Mutant {
+        name: "returning-nodes-copy-their-replicas",
+        what: "a node that returns moves replicas between its stores",
+    },
     Mutant {
         name: "silence-from-before-leading",
         what: "a new controller counts silence since the start of its process",

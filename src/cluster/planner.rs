@@ -17,6 +17,10 @@
 //! A shard moves by one replica at a time, and only when its leader has reported that it is where the last placement
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
 //!
+//! The stores of a returning node start one after another, and each replica counts as dead until its own leader has
+//! reached it. So these replicas get a minute to answer. They move to another store of their own node only when that
+//! has been running for `dead-after`.
+//!
 //! If two nodes fail, the shards lose their majority that have two of three replicas there. So each node should have
 //! shards in common with few others, in the way of copysets (Cidon and others, USENIX ATC 2013). New clusters are
 //! created like this (`place_in_ring`), and where several stores are equally good for a replica, the planner prefers
@@ -49,6 +53,8 @@ pub(crate) const NODE_UNREACHABLE_MICROS_MAX: u64 = 8_000_000;
 pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
 /// A store that should get a replica and is unreachable for this long is given up for another one.
 const TARGET_UNREACHABLE_MICROS_MAX: u64 = 60_000_000;
+/// After a node has returned, its replicas have this long to answer before they are re-replicated to other nodes.
+const RETURN_MICROS_MAX: u64 = 60_000_000;
 /// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
 const SLOW_MOVE_MICROS: u64 = 120_000_000;
 /// A store is full when it uses this much of its memory limit.
@@ -81,6 +87,9 @@ pub struct Observed {
     /// The nodes that have not reported to this controller. They may have been unreachable for much longer than it
     /// knows.
     pub unseen: BTreeSet<NodeId>,
+    /// How long ago each node came back from a long outage, or first reported to this controller, microseconds. A node
+    /// that is missing here has been running for long, or is unseen.
+    pub returned_micros: BTreeMap<NodeId, u64>,
     /// The nodes that have no disk space for replicas.
     pub disk_full: BTreeSet<NodeId>,
     /// For how long each shard that is moving has had its placement, microseconds.

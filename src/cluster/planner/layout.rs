@@ -7,8 +7,8 @@ use super::leaders::leader_weight;
 use super::problems::{Obstacle, Problem, Problems};
 use super::{
     ANSWER_MICROS_MAX, FULL_PERCENT, NODE_UNREACHABLE_MICROS_MAX, Observed, PLACEMENTS_MAX, RECEIVED_BYTES_MAX,
-    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX, meta_nodes,
-    meta_replicas, slow_move_micros,
+    RECEIVED_REPLICAS_MAX, REPLICA_BYTES_MIN, RETURN_MICROS_MAX, SHARD_BYTES_MAX, TARGET_UNREACHABLE_MICROS_MAX,
+    meta_nodes, meta_replicas, slow_move_micros,
 };
 use crate::cluster::FoundingMap;
 use crate::cluster::state::ClusterState;
@@ -28,6 +28,8 @@ pub(super) struct NodeEntry {
     pub(super) stores: Range<usize>,
     pub(super) is_drained: bool,
     pub(super) silent_micros: u64,
+    /// How long ago it came back from an outage. `None` if it is unreachable or leaving, or was not away.
+    returned_micros: Option<u64>,
     /// Whether it may get replicas and leaders: it is active and not drained, and answers.
     pub(super) is_usable: bool,
     /// Whether it has no disk space for replicas. It then gets only replicas that must move and have no other place.
@@ -85,19 +87,6 @@ pub(super) struct ReplicaEntry {
     pub(super) health: Health,
 }
 
-impl ReplicaEntry {
-    /// A voter, as its leader reports it.
-    fn new(store: usize, member: &MemberLoad, dead_after_micros: u64) -> ReplicaEntry {
-        let health = match member.silent_micros {
-            silent if silent > dead_after_micros => Health::Dead,
-            silent if silent > ANSWER_MICROS_MAX => Health::Silent,
-            _ if !member.is_caught_up => Health::Behind,
-            _ => Health::Ready,
-        };
-        ReplicaEntry { store, health }
-    }
-}
-
 /// A shard, and where its replicas should be.
 pub(super) struct ShardEntry {
     pub(super) id: ShardId,
@@ -106,6 +95,8 @@ pub(super) struct ShardEntry {
     pub(super) replicas: Vec<ReplicaEntry>,
     /// Whether its leader reports that the replicas are where they should be, and it has no new placement yet.
     pub(super) is_settled: bool,
+    /// The nodes that have returned within `dead-after`, and whose replica of the shard has not answered yet.
+    returning: Vec<usize>,
 }
 
 /// A shard on its way to its newest placement that waits for stores that do not answer.
@@ -257,6 +248,7 @@ impl Layout {
             // again at once.
             let is_seen = silent_micros <= NODE_UNREACHABLE_MICROS_MAX.min(self.dead_after_micros / 2)
                 && !observed.unseen.contains(&described.node);
+            let returned_micros = observed.returned_micros.get(&described.node).copied();
             self.nodes.push(NodeEntry {
                 id: described.node,
                 number,
@@ -269,6 +261,7 @@ impl Layout {
                 stores: first..self.stores.len(),
                 is_drained,
                 silent_micros,
+                returned_micros: returned_micros.filter(|_| is_seen && record.state == NodeState::Active),
                 is_usable: record.state == NodeState::Active && !is_drained && is_seen,
                 is_disk_full: observed.disk_full.contains(&described.node),
                 peer_address: described.peers.clone(),
@@ -310,7 +303,8 @@ impl Layout {
 
         // Of two replicas only the first one votes.
         let voters = members.iter().filter(|(_, member)| member.is_voter || wanted.len() == 2);
-        let voters = voters.map(|(store, member)| ReplicaEntry::new(*store, member, self.dead_after_of(*store)));
+        let voters =
+            voters.map(|(store, member)| ReplicaEntry { store: *store, health: self.health_of(*store, member) });
         let voters: Vec<ReplicaEntry> = voters.collect();
 
         // The tables show the placement, so a replica that is still on its way counts as ready.
@@ -320,7 +314,9 @@ impl Layout {
         let missing: Vec<usize> = wanted.iter().copied().filter(|store| voter_at(*store).is_none()).collect();
         let is_there = is_followed && members.len() == wanted.len() && missing.is_empty();
         let is_settled = is_current && !wanted.is_empty() && (is_there || self.is_forecast);
-        self.shards.push(ShardEntry { id, bytes, replicas, is_settled });
+        let returning = members.iter().filter(|(store, member)| self.is_returning(*store, member, u64::MAX));
+        let returning = returning.map(|(store, _)| self.stores[*store].node).collect();
+        self.shards.push(ShardEntry { id, bytes, replicas, is_settled, returning });
 
         for store in &wanted {
             self.add_replica(at, *store);
@@ -337,6 +333,27 @@ impl Layout {
         let moving_micros = observed.moving_micros.get(&id).copied().unwrap_or(0);
         self.explain_delays(at, &members, &missing, moving_micros);
         self.find_stuck(at, &members, voters, is_stable);
+    }
+
+    /// How well a voter in this store does, by the report of its leader.
+    fn health_of(&self, store: usize, member: &MemberLoad) -> Health {
+        match member.silent_micros {
+            _ if self.is_returning(store, member, RETURN_MICROS_MAX) && !mutant!("returning-replicas-replaced") => {
+                Health::Silent
+            }
+            silent if silent > self.dead_after_of(store) => Health::Dead,
+            silent if silent > ANSWER_MICROS_MAX => Health::Silent,
+            _ if !member.is_caught_up => Health::Behind,
+            _ => Health::Ready,
+        }
+    }
+
+    /// Whether a silent replica may still answer, because its node has returned within this time, and within
+    /// `dead-after`. A replica that has lost its log never will.
+    fn is_returning(&self, store: usize, member: &MemberLoad, within_micros: u64) -> bool {
+        let is_recent = |micros| micros <= within_micros.min(self.dead_after_micros);
+        let is_silent = member.silent_micros > ANSWER_MICROS_MAX && member.silent_micros != u64::MAX;
+        is_silent && self.node_of(store).returned_micros.is_some_and(is_recent)
     }
 
     /// How long a store has not replied to the leader of a shard with these members.
@@ -565,6 +582,9 @@ impl Layout {
     /// Whether a store may have a replica of the shard, and works.
     pub(super) fn may_receive(&self, store: usize, shard: usize) -> bool {
         let StoreEntry { node, is_suspect, .. } = self.stores[store];
+        if self.shards[shard].returning.contains(&node) && !mutant!("returning-nodes-copy-their-replicas") {
+            return false;
+        }
         let node = &self.nodes[node];
         // The nodes that a dry run imagines have no addresses.
         let has_links = !node.peer_address.is_empty() || self.nodes.len() > 1;

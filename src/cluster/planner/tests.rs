@@ -829,4 +829,5 @@ fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
 
 mod leaders;
 mod problems;
+mod returns;
 mod splits;

@@ -108,7 +108,7 @@ impl Store {
         if from.store == StoreId(0) && report.revision < self.cluster.state.nodes_revision() {
             self.send_control(from, ControlMessage::Cluster(Arc::clone(&self.cluster.state)));
         }
-        if self.is_controller() && self.controller.note_report(self.now, from, report) {
+        if self.is_controller() && self.controller.note_report(self.now, &self.cluster.state, from, report) {
             self.run_planner();
         }
     }

@@ -84,6 +84,8 @@ pub(crate) struct Controller {
     shards: BTreeMap<ShardId, (Micros, StoreLocation, ShardLoad)>,
     /// For how long a node has not answered the leader of a shard, and when that was reported.
     unanswered: BTreeMap<NodeId, (Micros, u64)>,
+    /// When each node came back from a long outage. For all that this controller knows, its first report was a return.
+    returned: BTreeMap<NodeId, Micros>,
     /// When new nodes have asked for their admission. That counts as contact until they report.
     admitted: BTreeMap<NodeId, Micros>,
     /// Until when nodes are drained, by the change that drained them.
@@ -170,6 +172,7 @@ impl Controller {
             observed.silent_micros.insert(node, self.silent_micros(now, node));
             observed.unseen.extend(self.heard(node).is_none().then_some(node));
         }
+        observed.returned_micros.extend(self.returned.iter().map(|(node, at)| (*node, since(now, *at))));
 
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));
@@ -234,7 +237,20 @@ impl Controller {
 
     /// Notes the report of a store. Returns whether its replicas have changed: a finished move makes room for the next
     /// one.
-    pub(super) fn note_report(&mut self, now: Micros, from: StoreLocation, report: &Arc<LoadReport>) -> bool {
+    pub(super) fn note_report(
+        &mut self,
+        now: Micros,
+        state: &ClusterState,
+        from: StoreLocation,
+        report: &Arc<LoadReport>,
+    ) -> bool {
+        // After a shorter outage, the node's replicas have the other half of `dead-after` to answer. If that counted
+        // too, a silent store of a flapping node would never be replaced.
+        let outage_min = state.settings().dead_after_micros / 2;
+        if self.heard(from.node).is_none_or(|at| since(now, at) > outage_min) {
+            self.returned.insert(from.node, now);
+        }
+
         self.note_shards(now, from, report);
         let before = self.reports.insert(from, (now, Arc::clone(report)));
         before.is_none_or(|(_, before)| !has_same_replicas(&before, report))

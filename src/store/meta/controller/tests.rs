@@ -59,6 +59,19 @@ fn a_new_controller_learns_how_long_nodes_have_been_silent() {
 }
 
 #[test]
+fn a_node_returns_with_its_first_report_and_after_a_long_outage_but_not_when_it_flaps() {
+    let (state, mut controller) = begin(report([0; 4]));
+    let mut returned_at = |seconds: u64, store| {
+        let now = NOW.plus(seconds * SECOND);
+        controller.note_report(now, &state, StoreLocation { store: StoreId(store), ..at(2) }, &Arc::default());
+        seconds - controller.observed(now, &state, &many_shards()).returned_micros[&NodeId(2)] / SECOND
+    };
+    assert_eq!(returned_at(1, 0), 1, "it may have returned just before this controller was elected");
+    assert_eq!([returned_at(4, 1), returned_at(200, 0), returned_at(500, 0)], [1; 3]);
+    assert_eq!([returned_at(801, 0), returned_at(804, 1)], [801; 2], "more than half of ten minutes");
+}
+
+#[test]
 fn a_new_controller_does_not_wait_for_a_dead_node() {
     for (silent, waits) in [(500, false), (0, true)] {
         let (state, mut controller) = begin(report([0, 0, 0, silent]));
