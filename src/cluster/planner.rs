@@ -17,6 +17,9 @@
 //! A shard moves by one replica at a time, and only when its leader has reported that it is where the last placement
 //! wants it. The planner remembers nothing: it can stop after any step, on any node, and go on elsewhere.
 //!
+//! A new replica goes to a host without another one if possible, and balancing never raises their number on a host. But
+//! hosts are not zones: no replica moves only because it shares a host, and a lost host does not pause repair.
+//!
 //! The stores of a returning node start one after another, and each replica counts as dead until its own leader has
 //! reached it. So these replicas get a minute to answer. They move to another store of their own node only when that
 //! has been running for `dead-after`.

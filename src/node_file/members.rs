@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checksum::hex;
 use crate::types::cluster::address_of;
+pub use crate::types::cluster::is_loopback;
 use crate::types::ids::{NodeId, NodeNumber, StoreId};
 use crate::types::limits::{PEER_PORTS_ABOVE, STORES_MAX};
 use crate::types::location::{StoreAddress, StoreLocation};
@@ -148,14 +149,6 @@ impl JoinRecord {
         let replaces = Some(NodeNumber(self.replaces)).filter(|node| *node != NodeNumber(0));
         Invitation { number: self.invitation, replaces, mac: self.mac }
     }
-}
-
-/// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own
-/// name to loopback, and other machines still reach them by it.
-#[must_use]
-pub fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]

@@ -87,6 +87,14 @@ impl NodeDescription {
         self.locations().filter_map(address)
     }
 
+    /// The host in its address for other nodes, in lower case. `None` without such an address, and on loopback: there,
+    /// each node stands for a machine of its own.
+    #[must_use]
+    pub fn host(&self) -> Option<String> {
+        let (host, _) = self.peers.rsplit_once(':')?;
+        (!is_loopback(&self.peers)).then(|| host.to_ascii_lowercase())
+    }
+
     /// Whether the zone has a valid name.
     #[must_use]
     pub fn has_valid_zone(&self) -> bool {
@@ -100,6 +108,14 @@ pub fn address_of(first: &str, store: StoreId) -> Option<String> {
     let (host, port) = first.rsplit_once(':')?;
     let port = port.parse::<u16>().ok().filter(|&port| port > 0 && !host.is_empty())?.checked_add(store.0)?;
     Some(format!("{host}:{port}"))
+}
+
+/// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own
+/// name to loopback, and other machines still reach them by it.
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<core::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// A change that an operator asks for, or a new node.

@@ -14,6 +14,9 @@ use crate::wire::client::Status;
 /// How many nodes a finding names.
 const NODES_NAMED_MAX: usize = 5;
 
+/// How many hosts with a shard's majority get a finding.
+const HOSTS_NAMED_MAX: usize = 5;
+
 /// What to do about a memory quota that is reached, or almost.
 pub const QUOTA_REMEDY: &str =
     "Delete keys, clear a namespace, or raise it as an admin: `dkc cluster set --memory-quota PATTERN=SIZE`";
@@ -100,6 +103,7 @@ impl Health {
         findings.warnings(&shards, leaderless);
         findings.own_network();
         findings.quotas();
+        findings.all.extend(survey.host_majorities());
         findings.all.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         Health { summary: format!("{of_shards}; {of_nodes}"), findings: findings.all }
     }
@@ -213,6 +217,43 @@ impl Survey {
             WarningKind::CommitsStalled => Severity::Critical,
             _ => Severity::Warning,
         }
+    }
+
+    /// A notice for each host that has the majority of a shard's replicas, unless the whole cluster is on one host.
+    /// Servers do not warn of that, because older clients take every unknown warning for a failure.
+    #[must_use]
+    pub fn host_majorities(&self) -> Vec<Finding> {
+        let present =
+            self.status.iter().flat_map(|status| &status.nodes).filter(|node| node.state != NodeState::Removed);
+        let hosts: BTreeMap<NodeId, String> =
+            present.filter_map(|node| Some((node.description.node, node.description.host()?))).collect();
+        if hosts.values().collect::<BTreeSet<_>>().len() < 2 {
+            return Vec::new();
+        }
+
+        // A single replica is a majority wherever it is.
+        let shards = self.shard_leaders();
+        let mut majorities = BTreeMap::<&String, usize>::new();
+        for (node, leader) in shards.values().flatten() {
+            let followers = leader.peers.iter().filter(|peer| peer.is_voter).map(|peer| peer.place.node);
+            let voters: Vec<_> = followers.chain([*node]).map(|node| hosts.get(&node)).collect();
+            let has_most = |host: &&String| 2 * voters.iter().filter(|one| **one == Some(*host)).count() > voters.len();
+            if let Some(host) = voters.iter().copied().flatten().find(has_most).filter(|_| voters.len() >= 3) {
+                *majorities.entry(host).or_default() += 1;
+            }
+        }
+
+        let finding = |(host, count): (&String, usize)| Finding {
+            severity: Severity::Notice,
+            text: format!(
+                "The loss of host {} would stop {count} of {} shards, because it has a majority of their replicas.",
+                escape(host.as_bytes()),
+                shards.len()
+            ),
+            remedy: "Use at least three hosts. Then keep one node on each, or give the nodes of each host a `--zone`."
+                .to_owned(),
+        };
+        majorities.into_iter().take(HOSTS_NAMED_MAX).map(finding).collect()
     }
 
     /// The cluster's format level and the newest one that a node supports, if the first is lower.
@@ -480,6 +521,7 @@ fn has(count: usize) -> &'static str {
 mod tests {
     use super::*;
     use crate::client::ClientError;
+    use crate::types::cluster::{NodeDescription, NodeStatus};
     use crate::types::ids::StoreId;
     use crate::types::quota::{QuotaSize, QuotaUse};
     use crate::types::status::PeerStatus;
@@ -570,6 +612,39 @@ mod tests {
         assert_eq!(texts(&health(700)), [r#"The memory quota of "ads\u{202e}*" is almost reached on node 2."#]);
         assert!(texts(&health(800))[0].ends_with("is reached on node 2, so new keys and event ids are refused."));
         assert!(!Health::of(&survey).is_healthy(), "without the figures, the quota may be reached");
+    }
+
+    #[test]
+    fn a_majority_on_one_of_several_hosts_is_a_notice() {
+        // Shard 0 is on nodes 1, 2 and 3, and shard 1 on nodes 1, 3 and 4.
+        let health = |hosts: [&str; 4], is_voter: bool| {
+            let mut survey = survey(&[], |store| {
+                for (shard, followers) in store.shards.iter_mut().zip([[2, 3], [3, 4]]) {
+                    for (peer, node) in shard.peers.iter_mut().zip(followers) {
+                        (peer.place.node, peer.is_voter) = (NodeId(node), is_voter);
+                    }
+                }
+            });
+            survey.nodes[0].status.as_mut().expect("reachable").node = NodeId(1);
+            let node = |(node, host): (u64, &str)| {
+                let peers = format!("{host}:{}", 8400 + node);
+                let description = NodeDescription { node: NodeId(node), peers, ..NodeDescription::default() };
+                NodeStatus { description, ..NodeStatus::default() }
+            };
+            let nodes = (1..).zip(hosts).map(node).collect();
+            survey.status = Some(ClusterStatus { nodes, ..ClusterStatus::default() });
+            Health::of(&survey)
+        };
+        let shared = health(["db1", "db2", "db3", "DB1"], true);
+        assert!(shared.is_healthy());
+        assert_eq!(
+            texts(&shared),
+            ["The loss of host db1 would stop 1 of 2 shards, because it has a majority of their replicas."]
+        );
+        for hosts in [["db1", "db2", "db3", "db2"], ["db1"; 4], ["127.0.0.1", "localhost", "[::1]", "127.0.0.1"]] {
+            assert_eq!(health(hosts, true).findings, [], "{hosts:?}");
+        }
+        assert_eq!(health(["db1", "db2", "db3", "db1"], false).findings, [], "learners are no part of a majority");
     }
 
     #[test]

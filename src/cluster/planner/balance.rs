@@ -13,6 +13,8 @@ const DIFFERENCE_FACTOR_MIN: f64 = 1.25;
 struct Donation {
     /// How much emptier its store is than the fullest one, rounded.
     level: u64,
+    /// Whether the move leaves as many replicas together on a host as before.
+    keeps_neighbours: bool,
     /// Nodes of other replicas with which the receiving node has no shard in common yet.
     strangers: usize,
     /// The preferred leader stays if possible: leaders are balanced by themselves, and that costs less.
@@ -94,7 +96,9 @@ impl Layout {
                 }
                 if let Some(replica) = self.may_move(shard, from, receiver) {
                     let strangers = self.strangers(self.stores[receiver].node, self.others(shard, replica));
-                    let donation = Donation { level, strangers, leads: replica == 0, shard, replica };
+                    let on_host = |store: usize| self.on_host(self.stores[store].node, self.others(shard, replica));
+                    let keeps_neighbours = on_host(receiver) == on_host(from);
+                    let donation = Donation { level, keeps_neighbours, strangers, leads: replica == 0, shard, replica };
                     best = Some(best.map_or(donation, |best| best.min(donation)));
                 }
             }
@@ -103,15 +107,17 @@ impl Layout {
     }
 
     /// The shard's replica in one store, if it can move to another one: that has room, its node has no other replica,
-    /// and no more replicas than before share a zone.
+    /// and no more replicas than before share a zone or a host.
     fn may_move(&self, shard: usize, from: usize, to: usize) -> Option<usize> {
         let replica = self.shards[shard].replicas.iter().position(|replica| replica.store == from)?;
         let others = self.others(shard, replica);
         let node = self.stores[to].node;
         let is_free = others.clone().all(|other| self.stores[other].node != node);
-        let keeps_zones = self.in_zone(node, others.clone()) <= self.in_zone(self.stores[from].node, others);
+        let donor = self.stores[from].node;
+        let keeps_zones = self.in_zone(node, others.clone()) <= self.in_zone(donor, others.clone());
+        let keeps_hosts = self.on_host(node, others.clone()) <= self.on_host(donor, others);
         let has_room = !self.nodes[node].is_disk_full && self.fits(to, self.shards[shard].bytes);
-        let may = is_free && keeps_zones && has_room && self.may_receive(to, shard);
+        let may = is_free && keeps_zones && keeps_hosts && has_room && self.may_receive(to, shard);
         may.then_some(replica)
     }
 }

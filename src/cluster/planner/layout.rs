@@ -25,6 +25,8 @@ pub(super) struct NodeEntry {
     /// Nodes of one zone have the same number. A node without a zone has a number of its own.
     pub(super) zone: usize,
     pub(super) zone_name: String,
+    /// Nodes on one host have the same number. A node on loopback has a number of its own.
+    host: usize,
     pub(super) stores: Range<usize>,
     pub(super) is_drained: bool,
     pub(super) silent_micros: u64,
@@ -160,6 +162,8 @@ struct Candidate {
     is_disk_full: bool,
     /// Number of other replicas in its zone.
     in_zone: usize,
+    /// Number of other replicas on its host.
+    on_host: usize,
     /// Its share of memory in use, rounded.
     level: u64,
     /// Nodes of other replicas with which its node has no shard in common yet.
@@ -194,12 +198,7 @@ impl Layout {
         };
         layout.add_nodes(state, observed);
 
-        // The size of the meta shard depends on the nodes that are present. A drained node counts even if it is silent.
-        let is_present = |node: &&NodeEntry| {
-            node.state == NodeState::Active && (node.is_drained || node.silent_micros <= settings.dead_after_micros)
-        };
-        let zones = layout.nodes.iter().filter(is_present).map(|node| node.zone).collect();
-        layout.meta_replication_factor = meta_replicas(replication_factor, meta_nodes(zones));
+        layout.meta_replication_factor = layout.meta_size(state.locations_of(map, ShardId::META).len());
 
         // The meta shard comes first: the planner knows it by position 0.
         for shard in std::iter::once(ShardId::META).chain(state.shards(map)) {
@@ -208,6 +207,22 @@ impl Layout {
         }
         layout.share_mean = layout.mean_share();
         layout
+    }
+
+    /// How many replicas the meta shard should have, if it has `placed` now. That depends on the nodes that are present.
+    /// A drained node counts even if it is silent.
+    fn meta_size(&self, placed: usize) -> usize {
+        let is_present = |node: &&NodeEntry| {
+            node.state == NodeState::Active && (node.is_drained || node.silent_micros <= self.dead_after_micros)
+        };
+        let size_by = |domain: fn(&NodeEntry) -> usize| {
+            let domains = self.nodes.iter().filter(is_present).map(domain).collect();
+            meta_replicas(self.replication_factor, meta_nodes(domains))
+        };
+
+        // It does not grow if that would give one host a majority. But hosts never make it shrink.
+        let by_zones = size_by(|node| node.zone);
+        if placed >= by_zones { by_zones } else { by_zones.min(size_by(|node| node.host)) }
     }
 
     /// Adds the nodes that were not removed, in the order of their ids, and their stores, as yet without replicas.
@@ -220,6 +235,7 @@ impl Layout {
         let (count, sum) = known.fold((0.0, 0.0), |(count, sum), one| (count + 1.0, sum + one.memory_bytes_max as f64));
 
         let mut zones = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
         for (at, (number, record)) in present.into_iter().enumerate() {
             let described = &record.description;
             let first = self.stores.len();
@@ -258,6 +274,10 @@ impl Layout {
                     zone => *zones.entry(zone).or_insert(at),
                 },
                 zone_name: described.zone.clone(),
+                host: described
+                    .host()
+                    .filter(|_| !mutant!("hosts-ignored"))
+                    .map_or(at, |host| *hosts.entry(host).or_insert(at)),
                 stores: first..self.stores.len(),
                 is_drained,
                 silent_micros,
@@ -597,6 +617,11 @@ impl Layout {
         others.filter(|other| self.node_of(*other).zone == self.nodes[node].zone).count()
     }
 
+    /// How many of these stores are on the same host as the node.
+    pub(super) fn on_host(&self, node: usize, others: impl Iterator<Item = usize>) -> usize {
+        others.filter(|other| self.node_of(*other).host == self.nodes[node].host).count()
+    }
+
     /// How many of these stores are on nodes that have no shard in common with the node.
     pub(super) fn strangers(&self, node: usize, others: impl Iterator<Item = usize>) -> usize {
         others.filter(|other| !self.is_near(node, self.stores[*other].node)).count()
@@ -626,6 +651,7 @@ impl Layout {
         let mut obstacle = self.drained_without(shard).map_or(Obstacle::Nodes, Obstacle::Drained);
         for (at, node) in self.nodes.iter().enumerate().filter(|(at, node)| node.is_usable && !is_other(*at)) {
             let in_zone = self.in_zone(at, others.iter().copied());
+            let on_host = self.on_host(at, others.iter().copied());
             let strangers = self.strangers(at, others.iter().copied());
             for store in node.stores.clone().filter(|store| self.may_receive(*store, shard)) {
                 if self.shards[shard].replicas.iter().any(|replica| replica.store == store) {
@@ -641,7 +667,7 @@ impl Layout {
                 let level = (share / step) as u64;
                 let is_disk_full = node.is_disk_full;
                 let share_bits = share.to_bits();
-                let candidate = Candidate { is_disk_full, in_zone, level, strangers, share_bits, store };
+                let candidate = Candidate { is_disk_full, in_zone, on_host, level, strangers, share_bits, store };
                 if best.is_none_or(|best| candidate < best) {
                     best = Some(candidate);
                 }
@@ -651,9 +677,11 @@ impl Layout {
             }
         }
 
-        // Even an urgent replica waits, rather than go to a node without disk space while a busy store has some.
+        // Even an urgent replica waits for a busy store, rather than go to a node without disk space, or to the host of
+        // another replica: nothing would move it away from there.
         let best = best.ok_or(obstacle)?;
-        let free = best_free.filter(|free| free.is_disk_full == best.is_disk_full).ok_or(Obstacle::Busy)?;
+        let is_as_safe = |free: &Candidate| free.is_disk_full == best.is_disk_full && free.on_host <= best.on_host;
+        let free = best_free.filter(is_as_safe).ok_or(Obstacle::Busy)?;
         let slack = self.slack().max(self.share_of(shard, free.store));
         let is_much_fuller = f64::from_bits(free.share_bits) > f64::from_bits(best.share_bits) + slack;
         let is_worse = free.in_zone != best.in_zone || is_much_fuller;

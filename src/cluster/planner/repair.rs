@@ -218,7 +218,8 @@ impl Layout {
     }
 
     /// Removes the surplus replicas. It prefers to keep, in this order: healthy ones, those on nodes that are neither
-    /// leaving nor drained, those in different zones, and those in the emptiest stores.
+    /// leaving nor drained, those in different zones and on different hosts, and those in the
+    /// emptiest stores.
     fn remove_replicas(&mut self, shard: usize) {
         let before = &self.shards[shard].replicas;
         let mut replicas = before.clone();
@@ -230,7 +231,8 @@ impl Layout {
                 let is_staying = self.nodes[entry.node].state == NodeState::Active;
                 let share = Reverse(self.share(store).to_bits());
                 let is_drained = self.nodes[entry.node].is_drained;
-                (health, is_staying, !is_drained, Reverse(self.in_zone(entry.node, others)), share, Reverse(*at))
+                let neighbours = (self.in_zone(entry.node, others.clone()), self.on_host(entry.node, others));
+                (health, is_staying, !is_drained, Reverse(neighbours), share, Reverse(*at))
             };
             let Some(worst) = (0..replicas.len()).min_by_key(value) else { return };
             replicas.remove(worst);

@@ -827,6 +827,7 @@ fn another_replica_is_kept_if_the_one_dies_that_was_to_be_the_last() {
     assert!(world.groups.values().all(|group| group.voters.len() == 1 && world.is_up(&group.voters[0])));
 }
 
+mod hosts;
 mod leaders;
 mod problems;
 mod returns;

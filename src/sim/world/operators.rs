@@ -26,13 +26,19 @@ impl World {
     /// What a node says about itself.
     pub(super) fn description(&self, node: usize) -> NodeDescription {
         let id = self.nodes[node].id;
+        let port = 8400 + u64::from(self.nodes[node].moves);
+        // In a quarter of the worlds, the nodes share three hosts.
+        let peers = match self.config.founding_map.routing_seed % 4 {
+            0 => format!("host{}:{}", id.0 % 3, port + 200 * id.0),
+            _ => format!("node{id}:{port}"),
+        };
         NodeDescription {
             node: id,
             incarnation: id.0,
             stores: self.stores as u16,
             zone: self.nodes[node].zone.clone(),
             clients: format!("store:{}", node * self.stores + 1),
-            peers: format!("node{id}:{}", 8400 + self.nodes[node].moves),
+            peers,
             // The checks of a single node need each shard in one log, so its planner must find no store full.
             memory_bytes_max: self.nodes[node].memory_bytes_max.filter(|_| self.is_cluster()).unwrap_or(0),
         }

@@ -94,6 +94,9 @@ fn write_text(
     quotas::write_uses(out, quotas)?;
     cluster.status.iter().try_for_each(|status| write_splits(out, status))?;
     write_warnings(out, cluster, quotas)?;
+    for finding in cluster.host_majorities() {
+        writeln!(out, "note: {} {}", finding.text, finding.remedy)?;
+    }
 
     // In a large cluster, totals replace the nodes that have no problem.
     let lists_all = details || nodes.len() <= NODES_LISTED_MAX;

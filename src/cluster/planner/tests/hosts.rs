@@ -1,0 +1,136 @@
+//! Tests of nodes that share a host.
+
+use super::*;
+
+fn on_host(node: u64, host: &str, shape: Shape) -> NodeDescription {
+    let port = 7400 + 100 * node;
+    let (clients, peers) = (format!("{host}:{port}"), format!("{host}:{}", port + 10_000));
+    NodeDescription { clients, peers, ..description(node, shape) }
+}
+
+/// A new cluster with a node on each of these hosts. Its replicas were placed without regard to them.
+fn founded_on(hosts: &[&str]) -> World {
+    let mut world = World::new(1, hosts.len() as u64, PLAIN, 24, 3, 1 << 20);
+    for (node, host) in (1..).zip(hosts) {
+        world.state.apply(&ClusterCommand::Describe(on_host(node, host, PLAIN))).expect("the same node");
+    }
+    world
+}
+
+impl World {
+    fn join_on(&mut self, node: u64, host: &str, shape: Shape) {
+        let description = on_host(node, host, shape);
+        assert!(self.change(ClusterChange::Join { invitation: node, replaces: None, description }));
+        self.silent_micros.insert(NodeId(node), 0);
+    }
+
+    /// How many shards have a majority of their voters on one host.
+    fn host_majorities(&self) -> usize {
+        let host = |at: &StoreLocation| self.state.find(at.node).expect("known").1.description.host();
+        let has_majority = |group: &&Group| {
+            let with = |one| group.voters.iter().filter(|other| host(other) == host(one)).count();
+            group.voters.iter().any(|one| 2 * with(one) > group.voters.len())
+        };
+        self.groups.values().filter(has_majority).count()
+    }
+
+    /// Settles, and checks after each step that no host has a majority.
+    fn settle_on_different_hosts(&mut self, is_slow: bool) {
+        for _ in 0..200 {
+            self.step(is_slow);
+            assert_eq!(self.host_majorities(), 0);
+        }
+        assert!(!self.step(false), "it is at rest");
+    }
+
+    fn replicas_on(&self, node: u64) -> usize {
+        self.replicas().iter().filter(|(at, _)| at.node == NodeId(node)).map(|(_, count)| count).sum()
+    }
+}
+
+#[test]
+fn a_second_node_on_a_host_takes_replicas_only_from_the_first() {
+    let mut world = founded_on(&["a", "b", "c"]);
+    world.join_on(4, "A", Shape { stores: 4, ..PLAIN });
+    world.settle_on_different_hosts(true);
+    assert_eq!([1, 2, 3, 4].map(|node| world.replicas_on(node)), [8, 24, 24, 16]);
+
+    assert!(world.change(ClusterChange::Decommission(NodeNumber(1))));
+    world.settle_on_different_hosts(true);
+    assert_eq!((world.replicas_on(4), &world.problems[..]), (24, &[][..]));
+}
+
+/// The stores of the spare host are busy at once, and those of the shared host are emptier.
+#[test]
+fn re_replication_waits_for_another_host() {
+    let mut world = founded_on(&["a", "b", "c"]);
+    world.groups.values_mut().skip(1).for_each(|group| group.bytes = 20 << 20);
+    world.change(ClusterChange::Configure(ClusterSettings { balance: false, ..*world.state.settings() }));
+    world.join_on(4, "a", Shape { stores: 8, ..PLAIN });
+    world.join_on(5, "d", Shape { stores: 1, ..PLAIN });
+    world.silent_micros.insert(NodeId(3), DEAD_AFTER_MICROS + 1);
+    world.settle_on_different_hosts(false);
+    assert_eq!([3, 4, 5].map(|node| world.replicas_on(node)), [0, 0, 24]);
+}
+
+#[test]
+fn a_shared_host_is_better_than_a_missing_replica() {
+    let mut world = founded_on(&["a", "b", "c"]);
+    world.join_on(4, "a", PLAIN);
+    world.silent_micros.insert(NodeId(3), DEAD_AFTER_MICROS + 1);
+    world.settle(false);
+    assert_eq!((world.replicas_on(3), &world.problems[..]), (0, &[][..]));
+}
+
+#[test]
+fn the_meta_shard_grows_only_if_no_host_gets_its_majority() {
+    for (joining, replicas) in [(["a", "a"], 3), (["a", "b"], 5)] {
+        let mut world = founded_on(&["a", "b", "c"]);
+        (4..).zip(joining).for_each(|(node, host)| world.join_on(node, host, PLAIN));
+        world.settle_on_different_hosts(false);
+        assert_eq!(world.groups[&ShardId::META].voters.len(), replicas);
+    }
+}
+
+#[test]
+fn a_lower_replication_factor_keeps_replicas_on_different_hosts() {
+    let mut world = founded_on(&["a", "b", "c", "a", "b"]);
+    assert!(world.set_replication_factor(5));
+    world.settle(false);
+    assert!(world.set_replication_factor(3));
+    world.settle_on_different_hosts(false);
+}
+
+#[test]
+fn each_rule_for_hosts_is_checked() {
+    assert_caught("hosts-ignored", a_second_node_on_a_host_takes_replicas_only_from_the_first);
+    assert_caught("hosts-ignored", re_replication_waits_for_another_host);
+    assert_caught("hosts-ignored", the_meta_shard_grows_only_if_no_host_gets_its_majority);
+    assert_caught("hosts-ignored", a_lower_replication_factor_keeps_replicas_on_different_hosts);
+}
+
+#[test]
+fn a_cluster_on_one_host_balances_and_repairs() {
+    for host in ["a", "127.0.0.1"] {
+        let mut world = founded_on(&[host; 3]);
+        world.join_on(4, host, PLAIN);
+        world.settle(false);
+        assert_eq!(world.replicas().into_values().collect::<Vec<_>>(), [9; 8]);
+        world.silent_micros.insert(NodeId(2), STEP_MICROS);
+        world.settle(false);
+        assert_eq!(world.replicas_on(2), 0);
+        assert!(world.problems.is_empty() && world.zone_problems.is_empty());
+    }
+}
+
+/// As after an upgrade from a version that did not know hosts.
+#[test]
+fn no_replica_moves_only_because_it_shares_a_host() {
+    let mut world = World::new(1, 5, PLAIN, 40, 3, 1 << 20);
+    world.settle(false);
+    for (node, host) in (1..).zip(["a", "a", "a", "b", "c"]) {
+        world.state.apply(&ClusterCommand::Describe(on_host(node, host, PLAIN))).expect("the same node");
+    }
+    assert!(world.host_majorities() > 0);
+    assert_eq!(plan(&world.state, &world.map, &world.observe()), Plan::default());
+}
