@@ -61,6 +61,8 @@ pub(super) struct StoreEntry {
     receives_next: bool,
     /// Whether a replica here has not answered for long.
     is_suspect: bool,
+    /// Whether a replica here does not answer at the moment.
+    is_silent: bool,
     /// The shards that should have a replica here, their bytes, and their weight for balancing.
     pub(super) shards: Vec<usize>,
     pub(super) bytes: u64,
@@ -252,6 +254,7 @@ impl Layout {
                 receiving_bytes: 0,
                 receives_next: false,
                 is_suspect: false,
+                is_silent: false,
                 shards: Vec::new(),
                 bytes: 0,
                 weight: 0.0,
@@ -483,6 +486,7 @@ impl Layout {
         let unreachable_max = self.target_unreachable_max();
         for (store, member) in &known {
             self.stores[*store].is_suspect |= member.silent_micros >= unreachable_max;
+            self.stores[*store].is_silent |= member.silent_micros > ANSWER_MICROS_MAX;
         }
         (known.len() == load.members.len()).then_some(known)
     }
@@ -682,8 +686,17 @@ impl Layout {
         let best = best.ok_or(obstacle)?;
         let is_as_safe = |free: &Candidate| free.is_disk_full == best.is_disk_full && free.on_host <= best.on_host;
         let free = best_free.filter(is_as_safe).ok_or(Obstacle::Busy)?;
-        let slack = self.slack().max(self.share_of(shard, free.store));
-        let is_much_fuller = f64::from_bits(free.share_bits) > f64::from_bits(best.share_bits) + slack;
+        let excess = f64::from_bits(free.share_bits) - f64::from_bits(best.share_bits);
+
+        // The stores of a node share its network and disk, so another one would not be done much earlier. And each has
+        // only its part of the memory and of a quota. So they are filled evenly, unless the emptiest does not answer.
+        let emptiest = &self.stores[best.store];
+        let is_uneven = emptiest.node == self.stores[free.store].node && excess > self.step();
+        if is_uneven && !emptiest.is_silent && !mutant!("fast-stores-get-more") {
+            return Err(Obstacle::Busy);
+        }
+
+        let is_much_fuller = excess > self.slack().max(self.share_of(shard, free.store));
         let is_worse = free.in_zone != best.in_zone || is_much_fuller;
         if is_worse && !is_urgent { Err(Obstacle::Busy) } else { Ok(free.store) }
     }

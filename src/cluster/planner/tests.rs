@@ -832,3 +832,4 @@ mod leaders;
 mod problems;
 mod returns;
 mod splits;
+mod successors;
