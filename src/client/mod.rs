@@ -69,6 +69,7 @@ pub use crate::types::namespace::{Limit, Namespace, NamespaceChange, Periods, Sc
 pub use crate::types::quota::{Quota, QuotaChange, QuotaList, QuotaPattern, QuotaSize, QuotaUse};
 pub use crate::types::throttle::{Throttle, ThrottleError};
 pub use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
+pub use crate::wire::calls::hot_keys::{HotKey, HotKeyList, SampleKeys};
 pub use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 pub use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
 pub use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};

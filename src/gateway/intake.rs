@@ -23,7 +23,7 @@ use crate::types::session::Credentials;
 use crate::types::user::Token;
 use crate::wire::calls::AnyControl;
 use crate::wire::client::{
-    Hello, IncrementRequest, NamespacesRequest, PROTOCOL_VERSION, Request, Welcome, decode_request,
+    Hello, IncrementRequest, Keys, NamespacesRequest, PROTOCOL_VERSION, Request, Welcome, decode_request,
 };
 use crate::wire::frame::{Frame, FrameKind};
 use crate::wire::payload::PayloadError;
@@ -106,13 +106,18 @@ impl Gateway {
         if !matches!(request, Ok(Request::Hello(_) | Request::Login(..))) {
             self.count_request(&context);
         }
+        if self.sampler.is_on() {
+            self.sample_keys(context.connection, &request);
+        }
 
         let reply_bytes = match request {
             Ok(Request::Hello(hello)) => self.hello(&context, &hello, None),
             Ok(Request::Login(hello, token)) => self.hello(&context, &hello, Some(token)),
-            Ok(request @ Request::Call(AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_))) => {
-                self.answer_local_call(&mut context, &request)
-            }
+            Ok(
+                request @ Request::Call(
+                    AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_) | AnyControl::SampleKeys(_),
+                ),
+            ) => self.answer_local_call(&mut context, &request),
             Ok(request) => self.dispatch(&mut context, payload, request),
             Err(PayloadError { code, text }) => {
                 let close = matches!(code, ErrorCode::Malformed | ErrorCode::Unauthenticated);
@@ -145,6 +150,18 @@ impl Gateway {
             load.requests += 1;
             load.keys += u64::from(context.info.keys);
         }
+    }
+
+    /// Adds the keys of a request to the sample, whatever becomes of it. A caller without the right must not be able to
+    /// put text before an admin.
+    #[cold]
+    fn sample_keys(&mut self, connection: ConnectionId, request: &Result<Request<'_>, PayloadError>) {
+        let is_sampling = self.sampler.advance(self.now);
+        let Ok(request) = request else { return };
+        let Some(keys) = keys_in(request).filter(|_| is_sampling && connection != ConnectionId::PROBE) else { return };
+        let is_allowed =
+            || self.access.caller(self.now, &self.view, connection).authorize(request, request.spec().access).is_ok();
+        self.sampler.sample(request.scope().namespace, keys, is_allowed);
     }
 
     /// Starts, parks or refuses a request. Returns the size of the largest reply that this turn may have to produce.
@@ -437,11 +454,16 @@ impl Gateway {
 }
 
 fn keys_of(request: &Request<'_>) -> u32 {
+    keys_in(request).map_or(0, |keys| keys.len() as u32)
+}
+
+#[inline]
+fn keys_in<'a>(request: &'a Request<'_>) -> Option<&'a Keys<'a>> {
     match request {
-        Request::Increment(increment) => increment.keys.len() as u32,
-        Request::Operate(operate) => operate.keys.len() as u32,
-        Request::Get(get) => get.keys.len() as u32,
-        _ => 0,
+        Request::Increment(increment) => Some(&increment.keys),
+        Request::Operate(operate) => Some(&operate.keys),
+        Request::Get(get) => Some(&get.keys),
+        _ => None,
     }
 }
 

@@ -2,7 +2,9 @@
 
 use super::Gateway;
 use super::connections::ReplyContext;
+use crate::types::ids::{KeyHash, NamespaceId};
 use crate::types::user::Right;
+use crate::wire::calls::hot_keys::{HotKey, HotKeyList, SampleKeys};
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::{AnyControl, Payload};
 use crate::wire::client::Request;
@@ -20,10 +22,30 @@ impl Gateway {
         let reply = match request {
             Request::Call(AnyControl::ReadLocalState(call)) => self.local_state(context, call).encode(),
             Request::Call(AnyControl::ReadUserLoad(_)) => self.connections.meter.busiest(self.now).encode(),
+            Request::Call(AnyControl::SampleKeys(call)) => self.hot_keys(*call).encode(),
             _ => unreachable!("`Gateway::handle` passes only these calls"),
         };
         self.reply_to(context).send(|encoder, out, id| encoder.call_reply(out, id, &reply));
         reply.len()
+    }
+
+    fn hot_keys(&self, call: SampleKeys) -> HotKeyList {
+        let sampling = self.sampler.node();
+        if call.seconds > 0 {
+            sampling.begin(self.now, u64::from(call.seconds) * 1_000_000);
+        }
+
+        // Requests for a namespace that does not exist reach no shard, and it has no name.
+        let map = self.router.routes.map();
+        let describe = |id: NamespaceId, key: Vec<u8>, requests| {
+            let namespace = match id {
+                NamespaceId::DEFAULT => None,
+                _ => Some(self.view.namespaces.all().find(id)?.name.clone()),
+            };
+            let shard = map.shard_of(KeyHash::of(id.routing_seed(map.founding().routing_seed), &key));
+            Some(HotKey { namespace, key, shard, requests })
+        };
+        sampling.read(self.now, describe)
     }
 
     fn local_state(&self, context: &ReplyContext, call: &ReadLocalState) -> LocalState {

@@ -24,6 +24,7 @@
 //! | `access` | logins and the audit trail |
 //! | `connections` | client connections and their outgoing replies |
 //! | `fair_shares` | the shares by which `classes` tells light requests from bulk |
+//! | `hot_keys` | a sample of the requested keys, while an admin asks for it |
 //! | `in_flight` | slots, timeouts, the byte budget, parked requests |
 //! | `neighbours` | messages to the node's other gateways, and which of them forwards a part |
 //! | `routing` | probable leaders and outgoing parts |
@@ -35,6 +36,7 @@ mod access;
 mod classes;
 mod connections;
 mod fair_shares;
+mod hot_keys;
 mod in_flight;
 mod intake;
 mod local_calls;
@@ -79,6 +81,7 @@ pub use access::login::ClientOrigin;
 use access::login::{Identity, Login};
 pub use access::{audit, login};
 use connections::{Connections, ReplyContext, Responder};
+use hot_keys::KeySampler;
 use in_flight::InFlight;
 pub use neighbours::{GatewayMessage, Sharing};
 pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
@@ -158,6 +161,7 @@ pub struct Gateway {
     timers: Timers,
     top_rounds: TopRounds,
     scans: ScanTracker,
+    sampler: KeySampler,
     /// Empty buffers for the next output.
     spare_output: GatewayOutput,
 }
@@ -182,6 +186,7 @@ impl Gateway {
             timers: Timers::default(),
             top_rounds: TopRounds::new(config.top_margin),
             scans: ScanTracker::default(),
+            sampler: KeySampler::new(Arc::default(), config.first_generation),
             spare_output: GatewayOutput::default(),
             view: GatewayView::new(config),
         }
@@ -250,8 +255,10 @@ impl Gateway {
         self.router.neighbours.sharing = sharing;
     }
 
-    /// Counts the load of users together with the other gateways of the node. Call it before the first request.
+    /// Counts the load of users, and samples keys, together with the other gateways of the node. Call it before the
+    /// first request.
     pub fn share_load(&mut self, node: Arc<NodeLoad>) {
+        self.sampler = KeySampler::new(Arc::clone(&node.sampling), self.view.config.first_generation);
         self.connections.meter = LoadMeter::new(node);
     }
 

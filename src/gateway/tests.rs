@@ -3,6 +3,7 @@
 mod classes;
 mod clock;
 mod expiry;
+mod hot_keys;
 mod lookups;
 mod lost_nodes;
 mod neighbours;

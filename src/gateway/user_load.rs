@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::ConnectionId;
 use super::access::login::Identity;
+use super::hot_keys::NodeSampling;
 use crate::cluster::users::Users;
 use crate::types::ids::{Micros, Revision};
 use crate::types::limits::BUSIEST_USERS_MAX;
@@ -45,9 +46,12 @@ impl Totals {
     }
 }
 
-/// The totals of all users that have logged in at this node. Its gateways share them.
+/// The totals of all users that have logged in at this node, and its sample of keys. Its gateways share them.
 #[derive(Debug, Default)]
-pub struct NodeLoad(Mutex<Accounts>);
+pub struct NodeLoad {
+    accounts: Mutex<Accounts>,
+    pub(super) sampling: Arc<NodeSampling>,
+}
 
 #[derive(Debug, Default)]
 struct Accounts {
@@ -142,7 +146,7 @@ impl NodeLoad {
     }
 
     fn lock(&self) -> MutexGuard<'_, Accounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

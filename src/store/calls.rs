@@ -67,7 +67,10 @@ fn handler(call: &AnyControl) -> Handler<'_> {
         }
 
         // A new node, and what a gateway knows by itself.
-        AnyControl::Admit(_) | AnyControl::ReadLocalState(_) | AnyControl::ReadUserLoad(_) => Handler::Gateway,
+        AnyControl::Admit(_)
+        | AnyControl::ReadLocalState(_)
+        | AnyControl::ReadUserLoad(_)
+        | AnyControl::SampleKeys(_) => Handler::Gateway,
     }
 }
 

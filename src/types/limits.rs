@@ -25,6 +25,10 @@ pub const USERS_MAX: usize = 4_096;
 pub const USERS_BYTES_MAX: usize = 512 << 10;
 /// A node names this many of its busiest users in a reply. `/metrics` has all users.
 pub const BUSIEST_USERS_MAX: usize = 64;
+/// A node names this many of its most requested keys in a reply.
+pub const HOT_KEYS_MAX: usize = 100;
+/// For how long one call can make a node sample keys.
+pub const HOT_KEYS_SECONDS_MAX: u32 = 60;
 /// Bytes of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 64;
 /// Names and patterns of namespaces that one user can be limited to.

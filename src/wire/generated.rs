@@ -20352,6 +20352,375 @@ impl ::core::fmt::Debug for UserLoadList<'_> {
       ds.finish()
   }
 }
+pub enum SampleKeysOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// Call 72: begins to sample the keys that clients send to this node, or reads the sample.
+pub struct SampleKeys<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for SampleKeys<'a> {
+  type Inner = SampleKeys<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> SampleKeys<'a> {
+  pub const VT_SECONDS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    SampleKeys { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args SampleKeysArgs
+  ) -> ::flatbuffers::WIPOffset<SampleKeys<'bldr>> {
+    let mut builder = SampleKeysBuilder::new(_fbb);
+    builder.add_seconds(args.seconds);
+    builder.finish()
+  }
+
+
+  /// 1 to 60: forgets the sample, and samples for at least this long. 0: only reads.
+  #[inline]
+  pub fn seconds(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(SampleKeys::VT_SECONDS, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for SampleKeys<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u32>("seconds", Self::VT_SECONDS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct SampleKeysArgs {
+    pub seconds: u32,
+}
+impl<'a> Default for SampleKeysArgs {
+  #[inline]
+  fn default() -> Self {
+    SampleKeysArgs {
+      seconds: 0,
+    }
+  }
+}
+
+pub struct SampleKeysBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SampleKeysBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_seconds(&mut self, seconds: u32) {
+    self.fbb_.push_slot::<u32>(SampleKeys::VT_SECONDS, seconds, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SampleKeysBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    SampleKeysBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<SampleKeys<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for SampleKeys<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("SampleKeys");
+      ds.field("seconds", &self.seconds());
+      ds.finish()
+  }
+}
+pub enum HotKeyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// A key that a node was often asked for.
+pub struct HotKey<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for HotKey<'a> {
+  type Inner = HotKey<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> HotKey<'a> {
+  pub const VT_NAMESPACE: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KEY: ::flatbuffers::VOffsetT = 6;
+  pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
+  pub const VT_REQUESTS: ::flatbuffers::VOffsetT = 10;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    HotKey { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args HotKeyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<HotKey<'bldr>> {
+    let mut builder = HotKeyBuilder::new(_fbb);
+    builder.add_requests(args.requests);
+    builder.add_shard(args.shard);
+    if let Some(x) = args.key { builder.add_key(x); }
+    if let Some(x) = args.namespace { builder.add_namespace(x); }
+    builder.finish()
+  }
+
+
+  /// Missing for the default namespace.
+  #[inline]
+  pub fn namespace(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HotKey::VT_NAMESPACE, None)}
+  }
+  #[inline]
+  pub fn key(&self) -> ::flatbuffers::Vector<'a, u8> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HotKey::VT_KEY, None).unwrap()}
+  }
+  #[inline]
+  pub fn shard(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(HotKey::VT_SHARD, Some(0)).unwrap()}
+  }
+  /// About how often it was in a request, during the window.
+  #[inline]
+  pub fn requests(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(HotKey::VT_REQUESTS, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for HotKey<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<&str>>("namespace", Self::VT_NAMESPACE, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, true)?
+     .verify_field::<u32>("shard", Self::VT_SHARD, false)?
+     .verify_field::<u64>("requests", Self::VT_REQUESTS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct HotKeyArgs<'a> {
+    pub namespace: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub key: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub shard: u32,
+    pub requests: u64,
+}
+impl<'a> Default for HotKeyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    HotKeyArgs {
+      namespace: None,
+      key: None, // required field
+      shard: 0,
+      requests: 0,
+    }
+  }
+}
+
+pub struct HotKeyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HotKeyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_namespace(&mut self, namespace: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HotKey::VT_NAMESPACE, namespace);
+  }
+  #[inline]
+  pub fn add_key(&mut self, key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HotKey::VT_KEY, key);
+  }
+  #[inline]
+  pub fn add_shard(&mut self, shard: u32) {
+    self.fbb_.push_slot::<u32>(HotKey::VT_SHARD, shard, 0);
+  }
+  #[inline]
+  pub fn add_requests(&mut self, requests: u64) {
+    self.fbb_.push_slot::<u64>(HotKey::VT_REQUESTS, requests, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HotKeyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    HotKeyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<HotKey<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, HotKey::VT_KEY,"key");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for HotKey<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("HotKey");
+      ds.field("namespace", &self.namespace());
+      ds.field("key", &self.key());
+      ds.field("shard", &self.shard());
+      ds.field("requests", &self.requests());
+      ds.finish()
+  }
+}
+pub enum HotKeyListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+/// The reply to call 72.
+pub struct HotKeyList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for HotKeyList<'a> {
+  type Inner = HotKeyList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> HotKeyList<'a> {
+  pub const VT_WINDOW_MICROS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_KEYS: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    HotKeyList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args HotKeyListArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<HotKeyList<'bldr>> {
+    let mut builder = HotKeyListBuilder::new(_fbb);
+    builder.add_window_micros(args.window_micros);
+    if let Some(x) = args.keys { builder.add_keys(x); }
+    builder.finish()
+  }
+
+
+  /// For how long the node has sampled. 0 if it has no sample: it keeps one for at least 30 seconds after its end.
+  #[inline]
+  pub fn window_micros(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(HotKeyList::VT_WINDOW_MICROS, Some(0)).unwrap()}
+  }
+  /// Up to 100, the most requested first.
+  #[inline]
+  pub fn keys(&self) -> ::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<HotKey<'a>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<HotKey>>>>(HotKeyList::VT_KEYS, None).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for HotKeyList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    use crate::wire::payload::VerifyField;
+    v.visit_table(pos)?
+     .verify_field::<u64>("window_micros", Self::VT_WINDOW_MICROS, false)?
+     .verify_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<HotKey>>>>("keys", Self::VT_KEYS, true)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct HotKeyListArgs<'a> {
+    pub window_micros: u64,
+    pub keys: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<HotKey<'a>>>>>,
+}
+impl<'a> Default for HotKeyListArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    HotKeyListArgs {
+      window_micros: 0,
+      keys: None, // required field
+    }
+  }
+}
+
+pub struct HotKeyListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HotKeyListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_window_micros(&mut self, window_micros: u64) {
+    self.fbb_.push_slot::<u64>(HotKeyList::VT_WINDOW_MICROS, window_micros, 0);
+  }
+  #[inline]
+  pub fn add_keys(&mut self, keys: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<HotKey<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HotKeyList::VT_KEYS, keys);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HotKeyListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    HotKeyListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<HotKeyList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    self.fbb_.required(o, HotKeyList::VT_KEYS,"keys");
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for HotKeyList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("HotKeyList");
+      ds.field("window_micros", &self.window_micros());
+      ds.field("keys", &self.keys());
+      ds.finish()
+  }
+}
 }  // pub mod wire
 }  // pub mod dkc
 

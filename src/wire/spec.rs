@@ -21,6 +21,7 @@ use crate::wire::calls::admission::Admit;
 use crate::wire::calls::backups::{CatalogReply, RangeReply};
 use crate::wire::calls::calendars;
 use crate::wire::calls::event_ids::{EventIdsReply, ReadKeys};
+use crate::wire::calls::hot_keys::HotKeyList;
 use crate::wire::calls::local_state::LocalState;
 use crate::wire::calls::quotas;
 use crate::wire::calls::user_load::UserLoadList;
@@ -199,6 +200,9 @@ impl<'a> CallRef<'a> {
             }
             CallRef::ReadUserLoad(_) => Spec::read(Access::Cluster(Monitor), Route::Gateway, FormatLevel::FIRST)
                 .reply_bytes(UserLoadList::BYTES_MAX),
+            // The reply has keys of all namespaces.
+            CallRef::SampleKeys(_) => Spec::read(Access::Cluster(Admin), Route::Gateway, FormatLevel::FIRST)
+                .reply_bytes(HotKeyList::BYTES_MAX),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! this test with it (the variable `DKC_OLDER_PROGRAMS` names the folder with its `dkc-server`).
 
 mod growth;
+mod hot_keys;
 mod many_stores;
 mod mixed;
 mod secure;

@@ -8,6 +8,7 @@ use crate::types::ids::{ClusterId, FormatLevel, NodeId, NodeNumber, ShardId};
 use crate::types::quota::QuotaUse;
 use crate::types::warning::WarningKind;
 use crate::wire::calls::Control;
+use crate::wire::calls::hot_keys::{HotKeyList, SampleKeys};
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{QuotaUseList, ReadQuotaUse};
 use crate::wire::calls::user_load::{ReadUserLoad, UserLoadList};
@@ -27,6 +28,18 @@ pub struct NodeReport {
     pub address: String,
     /// Its status, or why it could not be read.
     pub status: Result<Status, ClientError>,
+}
+
+impl NodeReport {
+    /// Makes this node sample the keys that its clients send, or reads that sample, on a new connection.
+    ///
+    /// # Errors
+    /// The node has not replied in the survey, or does not now. [`ClientError::Refused`] without the right `admin`, and
+    /// from a server before 0.7.0.
+    pub fn sample_keys(&self, options: &Options, call: SampleKeys) -> Result<HotKeyList, ClientError> {
+        let cluster = self.status.as_ref().map_err(Clone::clone)?.cluster_id;
+        connect(options, cluster, self.node, self.address.clone())?.read_call(call)
+    }
 }
 
 /// The status of a cluster.

@@ -13,6 +13,7 @@ use crate::types::user::{NamespaceFilter, Right, Rights, Token, User};
 use crate::wire::calls::backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use crate::wire::calls::calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use crate::wire::calls::event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use crate::wire::calls::hot_keys::SampleKeys;
 use crate::wire::calls::local_state::{LocalState, ReadLocalState};
 use crate::wire::calls::quotas::{ListQuotas, QuotaUseList, ReadQuotaUse, SetQuotas};
 use crate::wire::calls::user_load::ReadUserLoad;
@@ -176,6 +177,7 @@ fn calls(id: NamespaceId, name: &str) -> Vec<(Needs, AnyControl)> {
         (Needs::AdminLogin, SetQuotas::new(Vec::new(), Revision(0)).into()),
         (Needs::Login, ReadQuotaUse.into()),
         (Needs::Anywhere(Right::Monitor), ReadUserLoad.into()),
+        (Needs::Anywhere(Right::Admin), SampleKeys::begin(1).into()),
         (Needs::Login, ReadLocalState::Namespace(name.into()).into()),
     ]
 }

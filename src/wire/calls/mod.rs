@@ -14,6 +14,7 @@ pub mod calendars;
 pub mod event_ids;
 pub mod extension;
 mod frozen;
+pub mod hot_keys;
 pub mod local_state;
 mod locate;
 mod plan;
@@ -39,6 +40,7 @@ use admission::Admit;
 use backups::{ReadCatalog, ReadFullCatalog, ReadRange, ResetWindows, RestoreNames};
 use calendars::{CreateCalendar, DescribeNamespace, SetZone};
 use event_ids::{ReadEventIds, ReadKeys, RestoreEventIds};
+use hot_keys::SampleKeys;
 use local_state::ReadLocalState;
 use quotas::{ListQuotas, ReadQuotaUse, SetQuotas};
 use user_load::ReadUserLoad;
@@ -175,6 +177,7 @@ calls! {
     62 => ReadQuotaUse,
     70 => ReadLocalState,
     71 => ReadUserLoad,
+    72 => SampleKeys,
 }
 
 /// A call has this one encoding in the frame of a client, between nodes, and in the log.

@@ -53,6 +53,10 @@ fn calls_round_trip_and_survive_damage() {
     check(&AnyControl::from(ReadUserLoad));
     let users = vec![UserLoad { user: "web".into(), load: Load::of_counts([1, 2, 3, 4, 5, 6, 7, 8]) }];
     check(&user_load::UserLoadList { window_micros: 9, users, omitted: 1 });
+    check(&AnyControl::from(SampleKeys::begin(5)));
+    let hot =
+        hot_keys::HotKey { namespace: Some("usage".into()), key: b"k".to_vec(), requests: 7, ..Default::default() };
+    check(&hot_keys::HotKeyList { window_micros: 9, keys: vec![hot] });
     check(&AnyControl::from(ReadLocalState::Nodes));
     check(&AnyControl::from(ReadLocalState::Namespace("usage".into())));
     check(&local_state::LocalState {

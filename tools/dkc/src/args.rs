@@ -4,6 +4,7 @@ mod backups;
 mod columns;
 mod event;
 mod expiry;
+mod hot;
 mod nodes;
 mod resolve_id;
 mod scope;
@@ -15,6 +16,7 @@ pub use backups::{BackupArgs, InspectBackupArgs, RestoreArgs};
 pub use columns::{Column, ColumnArgs, FieldArgs, FieldFormat, Separator};
 pub use event::EventArgs;
 pub use expiry::{ExpireArgs, Lifetime, TtlArgs};
+pub use hot::HotArgs;
 pub use nodes::{KeyArgs, NewNodes, NodeCommand, PlanArgs, SettingArgs, Switch};
 pub use resolve_id::ResolveId;
 pub use scope::{At, Every, NamespaceCommand, ScopeArgs, ScopeUse};
@@ -423,6 +425,12 @@ pub enum Command {
         #[arg(long, conflicts_with = "details")]
         watch: bool,
     },
+    /// Print the most requested keys of all namespaces, with their shards and approximate rates
+    ///
+    /// Each node samples the keys that its clients increment or read, also by the Redis protocol, and also if they are
+    /// refused at a bound. Needs an admin. The exit code is 1 if nodes are left out, because they do not answer or are
+    /// older than 0.7.0. CSV output: namespace, key, shard, requests per second.
+    Hot(HotArgs),
     /// Show the nodes of the cluster, drain them, or remove them
     #[command(subcommand)]
     Node(NodeCommand),

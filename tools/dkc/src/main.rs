@@ -29,7 +29,7 @@ use clap::builder::Resettable;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use commands::{
-    change, cluster, event, expiry, namespace, operator, programs, read, resolve, session, status, throttle, user,
+    change, cluster, event, expiry, hot, namespace, operator, programs, read, resolve, session, status, throttle, user,
 };
 use dkc::client::blocking::{Client, Surveyor};
 use dkc::client::{ClientError, EventOptions, IncrementOptions, TimeToLive};
@@ -236,6 +236,7 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
             out.flush()?;
             return Ok(code);
         }
+        Command::Hot(args) => return hot::run(client, &mut out, format, args),
         Command::Status { watch: true, .. } => return operator::watch(client, &mut out, format),
         Command::Status { details, .. } => return print_status(client, &mut out, format, *details),
 

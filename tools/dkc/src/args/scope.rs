@@ -197,6 +197,7 @@ impl Command {
             | Command::User(UserCommand::List | UserCommand::Drop { .. })
             | Command::Session(SessionCommand::List { .. })
             | Command::Status { .. }
+            | Command::Hot(_)
             | Command::Node(_)
             | Command::Cluster(_)
             | Command::Inspect(_)

@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 mod disk_io;
 pub(crate) mod event;
 pub(crate) mod expiry;
+pub(crate) mod hot;
 pub(crate) mod namespace;
 mod open_nodes;
 pub(crate) mod operator;

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use Effect::{Changes, ChangesAllPeriods, LimitsRights, Reads, Succeeds, Unrelated};
-use Prints::{Nothing, Results, ShellScript};
+use Prints::{Nothing, Results, Sample, ShellScript};
 
 /// What `-n` and `--at` must do to a command.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -38,6 +38,8 @@ enum Effect {
 enum Prints {
     /// In the format of `-o`.
     Results,
+    /// The same for the requests of other clients. There are no such requests here, so CSV has no line.
+    Sample,
     Nothing,
     ShellScript,
 }
@@ -76,6 +78,7 @@ const COMMANDS: &[(&str, &str, Effect, Prints)] = &[
     ("session list", "", Unrelated, Results),
     ("session forget", "job", Succeeds, Nothing),
     ("status", "", Unrelated, Results),
+    ("hot", "--seconds 1", Unrelated, Sample),
     ("node list", "", Unrelated, Results),
     ("node drain", "4 --end", Unrelated, Results),
     ("node decommission", "4 --no-wait", Unrelated, Results),
@@ -241,8 +244,8 @@ fn walk(mode: Mode, table: usize, format: &str) {
         if effect == Reads && format == "json" {
             assert!(run.printed.contains(&format!("\"count\":{count}")), "{context}");
         }
-        assert_eq!(run.printed.is_empty(), prints == Nothing, "{context}");
-        for line in run.printed.lines().filter(|_| prints == Results) {
+        assert_eq!(run.printed.is_empty(), prints == Nothing || (prints, format) == (Sample, "csv"), "{context}");
+        for line in run.printed.lines().filter(|_| matches!(prints, Results | Sample)) {
             let is_json = serde_json::from_str(line).is_ok_and(|value: Value| value.is_object() || value.is_array());
             let is_csv = !is_json
                 && !line.contains('\t')
