@@ -9,6 +9,7 @@ mod joining;
 mod ports;
 mod redis_logins;
 mod rotation;
+mod stale_addresses;
 mod teams;
 mod user_load;
 mod users;

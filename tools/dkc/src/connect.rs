@@ -1,7 +1,7 @@
 //! How `dkc` connects: servers, credentials, and the operator's key.
 
 use crate::args::{Args, Cluster, Command, KeyArgs, UsageError};
-use crate::warn;
+use crate::{endpoints, warn};
 use anyhow::{Context, anyhow};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -23,6 +23,7 @@ pub(crate) fn options(args: &Args, matches: &ArgMatches) -> anyhow::Result<Optio
     let options = Options::new(&args.endpoints).timeout(args.timeout).top_parts(false);
     let Some(path) = &args.credentials else { return Ok(options) };
     let credentials = Credentials::read(path)?;
+    endpoints::note_credentials(path, &credentials);
     let mut options = options.credentials(&credentials).with_context(|| path.display().to_string())?;
     if matches.value_source("endpoints") == Some(ValueSource::DefaultValue) && !credentials.endpoints.is_empty() {
         let endpoints: Result<Vec<_>, _> = credentials.endpoints.iter().map(|text| parse_endpoint(text)).collect();

@@ -10,6 +10,7 @@ mod backup;
 mod commands;
 mod connect;
 mod count;
+mod endpoints;
 #[cfg(test)]
 #[path = "../../../tests/environment.rs"]
 mod environment;
@@ -294,6 +295,7 @@ fn print_status(client: &Client, out: &mut impl Write, format: Format, details: 
     }
     let is_whole = status::write(out, format, &cluster, surveyor.disk_io(), surveyor.quotas(), details)?;
     out.flush()?;
+    cluster.status.iter().for_each(endpoints::warn_if_stale);
     Ok(if is_whole { 0 } else { EXIT_OTHER })
 }
 

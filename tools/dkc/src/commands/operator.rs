@@ -11,7 +11,7 @@ use crate::output::csv_field;
 use crate::output::health::HealthReport;
 use crate::output::live::CLEAR;
 use crate::output::nodes::{self, Progress, name_of, short_time};
-use crate::{EXIT_OTHER, warn};
+use crate::{EXIT_OTHER, endpoints, warn};
 use anyhow::{Context, anyhow, bail, ensure};
 use dkc::client::ClientError;
 use dkc::client::blocking::{Client, Surveyor};
@@ -73,13 +73,16 @@ pub(crate) fn run_node(
 
         NodeCommand::Decommission { node, no_wait, key } => {
             let key = operator_key(client.options(), key)?;
-            let node = look_up(client, node)?;
+            let status = client.cluster_status()?;
+            let node = find(&status, node)?.clone();
             change(client, key, ClusterChange::Decommission(node.number))?;
             if !no_wait {
                 return watch_leaving(client, out, format, &node);
             }
             let text = format!("{} is leaving; `dkc node list` shows the progress", name_of(&node));
             write_changed(out, format, &node, "leaving", &text)?;
+            out.flush()?;
+            endpoints::print_without(&status, node.number);
         }
 
         NodeCommand::Cancel { node, key } => {
@@ -260,6 +263,8 @@ fn watch_leaving(client: &mut Client, out: &mut impl Write, format: Format, node
                 match now.state {
                     NodeState::Removed => {
                         write_changed(out, format, node, "removed", &format!("{name} was removed from the cluster"))?;
+                        out.flush()?;
+                        endpoints::print_without(&status, node.number);
                         return Ok(0);
                     }
                     NodeState::Active => bail!("{name} stays in the cluster: the decommission was cancelled"),

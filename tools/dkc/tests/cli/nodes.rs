@@ -109,6 +109,14 @@ fn a_decommission_can_be_cancelled() {
 }
 
 #[test]
+fn a_decommission_that_does_not_wait_names_the_endpoints_that_stay() {
+    let server = start();
+    let output = operator(&server, &["node", "decommission", "2", "--no-wait"]);
+    let said = with_fixed_addresses(&server, &output.stderr);
+    assert!(said.ends_with("endpoints = [\"db1:7400\", \"db3:7400\", \"db4:7400\"]\n"), "{said}");
+}
+
+#[test]
 fn settings_that_are_not_given_stay() {
     let server = start();
     assert_eq!(printed(&server, &["cluster", "set", "--balance", "off", "-o", "csv"]), "3,600,false\n");
