@@ -95,6 +95,8 @@ struct Waiting {
 pub(super) struct Pipeline {
     encoder: Encoder,
     transport: Transport,
+    /// Whether the driver calls [`seal_unsent`](Self::seal_unsent). Otherwise each request is sealed when it is queued.
+    is_sealed_by_driver: bool,
     last_id: u64,
     waiting: BTreeMap<u64, Waiting>,
     replies: VecDeque<(u64, Reply)>,
@@ -113,6 +115,7 @@ impl Pipeline {
         Pipeline {
             encoder: Encoder::new(),
             transport,
+            is_sealed_by_driver: false,
             last_id: 0,
             waiting: BTreeMap::new(),
             replies: VecDeque::new(),
@@ -187,13 +190,23 @@ impl Pipeline {
         self.last_id += 1;
         write(&mut self.encoder, self.transport.queue(), self.last_id);
         let end = self.transport.queued_bytes();
-        self.transport.seal();
+        if !self.is_sealed_by_driver {
+            self.transport.seal();
+        }
         self.waiting.insert(self.last_id, Waiting { expected, end });
         self.last_id
     }
 
     /// The bytes to send next.
     pub(super) fn unsent(&self) -> &[u8] {
+        self.transport.unsent()
+    }
+
+    /// Like [`unsent`](Self::unsent), but first encrypts all queued requests together. From now on, requests wait for
+    /// this call. If each were sealed when it is queued, the first would need a TLS record and a send of its own.
+    pub(super) fn seal_unsent(&mut self) -> &[u8] {
+        self.is_sealed_by_driver = true;
+        self.transport.seal();
         self.transport.unsent()
     }
 

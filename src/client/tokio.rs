@@ -747,7 +747,7 @@ impl Driver {
     fn send(&mut self, context: &mut Context<'_>, link: LinkId) -> bool {
         let mut busy = false;
         while let Some(stream) = self.sockets.get(&link)
-            && !self.core.unsent(link).is_empty()
+            && !self.core.seal_unsent(link).is_empty()
             && let Poll::Ready(ready) = stream.poll_write_ready(context)
         {
             match ready.and_then(|()| stream.try_write(self.core.unsent(link))) {

@@ -180,7 +180,7 @@ impl Polled {
     fn watch_links(&mut self) -> bool {
         let Client { descriptor: Some(descriptor), sockets, dialling, core, .. } = &mut self.0 else { return true };
         let connected = sockets.iter().map(|(link, socket)| {
-            let has_unsent = socket.full || !core.unsent(*link).is_empty();
+            let has_unsent = socket.full || !core.seal_unsent(*link).is_empty();
             let events = if has_unsent { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
             (*link, Some(socket.stream.as_fd()), events)
         });

@@ -57,7 +57,7 @@ impl Client {
         let now = self.now();
         let mut broken = Vec::new();
         for (&link, socket) in &mut self.sockets {
-            while !socket.full && !self.core.unsent(link).is_empty() {
+            while !socket.full && !self.core.seal_unsent(link).is_empty() {
                 match socket.stream.write(self.core.unsent(link)) {
                     Ok(count) => self.core.step(now, Event::Sent(link, count)),
                     Err(error) if error.kind() == ErrorKind::WouldBlock => socket.full = true,

@@ -563,6 +563,12 @@ impl Client {
         self.links.get(link).map_or(&[], |link| link.pipeline.unsent())
     }
 
+    /// Like [`Client::unsent`], but TLS encrypts all requests since the last call together, so they need one send. A
+    /// driver that calls this must always do so: `unsent` no longer shows the link's new requests.
+    pub(super) fn seal_unsent(&mut self, link: LinkId) -> &[u8] {
+        self.links.get_mut(link).map_or(&[], |link| link.pipeline.seal_unsent())
+    }
+
     /// The buffer to read a link's bytes into. Empty if the link was closed.
     pub fn space(&mut self, link: LinkId) -> &mut [u8] {
         self.links.get_mut(link).map_or(&mut [], |link| link.pipeline.space())

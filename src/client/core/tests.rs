@@ -8,6 +8,8 @@ mod outage;
 mod periods;
 mod replacement;
 mod spread;
+#[cfg(feature = "server")]
+mod tls;
 
 use crate::client::core::*;
 use crate::mutant;

@@ -10,7 +10,7 @@
 #define MORE REQUEST(.flags = DKC_MORE)
 
 /* The library sends when it has gathered 32 requests. A client may have several connections, each with its own sends. */
-enum { GATHERED = 30, SENDS_MAX = 12 };
+enum { GATHERED = 30, SENDS_MAX = 12, ROUNDS_MAX = 100 };
 
 static int sends;
 
@@ -46,6 +46,18 @@ static void a_request_without_the_flag_leaves_at_once(void) {
     CHECK(dkc_increment(client, keys("a", NULL), NULL, 0) == DKC_OK);
     await_count(observer, 1);
     dkc_close(observer);
+    dkc_close(client);
+}
+
+/* All requests are for one key. Once the client has connected to its leader, they share a connection. */
+static void gathered_requests_of_a_connection_need_one_send(void) {
+    dkc_client *client = connected(open_client());
+    int rounds = 0;
+    do {
+        CHECK(rounds++ < ROUNDS_MAX);
+        gather(client);
+        take_all(client);
+    } while (sends != 1);
     dkc_close(client);
 }
 
@@ -219,6 +231,7 @@ static void only_the_parent_sends_what_was_gathered_before_a_fork(void) {
 
 void test_gathering(void) {
     RUN(a_request_without_the_flag_leaves_at_once);
+    RUN(gathered_requests_of_a_connection_need_one_send);
     RUN(a_submit_that_lacks_the_flag_or_is_refused_sends_all);
     RUN(backpressure_sends_all);
     RUN(next_add_and_close_send_all);
