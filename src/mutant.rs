@@ -521,6 +521,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "oldest-link-wins-ties", what: "a client's oldest connection gets the requests of unlinked stores" },
     Mutant { name: "first-link-kept", what: "all clients keep a connection to the store of their first endpoint" },
     Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
+    Mutant { name: "seeds-not-probed", what: "all copies of a request go to ports that a firewall drops" },
+    Mutant { name: "silent-seeds-preferred", what: "the last copy of a request goes to a seed that is down" },
     Mutant { name: "sick-nodes-tried-again", what: "each new connection to a sick node costs a client a request" },
     Mutant { name: "redials-never-back-off", what: "during an outage, each client connects every other second" },
     Mutant {

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 
 /// How many copies of one request may wait for an answer. When there are more, the connection of the oldest copy is
 /// closed.
-const CLIENT_ATTEMPTS_MAX: usize = 4;
+pub(super) const CLIENT_ATTEMPTS_MAX: usize = 4;
 /// Pause before a client retries when a server's memory or disk is full. It is long because every copy is written once
 /// more to the logs of the shards that have space.
 const CLIENT_FULL_BACK_OFF_MICROS: u64 = 2_000_000;
@@ -371,6 +371,7 @@ impl Client {
 
         // The answer is late. Before the retry is due, only a hedged request may be sent, if the budget allows it.
         self.links.avoid(now, last.link);
+        self.links.probe_seeds(now, &pending.unanswered);
         if now < retry_at {
             // Not to the same server: it would only do the same work twice.
             let has_untried =

@@ -18,11 +18,13 @@
 //! turns, and a client moves off its `first_link`.
 //!
 //! A server that is slow, or cut off from the others, is *avoided* for a while, and for longer each time. Envoy and
-//! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`.
+//! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`. If several
+//! copies of a request are late, a `seed_probe` looks for a port that works.
 
 mod first_link;
 mod health;
 mod replacement;
+mod seed_probe;
 
 use super::LinkId;
 use super::advertised::Advertised;
@@ -637,8 +639,9 @@ impl Links {
         let leaving = self.leaving_link(now);
         if let Some(owner) = shard_position.and_then(|shard_position| self.owner(shard_position)) {
             let id = self.endpoints.get(&owner).and_then(|endpoint| endpoint.link).filter(|id| Some(*id) != leaving);
-            let serves = |id: &LinkId| self.links.get(id).is_some_and(|link| link.has_room() && !link.is_avoided(now));
-            if let Some(id) = id.filter(|id| serves(id) && !is_tried(attempts, *id)) {
+            let serves =
+                |link: &Link| link.has_room() && !link.is_avoided(now) && !self.is_risky_for_last_copy(link, attempts);
+            if let Some(id) = id.filter(|id| self.links.get(id).is_some_and(serves) && !is_tried(attempts, *id)) {
                 self.note_turn(id);
                 return Some(self.probe_if_avoided(now, id));
             }
@@ -653,7 +656,8 @@ impl Links {
         let fastest_micros = self.fastest_micros(now);
         let able = self.links.iter().filter(|(_, link)| link.has_room());
         let rank = |(id, link): &(&LinkId, &Link)| {
-            let faults = (link.health.is_stalled, link.is_spare, link.is_avoided(now));
+            let is_risky = self.is_risky_for_last_copy(link, attempts);
+            let faults = (link.health.is_stalled, link.is_spare, is_risky, link.is_avoided(now));
             let is_slow = link.health.is_slow(now, fastest_micros);
             let place = (Some(**id) == leaving, !is_near(link));
             let tie = if shard_position.is_some() && !mutant!("oldest-link-wins-ties") {
@@ -729,7 +733,8 @@ impl Links {
         let able = self.links.iter().filter(|(_, link)| link.has_room());
         let rank = |(id, link): &(&LinkId, &Link)| {
             // A server that is cut off can still answer.
-            let faults = (link.is_spare, link.health.is_stalled && !link.health.is_cut_off);
+            let is_stalled = link.health.is_stalled && !link.health.is_cut_off;
+            let faults = (link.is_spare, is_stalled, self.is_risky_for_last_copy(link, attempts));
             let is_slow = link.health.is_slow(now, fastest_micros);
             let place = (Some(**id) == leaving, Some(**id) != owner);
             let tie = match shard_position {

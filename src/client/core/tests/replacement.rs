@@ -1,6 +1,7 @@
 //! Connections that are lost, cut off or only slow, as a client sees them that runs only during its calls.
 
 use super::*;
+use crate::client::core::flow::CLIENT_ATTEMPTS_MAX;
 use crate::types::ids::NamespaceId;
 use crate::types::limits::{CLIENT_LINKS_MAX, LEADER_WAIT_MICROS_MAX};
 
@@ -33,6 +34,11 @@ struct Site {
     new_path: Path,
     replies: Vec<(Micros, LinkId, u64, Said)>,
     calls: u64,
+    /// Whether a firewall drops new connections to an address.
+    is_dropped: fn(&str) -> bool,
+    /// How many copies of increments were sent. The first `lost_copies` of them get no reply on any path.
+    copies: usize,
+    lost_copies: usize,
 }
 
 impl Site {
@@ -42,8 +48,17 @@ impl Site {
             store.node = NodeId(1 + u64::from(store.store.0) % 3);
             shard.node = store.node;
         }
-        let script = Script::new(&[seed]);
-        let mut site = Site { script, map, paths: BTreeMap::new(), new_path: FAST, replies: Vec::new(), calls: 0 };
+        let mut site = Site {
+            script: Script::new(&[seed]),
+            map,
+            paths: BTreeMap::new(),
+            new_path: FAST,
+            replies: Vec::new(),
+            calls: 0,
+            is_dropped: |_| false,
+            copies: 0,
+            lost_copies: 0,
+        };
         assert!((0..8 * stores).all(|_| site.call(SECOND)));
         site
     }
@@ -53,9 +68,18 @@ impl Site {
         self.new_path = path;
     }
 
+    /// A firewall begins to drop these addresses, also for open connections.
+    fn drop_ports(&mut self, is_dropped: fn(&str) -> bool) {
+        self.is_dropped = is_dropped;
+        for (_, path) in self.paths.iter_mut().filter(|(link, _)| is_dropped(&self.script.addresses[*link])) {
+            *path = Path::Lost;
+        }
+    }
+
     fn step(&mut self) {
         for (link, address) in std::mem::take(&mut self.script.dials) {
-            if self.script.client.endpoints() != ["balancer"] || &*address == "balancer" {
+            let is_hidden = self.script.client.endpoints() == ["balancer"] && &*address != "balancer";
+            if !is_hidden && !(self.is_dropped)(&address) {
                 self.paths.insert(link, self.new_path);
                 self.script.step(Event::Connected(link));
             }
@@ -64,6 +88,12 @@ impl Site {
         let client = &self.script.client;
         for link in client.links().filter(|link| !client.unsent(*link).is_empty()).collect::<Vec<_>>() {
             for (id, said) in self.script.read(link) {
+                if matches!(said, Said::Increment(..)) {
+                    self.copies += 1;
+                    if self.copies <= self.lost_copies {
+                        continue;
+                    }
+                }
                 if let Path::ServesAfter(micros) | Path::RefusesAfter(micros, _) = self.paths[&link] {
                     let at = self.script.now.plus(match &said {
                         Said::Hello => 0,
@@ -114,6 +144,15 @@ impl Site {
         self.calls += 1;
         self.script.submit(&format!("key {}", self.calls), timeout).expect("room");
         self.finish()
+    }
+
+    /// Makes a call that has to count, although its first copies are lost. Returns how long it took.
+    fn timed_call(&mut self, lost_copies: usize) -> u64 {
+        (self.copies, self.lost_copies) = (0, lost_copies);
+        let began = self.script.now;
+        assert!(self.call(15 * SECOND), "call {}", self.calls);
+        assert!(self.copies <= CLIENT_ATTEMPTS_MAX, "call {} has {} copies", self.calls, self.copies);
+        self.script.now.0 - began.0
     }
 
     /// Sends a large batch after a pause. Returns how long it took, if it has counted.
@@ -177,6 +216,50 @@ fn lost_connections_are_replaced_whatever_the_timeout() {
     recovers(CLIENT_LINKS_MAX as u16 + 2, TIMEOUTS[1]);
     mutant::assert_caught("silent-connections-kept", || recovers(1, TIMEOUTS[1]));
     mutant::assert_caught("lost-connections-found-one-by-one", || recovers(24, TIMEOUTS[1]));
+}
+
+#[test]
+fn a_request_finds_the_port_that_a_firewall_leaves_open() {
+    fn finds(seed: &str, stores: u16, calls: usize) {
+        // Each round has other keys.
+        for round in 1..=8 {
+            let mut site = Site::warm(seed, stores);
+            site.calls = round * 1_000;
+            site.drop_ports(|address| !["name", "s0", "s1", "s2"].contains(&address));
+            let waits: Vec<u64> = (0..calls).map(|_| site.timed_call(0)).collect();
+            assert!(waits.iter().all(|wait| *wait < SECOND), "{seed}, {stores} stores: {waits:?}");
+        }
+    }
+    finds("s0", 12, 30);
+    // The client has left its first link, and no shard leads it back to this seed.
+    finds("name", 12, 30);
+    finds("name", CLIENT_LINKS_MAX as u16 + 32, 1);
+    mutant::assert_caught("seeds-not-probed", || finds("s0", 12, 30));
+}
+
+#[test]
+fn the_last_copy_does_not_go_to_a_seed_that_is_silent() {
+    fn avoids() {
+        for round in 1..=8 {
+            let mut site = Site::warm("s0", 12);
+            site.calls = round * 1_000;
+            site.drop_ports(|address| address == "s0");
+            assert!(site.timed_call(CLIENT_ATTEMPTS_MAX - 1) < SECOND, "round {round}");
+        }
+    }
+    avoids();
+    mutant::assert_caught("silent-seeds-preferred", avoids);
+}
+
+#[test]
+fn one_late_copy_makes_no_client_connect_to_a_seed() {
+    for (lost_copies, dials) in [(1, 0), (2, 1)] {
+        let mut site = Site::warm("name", 12);
+        let seed_dials = |site: &Site| site.script.addresses.values().filter(|address| &***address == "name").count();
+        let before = seed_dials(&site);
+        site.timed_call(lost_copies);
+        assert_eq!(seed_dials(&site) - before, dials, "{lost_copies} lost copies");
+    }
 }
 
 #[test]
