@@ -63,7 +63,7 @@ int main(int argc, char **argv) {
     for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", is_event ? "bench" : "limit", i);
 
     /* An older library can be measured too. */
-    if (dkc_version() >= 6000) request.flags = DKC_MORE;
+    if (dkc_version() >= 6000) request.flags = dkc_version() >= 7000 ? DKC_MORE_PER_CONNECTION : DKC_MORE;
     const dkc_options options = {.size = sizeof options, .endpoints = argv[2]};
     if (dkc_open(&options, &client) != DKC_OK) fail(dkc_error(client)->text);
     call_all(callers, 0, warm_up);

@@ -125,6 +125,12 @@ impl Polled {
         self.0.core.shard_in(scope, key)
     }
 
+    /// The number of established connections.
+    #[must_use]
+    pub fn connections(&self) -> usize {
+        self.0.sockets.len()
+    }
+
     /// See [`Client::shard_starts`].
     #[must_use]
     pub fn shard_starts(&self) -> Vec<(ShardId, KeyHash)> {

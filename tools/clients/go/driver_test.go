@@ -55,13 +55,19 @@ func TestSeveralCallsAreGatheredAndALoneCallIsNot(t *testing.T) {
 		}
 		m.run()
 		want := ErrUnknown
-		if calls > 1 && canGather {
+		if calls > 1 && gatheringFlag != 0 {
 			want = ErrUnreachable
 		}
 		for _, result := range results {
 			matches(t, (<-result).err, want)
 		}
 		resume()
+	}
+}
+
+func TestEachLibraryGetsTheBestGatheringFlagThatItHas(t *testing.T) {
+	for version, flag := range map[uint32]uint32{5000: 0, 6000: flagMore, 6001: flagMore, 7000: flagMorePerConnection} {
+		equal(t, gatheringFlagOf(version), flag)
 	}
 }
 

@@ -115,14 +115,27 @@ const (
 	codeUnauthenticated = C.DKC_CODE_UNAUTHENTICATED
 )
 
-// flagMore is DKC_MORE, and versionOfMore the first version that has it. Older headers lack the name.
+// DKC_MORE and DKC_MORE_PER_CONNECTION, each with the first version that has it. Older headers lack the names.
 const (
-	flagMore      = 256
-	versionOfMore = 6000
+	flagMore                   = 256
+	versionOfMore              = 6000
+	flagMorePerConnection      = 512
+	versionOfMorePerConnection = 7000
 )
 
-// canGather is true if the library can send many requests together. Older ones refuse the flag.
-var canGather = C.dkc_version() >= versionOfMore
+// gatheringFlag lets the library send many requests together. It is 0 if the library cannot.
+var gatheringFlag = gatheringFlagOf(uint32(C.dkc_version()))
+
+// gatheringFlagOf returns the best flag that a version has. A library refuses newer flags.
+func gatheringFlagOf(version uint32) uint32 {
+	switch {
+	case version >= versionOfMorePerConnection:
+		return flagMorePerConnection
+	case version >= versionOfMore:
+		return flagMore
+	}
+	return 0
+}
 
 // operation names a function of the library.
 type operation int
@@ -222,8 +235,8 @@ func (l library) submit(r *request, tag uint64, more bool) (failure *Error, full
 		ttl_ms:       C.uint64_t(r.ttlMillis),
 		last_seconds: C.uint64_t(r.lastSeconds),
 	}
-	if more && canGather {
-		options.flags |= flagMore
+	if more {
+		options.flags |= C.uint32_t(gatheringFlag)
 	}
 	bucket := C.dkc_bucket{
 		rate:      C.uint64_t(r.bucket.Rate),

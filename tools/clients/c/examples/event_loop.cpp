@@ -46,7 +46,7 @@ public:
         // The requests of one pass through the loop are sent together, by on_readable().
         dkc_request request{};
         request.size = sizeof request;
-        request.flags = DKC_MORE;
+        request.flags = DKC_MORE_PER_CONNECTION;
         const int32_t status = dkc_increment(client_.get(), &batch, &request, next_tag_);
         if (status == DKC_FULL) return false;
         if (status != DKC_OK) fail();

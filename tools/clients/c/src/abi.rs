@@ -34,6 +34,7 @@ pub(crate) const INHERIT_BOUNDS: u32 = 32;
 pub(crate) const EXIST_OK: u32 = 64;
 pub(crate) const AT_DATE: u32 = 128;
 pub(crate) const MORE: u32 = 256;
+pub(crate) const MORE_PER_CONNECTION: u32 = 512;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;

@@ -28,6 +28,15 @@ pub(crate) enum At {
     Date(UnixSeconds),
 }
 
+/// How many requests may be gathered with a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GatheringLimit {
+    /// `DKC_MORE`: a fixed number.
+    PerClient,
+    /// `DKC_MORE_PER_CONNECTION`: that number for each connection.
+    PerConnection,
+}
+
 /// The fields of `dkc_request`. `None` means the default.
 #[derive(Default)]
 pub(crate) struct Parameters<'a> {
@@ -39,7 +48,7 @@ pub(crate) struct Parameters<'a> {
     pub(crate) ttl: Option<Duration>,
     pub(crate) last_seconds: Option<u64>,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) has_more: bool,
+    pub(crate) gathering: Option<GatheringLimit>,
 }
 
 /// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
@@ -59,8 +68,8 @@ pub(crate) struct Request<'a> {
     pub(crate) timeout: Option<Duration>,
     /// Its size, for backpressure.
     pub(crate) bytes: usize,
-    /// Whether it may wait to be sent with later requests.
-    pub(crate) has_more: bool,
+    /// Set if it may wait to be sent with later requests.
+    pub(crate) gathering: Option<GatheringLimit>,
 }
 
 impl Columns<'_> {
@@ -320,7 +329,7 @@ impl<'a> Parameters<'a> {
     }
 
     fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {
-        let Parameters { namespace, at, timeout, has_more, .. } = *self;
-        Request { work, kind, namespace, at, timeout, bytes, has_more }
+        let Parameters { namespace, at, timeout, gathering, .. } = *self;
+        Request { work, kind, namespace, at, timeout, bytes, gathering }
     }
 }

@@ -17,7 +17,8 @@ static void count_range(dkc_client *client, int set, long from, long to, bool *s
     for (long submitted = from, counted = from; counted < to; counted++) {
         for (; submitted < to && submitted < counted + IN_FLIGHT; submitted++) {
             const char letter[] = {LETTERS[submitted % KEYS], 0};
-            const dkc_request *request = REQUEST(.flags = submitted % 100 < 90 ? DKC_MORE : 0);
+            const uint32_t more = submitted % 1000 < 500 ? DKC_MORE : DKC_MORE_PER_CONNECTION;
+            const dkc_request *request = REQUEST(.flags = submitted % 100 < 90 ? more : 0);
             CHECK(dkc_increment(client, keys(letter, NULL), request, (uint64_t)(submitted % KEYS)) == DKC_OK);
         }
         const dkc_result *result = EXPECT(DKC_OK, next_event(client, set, &is_draining));

@@ -1,4 +1,4 @@
-/* DKC_MORE: when gathered requests are sent, and with how many system calls. */
+/* DKC_MORE and DKC_MORE_PER_CONNECTION: when gathered requests are sent, and with how many system calls. */
 
 #include "harness.h"
 
@@ -9,8 +9,8 @@
 
 #define MORE REQUEST(.flags = DKC_MORE)
 
-/* The library sends when it has gathered 32 requests. A client may have several connections, each with its own sends. */
-enum { GATHERED = 30, SENDS_MAX = 12, ROUNDS_MAX = 100 };
+/* With DKC_MORE, the library sends at LIMIT requests. A client may have several connections, each with its own sends. */
+enum { LIMIT = 32, GATHERED = 30, SENDS_MAX = 12, ROUNDS_MAX = 100 };
 
 static int sends;
 
@@ -58,6 +58,27 @@ static void gathered_requests_of_a_connection_need_one_send(void) {
         gather(client);
         take_all(client);
     } while (sends != 1);
+    dkc_close(client);
+}
+
+/* Submits requests with these flags until the library sends them. Returns their number. */
+static int gathered_at_most(dkc_client *client, uint32_t flags) {
+    int count = 0;
+    for (sends = 0; sends == 0; count++) {
+        const char letter[] = {(char)('a' + count % 26), 0};
+        CHECK(dkc_increment(client, keys(letter, NULL), REQUEST(.flags = flags), 0) == DKC_OK);
+    }
+    take_all(client);
+    return count;
+}
+
+static void only_the_limit_per_connection_grows_with_the_connections(void) {
+    dkc_client *client = connected(open_client());
+    /* The client connects to further leaders after some requests for them. */
+    for (int rounds = 0; gathered_at_most(client, DKC_MORE_PER_CONNECTION) == LIMIT; rounds++) CHECK(rounds < ROUNDS_MAX);
+    CHECK(gathered_at_most(client, DKC_MORE) == LIMIT);
+    const int count = gathered_at_most(client, DKC_MORE | DKC_MORE_PER_CONNECTION);
+    CHECK(count > LIMIT && count % LIMIT == 0);
     dkc_close(client);
 }
 
@@ -232,6 +253,7 @@ static void only_the_parent_sends_what_was_gathered_before_a_fork(void) {
 void test_gathering(void) {
     RUN(a_request_without_the_flag_leaves_at_once);
     RUN(gathered_requests_of_a_connection_need_one_send);
+    RUN(only_the_limit_per_connection_grows_with_the_connections);
     RUN(a_submit_that_lacks_the_flag_or_is_refused_sends_all);
     RUN(backpressure_sends_all);
     RUN(next_add_and_close_send_all);

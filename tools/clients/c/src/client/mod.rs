@@ -26,7 +26,7 @@ use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
 use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
-use gathering::Gathered;
+use gathering::Gathering;
 use namespaces::{Cached, Deferred, Lookup, Named, find_compatible, scope_in};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -46,7 +46,7 @@ pub(crate) struct Client {
     deferred: VecDeque<Deferred>,
     /// In flight whenever a request is deferred.
     lookup: Option<Lookup>,
-    gathered: VecDeque<Gathered>,
+    gathered: Gathering,
     /// Whether the descriptor was made readable for the gathered requests.
     is_announced: bool,
     in_flight: BTreeMap<OpId, Box<Pending>>,
@@ -100,7 +100,7 @@ impl Client {
             requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT),
             deferred: VecDeque::new(),
             lookup: None,
-            gathered: VecDeque::new(),
+            gathered: Gathering::default(),
             is_announced: false,
             in_flight: BTreeMap::new(),
             bytes: 0,
@@ -176,7 +176,7 @@ impl Client {
     #[cold]
     fn end_all(&mut self, text: &str, status: Status) {
         let deferred = std::mem::take(&mut self.deferred).into_iter().map(|deferred| deferred.pending);
-        let gathered = std::mem::take(&mut self.gathered).into_iter().map(|gathered| gathered.pending);
+        let gathered = std::mem::take(&mut self.gathered).into_pending();
         for pending in std::mem::take(&mut self.in_flight).into_values().chain(deferred).chain(gathered) {
             let status = if matches!(pending.kind, Kind::Read) { status } else { Status::Unknown };
             self.finish(&pending, Failure::new(status, text).into());
@@ -297,8 +297,8 @@ impl Client {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
 
-        let Request { work, kind, namespace: name, at, timeout, bytes, has_more } = request;
-        if !has_more {
+        let Request { work, kind, namespace: name, at, timeout, bytes, gathering } = request;
+        if gathering.is_none() {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
@@ -341,9 +341,9 @@ impl Client {
         };
 
         pending.report = report;
-        if has_more {
+        if let Some(limit) = gathering {
             self.bytes += bytes;
-            self.gather(pending, op, scope);
+            self.gather(pending, op, scope, limit);
             return Ok(());
         }
 

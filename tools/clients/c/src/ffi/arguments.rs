@@ -3,10 +3,10 @@
 //! Each function needs what the header demands of its caller: a pointer is NULL, or valid for its type and length
 //! during the call.
 
-use crate::abi::{AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, MORE};
+use crate::abi::{AT_DATE, DkcBatch, DkcBucket, DkcEventIds, DkcOptions, DkcRequest, MORE, MORE_PER_CONNECTION};
 use crate::options::Settings;
 use crate::outcome::Failure;
-use crate::request::{At, Columns, Parameters};
+use crate::request::{At, Columns, GatheringLimit, Parameters};
 use dkc::client::Throttle;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX};
@@ -129,7 +129,7 @@ pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parame
     // SAFETY: the caller passes the struct.
     let request = unsafe { read_struct(request) }?;
     Ok(Parameters {
-        flags: request.flags & !(AT_DATE | MORE),
+        flags: request.flags & !(AT_DATE | MORE | MORE_PER_CONNECTION),
         // SAFETY: the caller passes the string in it.
         namespace: unsafe { text(request.namespace_name, "namespace_name") }?,
         at: positive(request.at).map(UnixSeconds).map(if request.flags & AT_DATE == 0 { At::Time } else { At::Date }),
@@ -138,7 +138,11 @@ pub(super) unsafe fn parameters<'a>(request: *const DkcRequest) -> Result<Parame
         ttl: positive(request.ttl_ms).map(Duration::from_millis),
         last_seconds: positive(request.last_seconds),
         timeout: positive(request.timeout_us).map(Duration::from_micros),
-        has_more: request.flags & MORE != 0,
+        gathering: match request.flags & (MORE | MORE_PER_CONNECTION) {
+            0 => None,
+            MORE => Some(GatheringLimit::PerClient),
+            _ => Some(GatheringLimit::PerConnection),
+        },
     })
 }
 

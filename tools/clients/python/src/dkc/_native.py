@@ -23,8 +23,10 @@ SECONDS_MAX = 2**32 - 1
 # The units of $DKC_TIMEOUT, as in `dkc` and libdkc.
 UNIT_SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 
-# The flag that lets the library gather requests, or 0: libraries before 0.6.0 refuse it.
-MORE: int = lib.DKC_MORE if lib.dkc_version() >= 6_000 else 0
+# The flags that let the library gather requests, the best first, by the first version that has them.
+GATHERING_FLAGS: dict[int, int] = {7_000: lib.DKC_MORE_PER_CONNECTION, 6_000: lib.DKC_MORE}
+# The best one that this library has, or 0. It refuses newer flags.
+MORE = next((flag for version, flag in GATHERING_FLAGS.items() if lib.dkc_version() >= version), 0)
 
 tags = itertools.count(1)
 """Tags are unique in the process, and a child goes on after its parent's."""
