@@ -6,10 +6,11 @@ import math
 from contextlib import closing
 
 import pytest
-from cluster import PATIENCE, PLAIN
+from cluster import PATIENCE, PLAIN, wait_until
 
 import dkc
 import dkc.aio
+from dkc._event_loop import GATHER_FROM_CALLS
 from dkc._native import lib
 
 
@@ -62,20 +63,33 @@ def test_1000_tasks_share_a_client(key: str, requests_max: int) -> None:
     asyncio.run(main())
 
 
-def test_a_call_is_gathered_only_beside_others(key: str) -> None:
+def test_a_call_is_gathered_only_beside_many_others(key: str) -> None:
     async def main() -> None:
         async with PLAIN.aio_client() as client:
             await client.increment(key)
             multiplexer = client._driver._multiplexer
             assert multiplexer is not None
             with PLAIN.paused():
-                calls = asyncio.gather(*(client.increment(key) for _ in range(3)), return_exceptions=True)
+                increments = (client.increment(key) for _ in range(GATHER_FROM_CALLS + 2))
+                calls = asyncio.gather(*increments, return_exceptions=True)
                 await asyncio.sleep(0)
                 # A write that is cancelled shows whether it was sent: only then is its outcome unknown.
                 for tag in list(multiplexer._futures):
                     multiplexer._handle.cancel(tag)
                 later = dkc.Unreachable if lib.dkc_version() >= 6_000 else dkc.Unknown
-                assert [type(error) for error in await calls] == [dkc.Unknown, later, later]
+                assert [type(error) for error in await calls] == [dkc.Unknown] * GATHER_FROM_CALLS + [later, later]
+
+    asyncio.run(main())
+
+
+def test_a_few_calls_count_while_another_handler_blocks_the_loop(client: dkc.Client, key: str) -> None:
+    async def block() -> None:
+        wait_until(lambda: client.get(key) == 1 + 5)
+
+    async def main() -> None:
+        async with PLAIN.aio_client() as tasks:
+            await tasks.increment(key)
+            await asyncio.gather(*(tasks.increment(key) for _ in range(5)), block())
 
     asyncio.run(main())
 
@@ -84,11 +98,12 @@ def test_aclose_sends_the_gathered_calls(key: str) -> None:
     async def main() -> None:
         client = PLAIN.aio_client()
         await client.increment(key)
+        count = GATHER_FROM_CALLS + 2
         with PLAIN.paused():
-            calls = asyncio.gather(*(client.increment(key) for _ in range(3)), return_exceptions=True)
+            calls = asyncio.gather(*(client.increment(key) for _ in range(count)), return_exceptions=True)
             await asyncio.sleep(0)
             await client.aclose()
-            assert [type(error) for error in await calls] == [dkc.Unknown] * 3
+            assert [type(error) for error in await calls] == [dkc.Unknown] * count
 
     asyncio.run(main())
 

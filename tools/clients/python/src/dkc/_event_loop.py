@@ -7,6 +7,10 @@ from dkc._native import ABANDONED, CLOSED, MORE, QUEUE_TIMEOUT, Handle, Reply, R
 from dkc._operations import Operation
 from dkc._types import T
 
+# A call is gathered only while this many are in flight. A gathered call waits for the other handlers of the loop, which
+# may take long. That pays only if it saves many system calls.
+GATHER_FROM_CALLS = 16
+
 
 class Multiplexer:
     """The state that the tasks of one event loop share."""
@@ -64,10 +68,10 @@ class Multiplexer:
         if self._handle.interrupted:
             self._drain()
 
-        # A lone request leaves at once. Beside others it is gathered: that makes the descriptor readable, so the loop
-        # sends it when all tasks that are ready have run. An operation may submit the same request again.
+        # A gathered request makes the descriptor readable, so the loop sends it when all tasks that are ready have run.
+        # An operation may submit the same request again.
         options = request.options
-        options.flags = options.flags | MORE if self._futures else options.flags & ~MORE
+        options.flags = options.flags | MORE if len(self._futures) >= GATHER_FROM_CALLS else options.flags & ~MORE
 
         tag = next(tags)
         rejection = self._handle.submit(request, tag)
