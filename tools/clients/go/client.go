@@ -10,7 +10,8 @@
 //
 // Concurrent calls of [Counters.Increment] without options are sent together, one batch for each
 // shard. No call waits for a batch to fill. Each caller gets its own count or its own error, and
-// to cancel one call does not affect the others.
+// to cancel one call does not affect the others. With [Options.ShareEvents], calls of
+// [Counters.IncrementOnce] share batches too.
 //
 // # Timeouts and cancellation
 //
@@ -55,6 +56,11 @@ type Options struct {
 	// MaxRequests limits the requests in flight; the default is 1,024. Further calls wait in
 	// order, until there is room or their context ends. Their Timeout begins after this wait.
 	MaxRequests int
+	// ShareEvents lets concurrent calls of [Counters.IncrementOnce] share a batch, if they have the
+	// same namespace, time and options. Each caller gets its own count, and learns whether its
+	// event is new. If a server's memory or disk is full, a duplicate may wait for the Timeout of
+	// its batch before it gets its reply. See also [Client.Resolve].
+	ShareEvents bool
 }
 
 // Client is a client of one cluster. Its embedded [Counters] are the default namespace.

@@ -81,7 +81,7 @@ func (c Counters) At(t time.Time) Counters {
 func (c Counters) Increment(ctx context.Context, key string, delta int64, options ...Option) (int64, error) {
 	r := request{operation: opIncrement, batch: batchOfOne(key, delta)}
 	// An invalid key would fail the whole batch.
-	r.shareable = len(options) == 0 && 0 < len(key) && len(key) <= MaxKeyBytes
+	r.shareable = len(options) == 0 && hasValidLength(key, MaxKeyBytes)
 	reply, err := c.do(ctx, r, options)
 	return reply.first().Count, err
 }

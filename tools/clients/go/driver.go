@@ -16,6 +16,8 @@ const sharingPause = time.Minute
 // driver is the only goroutine that calls the library, and those calls never block. It waits for
 // the library's descriptor in Go's network poller, so neither it nor its callers hold a thread.
 type driver struct {
+	sharesEvents bool // See [Options.ShareEvents]. It never changes.
+
 	queue   queue
 	stopped chan struct{}
 	failure error // Why the driver stopped by itself. Written before stopped is closed.
@@ -30,17 +32,33 @@ type driver struct {
 	finished   int             // Calls that have ended since the queue was last read.
 	routed     map[string]bool // Namespaces in which the library knows the shards of keys.
 	aloneUntil time.Time
-	shared     batch // A buffer, reused for each shared batch.
+	// Buffers, reused for each shared batch.
+	sharedKeys, sharedIDs batch
 }
 
-// group is the calls of one request: a single call, or increments that share a batch.
+// group is the calls of one request: a single call, or calls that share a batch.
 type group []*call
 
-// destination is what increments must have in common to share a batch. With one shard, a batch
-// does not wait for a shard that its callers do not need, and is applied as a whole.
+// destination is what calls must have in common to share a batch. With one shard, a batch does
+// not wait for a shard that its callers do not need, and is applied as a whole.
 type destination struct {
-	scope scope
-	shard uint32
+	operation operation
+	scope     scope
+	shard     uint32
+	// All that the options of an event can set, also those that the library refuses. So a call
+	// with invalid options fails only with calls that have the same ones.
+	flags, idTTLSeconds    uint32
+	minimum, maximum       int64
+	ttlMillis, lastSeconds uint64
+}
+
+func (r *request) destination(shard uint32) destination {
+	return destination{
+		operation: r.operation, scope: r.scope, shard: shard,
+		flags: r.flags, idTTLSeconds: r.idTTLSeconds,
+		minimum: r.minimum, maximum: r.maximum,
+		ttlMillis: r.ttlMillis, lastSeconds: r.lastSeconds,
+	}
 }
 
 func newDriver(options Options) (*driver, error) {
@@ -53,7 +71,7 @@ func newDriver(options Options) (*driver, error) {
 		library.close()
 		return nil, err
 	}
-	d := &driver{library: library, events: events, stopped: make(chan struct{})}
+	d := &driver{sharesEvents: options.ShareEvents, library: library, events: events, stopped: make(chan struct{})}
 	d.inFlight, d.routed = map[uint64]group{}, map[string]bool{}
 	// A deadline in the past ends the wait. It fails only if the driver has stopped.
 	d.queue.wake = func() { _ = events.SetReadDeadline(time.Unix(1, 0)) }
@@ -118,8 +136,8 @@ func (d *driver) takeCalls() {
 			d.send(group{c}, more)
 			continue
 		}
-		to := destination{c.scope, d.library.shardOf(&c.request)}
-		if open[to] = append(open[to], c); len(open[to]) == maxSharedKeys {
+		to := c.destination(d.library.shardOf(&c.request))
+		if open[to] = append(open[to], c); len(open[to]) == c.operation.maxShared() {
 			d.send(open[to], more)
 			delete(open, to)
 		}
@@ -146,13 +164,14 @@ func (d *driver) submitReady() {
 func (d *driver) submit(g group, more bool) bool {
 	r := g[0].request
 	if len(g) > 1 {
-		b := batch{d.shared.keys[:0], d.shared.ends[:0], d.shared.deltas[:0]}
+		r.batch, r.ids = d.sharedKeys.emptied(), d.sharedIDs.emptied()
 		for _, c := range g {
-			b.keys = append(b.keys, c.batch.keys...)
-			b.ends = append(b.ends, uint32(len(b.keys)))
-			b.deltas = append(b.deltas, c.batch.deltas[0])
+			r.batch.add(&c.batch)
+			if c.operation == opIncrementOnce {
+				r.ids.add(&c.ids)
+			}
 		}
-		r.batch, d.shared = b, b
+		d.sharedKeys, d.sharedIDs = r.batch, r.ids
 	}
 	d.lastTag++
 	failure, full := d.library.submit(&r, d.lastTag, more)

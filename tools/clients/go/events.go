@@ -29,9 +29,11 @@ type EventResult struct {
 // An event that was refused with [ErrOutOfBounds] stays refused. A duplicate with another delta
 // is [ErrOtherContent]. In a namespace with periods, give the event's time with [Counters.At].
 //
-// Options: [Min], [Max], [IDTTL]. A bound that is not given is the namespace's.
+// Options: [Min], [Max], [IDTTL], [Unshared]. A bound that is not given is the namespace's.
 func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id string, options ...Option) (count int64, isNew bool, err error) {
-	results, err := c.IncrementEvents(ctx, []Event{{key, delta, id}}, options...)
+	// An invalid key or id would fail the whole batch.
+	shareable := c.driver.sharesEvents && hasValidLength(key, MaxKeyBytes) && hasValidLength(id, MaxIDBytes)
+	results, err := c.doEvents(ctx, []Event{{key, delta, id}}, shareable, options)
 	if len(results) == 0 {
 		return 0, false, err
 	}
@@ -42,6 +44,10 @@ func (c Counters) IncrementOnce(ctx context.Context, key string, delta int64, id
 // and returns their results in the same order. Limits and partial results are as in
 // [Counters.IncrementMany]; the ids count towards the size.
 func (c Counters) IncrementEvents(ctx context.Context, events []Event, options ...Option) ([]EventResult, error) {
+	return c.doEvents(ctx, events, false, options)
+}
+
+func (c Counters) doEvents(ctx context.Context, events []Event, shareable bool, options []Option) ([]EventResult, error) {
 	if len(events) == 0 {
 		return nil, nil
 	}
@@ -57,7 +63,7 @@ func (c Counters) IncrementEvents(ctx context.Context, events []Event, options .
 	for i := range events {
 		batch.deltas[i] = events[i].Delta
 	}
-	reply, err := c.do(ctx, request{operation: opIncrementOnce, batch: batch, ids: ids}, options)
+	reply, err := c.do(ctx, request{operation: opIncrementOnce, batch: batch, ids: ids, shareable: shareable}, options)
 	results := make([]EventResult, len(reply.results))
 	for i, result := range reply.results {
 		isDecided := result.Code == OK || result.Code == ErrOutOfBounds

@@ -1,6 +1,8 @@
 package dkc
 
 import (
+	"context"
+	"fmt"
 	"math"
 	"strings"
 	"sync"
@@ -35,7 +37,7 @@ func TestAnInvalidEventCountsNothing(t *testing.T) {
 }
 
 func TestAnEventIsNewForOneOfManyCallers(t *testing.T) {
-	clients, key := []*Client{open(t, plain(t)), open(t, plain(t))}, unique()
+	clients, key := []*Client{open(t, plain(t)), open(t, sharingEvents(plain(t)))}, unique()
 	var news atomic.Int64
 	var callers sync.WaitGroup
 	for i := 0; i < 64; i++ {
@@ -51,4 +53,121 @@ func TestAnEventIsNewForOneOfManyCallers(t *testing.T) {
 	}
 	callers.Wait()
 	equal(t, news.Load(), 1)
+}
+
+func TestEventsShareABatchOnlyWithTheOption(t *testing.T) {
+	for requests, options := range map[int]Options{3: plain(t), 1: sharingEvents(plain(t))} {
+		m, key := openManual(t, options), unique()
+		m.warmUp(m.Counters)
+		for _, id := range []string{"x", "y", "z"} {
+			m.enqueueEvent(background, m.Counters, Event{key, 1, id})
+		}
+		m.driver.takeCalls()
+		equal(t, len(m.driver.inFlight), requests)
+	}
+}
+
+func TestCallersOfSharedEventsGetTheirOwnOutcomes(t *testing.T) {
+	name := newNamespace(t, open(t, plain(t)), Max(20)).scope.namespace
+	m := openManual(t, sharingEvents(plain(t)))
+	stock := m.Namespace(name)
+	m.warmUp(stock)
+	ctx, cancel := context.WithCancel(background)
+	defer cancel()
+	enqueue := func(delta int64, id string) <-chan outcome {
+		return m.enqueueEvent(background, stock, Event{"a", delta, id})
+	}
+	first, twice, otherDelta := enqueue(5, "x"), enqueue(5, "x"), enqueue(6, "x")
+	tooMuch, tooMuchTwice := enqueue(16, "large"), enqueue(16, "large")
+	cancelled := m.enqueueEvent(ctx, stock, Event{"a", 10, "cancelled"})
+	invalid := []<-chan outcome{
+		enqueue(1, ""),
+		enqueue(1, strings.Repeat("x", MaxIDBytes+1)),
+		m.enqueueEvent(background, stock, Event{"", 1, "y"}),
+		m.enqueueEvent(background, stock, Event{strings.Repeat("a", MaxKeyBytes+1), 1, "y"}),
+	}
+	last := enqueue(1, "longer than the others")
+	m.driver.takeCalls()
+	equal(t, len(m.driver.inFlight), 1)
+	cancel()
+	unknown := matches(t, (<-cancelled).err, ErrUnknown, context.Canceled)
+	m.run()
+
+	equal(t, <-first, outcome{count: 5, isNew: true})
+	equal(t, <-twice, outcome{count: 5})
+	matches(t, (<-otherDelta).err, ErrRefused, ErrOtherContent)
+	for isNew, result := range map[bool]outcome{true: <-tooMuch, false: <-tooMuchTwice} {
+		equal(t, matches(t, result.err, ErrRefused, ErrOutOfBounds).Limit.Max, 20)
+		equal(t, result, outcome{5, isNew, result.err})
+	}
+	equal(t, must(unknown.Wait(background)), []Result{{Count: 15}})
+	for _, result := range invalid {
+		matches(t, (<-result).err, ErrRefused, ErrTooLarge)
+	}
+	equal(t, <-last, outcome{count: 16, isNew: true})
+
+	// Each id was sent as it was given.
+	equal(t, <-startEvent(background, stock, Event{"a", 1, "longer than the others"}), outcome{count: 16})
+}
+
+func TestOnlyEventsWithTheSameOptionsShareABatch(t *testing.T) {
+	m, key := openManual(t, sharingEvents(plain(t))), unique()
+	m.warmUp(m.Counters)
+	// Each list of options gets two events.
+	enqueue := func(lists ...[]Option) (results []<-chan outcome) {
+		for _, options := range append(lists, lists...) {
+			event := Event{key, 1, fmt.Sprint(m.driver.queue.len())}
+			results = append(results, m.enqueueEvent(background, m.Counters, event, options...))
+		}
+		return results
+	}
+	shared := [][]Option{nil, {Min(0)}, {Min(1)}, {Max(100)}, {Max(101)}, {IDTTL(time.Hour)}}
+	valid, unshared := enqueue(shared...), enqueue([]Option{Unshared()})
+	refused := enqueue([]Option{Max(0)})
+	invalid := enqueue([]Option{TTL(time.Hour)}, []Option{Last(time.Hour)}, []Option{Saturate()})
+	increment := m.enqueue(background, m.Counters, key, 1)
+	m.driver.takeCalls()
+	equal(t, len(m.driver.inFlight), len(shared)+len(unshared)+2)
+	m.run()
+
+	for _, result := range append(append(valid, unshared...), increment) {
+		check(t, (<-result).err)
+	}
+	for _, result := range refused {
+		matches(t, (<-result).err, ErrRefused, ErrOutOfBounds)
+	}
+	for _, result := range invalid {
+		matches(t, (<-result).err, ErrInvalid)
+	}
+	equal(t, must(m.Get(background, key)), int64(len(valid)+len(unshared)+1))
+}
+
+func TestASharedBatchOfTheLongestEventsFitsIntoARequest(t *testing.T) {
+	const calls = maxSharedKeys + 100
+	m, key := openManual(t, sharingEvents(plain(t))), (unique() + strings.Repeat("k", MaxKeyBytes))[:MaxKeyBytes]
+	m.warmUp(m.Counters)
+	var results []<-chan outcome
+	for i := 0; i < calls; i++ {
+		results = append(results, startEvent(background, m.Counters, Event{key, 1, fmt.Sprintf("%0*d", MaxIDBytes, i)}))
+	}
+	eventually(t, "all calls were queued", func() bool { return m.driver.queue.len() == calls })
+	m.run()
+	for _, result := range results {
+		check(t, (<-result).err)
+	}
+	equal(t, must(m.Get(background, key)), calls)
+}
+
+func TestAfterARefusalForMemoryADuplicateGetsItsReply(t *testing.T) {
+	m, key := openManual(t, sharingEvents(plain(t))), unique()
+	must(open(t, plain(t)).IncrementEvents(background, []Event{{key, 1, "old"}}))
+	old := m.enqueueEvent(background, m.Counters, Event{key, 1, "old"})
+	fresh := m.enqueueEvent(background, m.Counters, Event{key, 1, "fresh"})
+	refusal := reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}}
+	m.driver.finish(group{m.driver.queue.pop(), m.driver.queue.pop()}, refusal)
+	m.run()
+	duplicate := <-old
+	check(t, duplicate.err)
+	equal(t, duplicate.isNew, false)
+	equal(t, <-fresh, outcome{count: 2, isNew: true})
 }

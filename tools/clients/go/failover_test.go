@@ -9,11 +9,25 @@ import (
 )
 
 func TestIncrementsCountOnceWhileLeadersAreKilled(t *testing.T) {
-	t.Run("plain", func(t *testing.T) { countWhileLeadersAreKilled(t, "plain", plain(t)) })
-	t.Run("tls", func(t *testing.T) { countWhileLeadersAreKilled(t, "tls", secure(t)) })
+	increment := func(client *Client, key string, _ int) (int64, error) { return client.Increment(background, key, 1) }
+	t.Run("plain", func(t *testing.T) { countWhileLeadersAreKilled(t, "plain", plain(t), increment) })
+	t.Run("tls", func(t *testing.T) { countWhileLeadersAreKilled(t, "tls", secure(t), increment) })
 }
 
-func countWhileLeadersAreKilled(t *testing.T, cluster string, options Options) {
+func TestSharedEventsCountOnceWhileLeadersAreKilled(t *testing.T) {
+	countWhileLeadersAreKilled(t, "tls", sharingEvents(secure(t)), func(client *Client, key string, n int) (int64, error) {
+		count, isNew, err := client.IncrementOnce(background, key, 1, strconv.Itoa(n))
+		if err == nil && !isNew {
+			err = fmt.Errorf("event %d was sent once, but is not new", n)
+		}
+		return count, err
+	})
+}
+
+// incrementer makes call number n, which adds 1 to a key. It returns the new count.
+type incrementer func(client *Client, key string, n int) (int64, error)
+
+func countWhileLeadersAreKilled(t *testing.T, cluster string, options Options, increment incrementer) {
 	const kills, goroutines = 2, 500
 	total := must(strconv.Atoi(variable(t, "DKC_TEST_INCREMENTS")))
 	client, prefix := open(t, options), unique()
@@ -40,7 +54,7 @@ func countWhileLeadersAreKilled(t *testing.T, cluster string, options Options) {
 						<-killed // So the leader is killed before the load ends.
 					}
 					var err error
-					if counts[n], err = client.Increment(background, keys[n%len(keys)], 1); err != nil {
+					if counts[n], err = increment(client, keys[n%len(keys)], n); err != nil {
 						t.Error(err)
 					}
 				}

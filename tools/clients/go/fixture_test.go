@@ -43,6 +43,11 @@ func secure(t *testing.T) Options {
 	}
 }
 
+func sharingEvents(options Options) Options {
+	options.ShareEvents = true
+	return options
+}
+
 func open(t *testing.T, options Options) *Client {
 	t.Helper()
 	client, err := Open(options)
@@ -153,9 +158,10 @@ func matches(t *testing.T, err, kind error, details ...error) *Error {
 	return e
 }
 
-// outcome is what Increment has returned.
+// outcome is what Increment or IncrementOnce has returned.
 type outcome struct {
 	count int64
+	isNew bool
 	err   error
 }
 
@@ -164,7 +170,17 @@ func start(ctx context.Context, counters Counters, key string, delta int64, opti
 	done := make(chan outcome, 1)
 	go func() {
 		count, err := counters.Increment(ctx, key, delta, options...)
-		done <- outcome{count, err}
+		done <- outcome{count: count, err: err}
+	}()
+	return done
+}
+
+// startEvent calls IncrementOnce in a goroutine.
+func startEvent(ctx context.Context, counters Counters, event Event, options ...Option) <-chan outcome {
+	done := make(chan outcome, 1)
+	go func() {
+		count, isNew, err := counters.IncrementOnce(ctx, event.Key, event.Delta, event.ID, options...)
+		done <- outcome{count, isNew, err}
 	}()
 	return done
 }
@@ -199,6 +215,14 @@ func (m *manual) warmUp(counters Counters) {
 func (m *manual) enqueue(ctx context.Context, counters Counters, key string, delta int64, options ...Option) <-chan outcome {
 	before := m.driver.queue.len()
 	done := start(ctx, counters, key, delta, options...)
+	eventually(m.t, "the call was queued", func() bool { return m.driver.queue.len() > before })
+	return done
+}
+
+// enqueueEvent does the same for an event.
+func (m *manual) enqueueEvent(ctx context.Context, counters Counters, event Event, options ...Option) <-chan outcome {
+	before := m.driver.queue.len()
+	done := startEvent(ctx, counters, event, options...)
 	eventually(m.t, "the call was queued", func() bool { return m.driver.queue.len() > before })
 	return done
 }

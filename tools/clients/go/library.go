@@ -68,8 +68,9 @@ const (
 
 const (
 	maxBatchBytes = C.DKC_BATCH_BYTES_MAX
-	// A batch with this many keys fits into a request, however long they are.
-	maxSharedKeys = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
+	// A batch with this many keys or events fits into a request, however long they are.
+	maxSharedKeys   = maxBatchBytes / (MaxKeyBytes + C.DKC_KEY_OVERHEAD_BYTES)
+	maxSharedEvents = maxBatchBytes / (MaxKeyBytes + MaxIDBytes + C.DKC_EVENT_OVERHEAD_BYTES)
 
 	flagMinimum       = C.DKC_MINIMUM
 	flagMaximum       = C.DKC_MAXIMUM

@@ -68,10 +68,9 @@ func NoCounts() Option {
 	return func(r *request) { r.flags |= flagNoCounts }
 }
 
-// Unshared sends an increment in a request of its own. See [Client.Resolve].
+// Unshared sends an increment or an event in a request of its own. See [Client.Resolve].
 func Unshared() Option {
-	// Only increments without any option share batches.
-	return func(*request) {}
+	return func(r *request) { r.shareable = false }
 }
 
 // Local reads from any replica, even one that is cut off from its leader. The counts may be

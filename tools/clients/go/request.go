@@ -32,7 +32,7 @@ type request struct {
 	k, periods, periodSeconds uint32
 	periodsKept               int64  // -1 leaves the retention as it is.
 	id                        string // A request id, or the cursor of a listing.
-	shareable                 bool   // It is one increment that may be sent in a batch with others.
+	shareable                 bool   // It is one increment or event that may be sent in a batch with others.
 	invalid                   string // What is wrong with the arguments, if anything.
 }
 
@@ -50,11 +50,35 @@ func (o operation) writes() bool {
 	return true
 }
 
+// maxShared is how many calls may share a batch.
+func (o operation) maxShared() int {
+	if o == opIncrementOnce {
+		return maxSharedEvents
+	}
+	return maxSharedKeys
+}
+
+func hasValidLength(text string, maxBytes int) bool {
+	return 0 < len(text) && len(text) <= maxBytes
+}
+
 // batch has keys and deltas in columns, as the library takes them.
 type batch struct {
 	keys   []byte
 	ends   []uint32
 	deltas []int64
+}
+
+// emptied returns an empty batch with the same memory.
+func (b batch) emptied() batch {
+	return batch{b.keys[:0], b.ends[:0], b.deltas[:0]}
+}
+
+// add appends a batch of one key.
+func (b *batch) add(one *batch) {
+	b.keys = append(b.keys, one.keys...)
+	b.ends = append(b.ends, uint32(len(b.keys)))
+	b.deltas = append(b.deltas, one.deltas...)
 }
 
 func batchOfOne(key string, delta int64) batch {
@@ -127,7 +151,7 @@ func (r *reply) reading(keys []string) Reading {
 	return Reading{Entries: entries, Since: r.since, Age: r.age}
 }
 
-// part returns the reply that the i-th increment of a shared batch would have got alone.
+// part returns the reply that the i-th call of a shared batch would have got alone.
 func (r *reply) part(i int) reply {
 	if len(r.results) == 0 {
 		failure := *r.failure
@@ -135,6 +159,9 @@ func (r *reply) part(i int) reply {
 		return reply{failure: &failure}
 	}
 	part := reply{results: r.results[i : i+1 : i+1]}
+	if r.duplicates != nil {
+		part.duplicates = r.duplicates[i : i+1 : i+1]
+	}
 	if code := r.results[i].Code; code != OK {
 		part.failure = &Error{Kind: ErrRefused, Code: code, Message: code.Error()}
 		r.explain(part.failure)
