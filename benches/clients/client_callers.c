@@ -16,23 +16,32 @@ static dkc_client *client;
 static dkc_request request = {.size = sizeof request};
 static bool is_event;
 static const char *run;
+/* For each call: when it began, and after its end how long it took. */
+static long long *call_nanos;
 
 static void fail(const char *text) {
     fprintf(stderr, "%s\n", text);
     exit(1);
 }
 
+static long long nanos(clockid_t clock) {
+    struct timespec time;
+    clock_gettime(clock, &time);
+    return time.tv_sec * 1000000000LL + time.tv_nsec;
+}
+
 static void submit(long number) {
+    call_nanos[number] = nanos(CLOCK_MONOTONIC);
     const dkc_batch batch = {.size = sizeof batch, .count = 1, .keys = keys[number % KEYS], .ends = (uint32_t[]){KEY_BYTES}};
     int32_t status;
     if (is_event) {
         char id[DKC_ID_BYTES_MAX];
         const uint32_t end = (uint32_t)snprintf(id, sizeof id, "%.200s:%ld", run, number);
         const dkc_event_ids ids = {.size = sizeof ids, .ttl_seconds = ID_TTL_SECONDS, .ids = id, .ends = &end};
-        status = dkc_increment_once(client, &batch, &ids, &request, 0);
+        status = dkc_increment_once(client, &batch, &ids, &request, (uint64_t)number);
     } else {
         const dkc_bucket bucket = {.size = sizeof bucket, .rate = 1, .period_ms = 1000, .burst = BURST};
-        status = dkc_throttle(client, &batch, &bucket, &request, 0);
+        status = dkc_throttle(client, &batch, &bucket, &request, (uint64_t)number);
     }
     if (status != DKC_OK) fail(dkc_error(client)->text);
 }
@@ -44,13 +53,13 @@ static void call_all(long callers, long from, long to) {
         const dkc_result *result = dkc_next(client, -1);
         if (result == NULL || result->status != DKC_OK) fail(result ? result->text : "interrupted");
         if (!is_event && result->waits_ms[0] != 0) fail("a bucket is empty");
+        call_nanos[result->tag] = nanos(CLOCK_MONOTONIC) - call_nanos[result->tag];
     }
 }
 
-static long long nanos(clockid_t clock) {
-    struct timespec time;
-    clock_gettime(clock, &time);
-    return time.tv_sec * 1000000000LL + time.tv_nsec;
+static int compare(const void *first, const void *second) {
+    const long long one = *(const long long *)first, other = *(const long long *)second;
+    return (one > other) - (one < other);
 }
 
 int main(int argc, char **argv) {
@@ -60,6 +69,8 @@ int main(int argc, char **argv) {
     const long callers = atol(argv[3]), calls = atol(argv[4]), warm_up = calls / 10 + 1;
     is_event = strcmp(argv[1], "event") == 0;
     run = argv[5];
+    call_nanos = calloc((size_t)(warm_up + calls), sizeof *call_nanos);
+    if (call_nanos == NULL) fail("out of memory");
     for (int i = 0; i < KEYS; i++) snprintf(keys[i], sizeof keys[i], "%s:%010d", is_event ? "bench" : "limit", i);
 
     /* An older library can be measured too. */
@@ -70,7 +81,12 @@ int main(int argc, char **argv) {
 
     const long long start = nanos(CLOCK_MONOTONIC), cpu_start = nanos(CLOCK_PROCESS_CPUTIME_ID);
     call_all(callers, warm_up, warm_up + calls);
-    printf("%lld %lld\n", nanos(CLOCK_MONOTONIC) - start, nanos(CLOCK_PROCESS_CPUTIME_ID) - cpu_start);
+    const long long time = nanos(CLOCK_MONOTONIC) - start, cpu_time = nanos(CLOCK_PROCESS_CPUTIME_ID) - cpu_start;
+
+    long long *measured = call_nanos + warm_up;
+    qsort(measured, (size_t)calls, sizeof *measured, compare);
+    printf("%lld %lld %lld %lld\n", time, cpu_time, measured[calls / 2], measured[calls * 99 / 100]);
+    free(call_nanos);
     dkc_close(client);
     return 0;
 }

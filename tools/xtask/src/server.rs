@@ -24,7 +24,7 @@ impl Server {
         Server::spawn(command, log, || TcpStream::connect(address).ok().map(|_| address))
     }
 
-    /// Runs `dkc-server local`, and waits until it prints the address of its first node. The nodes end with it.
+    /// Runs `dkc-server` or `dkc-server local`, and waits until it prints its first address. Local nodes end with it.
     pub(crate) fn start_local(command: &mut Command, log: &Path) -> Result<Server> {
         let address = |line: &str| line.strip_prefix("ready ")?.strip_suffix('\n')?.parse().ok();
         Server::spawn(command, log, || fs::read_to_string(log).ok()?.split_inclusive('\n').find_map(address))

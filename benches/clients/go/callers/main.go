@@ -4,9 +4,10 @@ package main
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log"
-	"os"
+	"sort"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -25,20 +26,22 @@ var (
 )
 
 func main() {
-	if len(os.Args) != 6 || prefixes[os.Args[1]] == "" {
-		log.Fatal("usage: callers event|throttle HOST:PORT CALLERS CALLS RUN")
+	shareEvents := flag.Bool("share-events", false, "let events share batches")
+	flag.Parse()
+	if flag.NArg() != 5 || prefixes[flag.Arg(0)] == "" {
+		log.Fatal("usage: callers [-share-events] event|throttle HOST:PORT CALLERS CALLS RUN")
 	}
-	kind, run := os.Args[1], os.Args[5]
-	callers, err := strconv.Atoi(os.Args[3])
+	kind, run := flag.Arg(0), flag.Arg(4)
+	callers, err := strconv.Atoi(flag.Arg(2))
 	check(err)
-	calls, err := strconv.Atoi(os.Args[4])
+	calls, err := strconv.Atoi(flag.Arg(3))
 	check(err)
 	keys := make([]string, keyCount)
 	for i := range keys {
 		keys[i] = fmt.Sprintf("%s:%010d", prefixes[kind], i)
 	}
 
-	client, err := dkc.Open(dkc.Options{Endpoints: []string{os.Args[2]}})
+	client, err := dkc.Open(dkc.Options{Endpoints: []string{flag.Arg(1)}, ShareEvents: *shareEvents})
 	check(err)
 	ctx := context.Background()
 	call := func(number int) {
@@ -58,13 +61,18 @@ func main() {
 	callAll(callers, 0, warmUp, call)
 
 	start, cpuStart := time.Now(), cpuNanos()
-	callAll(callers, warmUp, warmUp+calls, call)
-	fmt.Println(time.Since(start).Nanoseconds(), cpuNanos()-cpuStart)
+	nanos := callAll(callers, warmUp, warmUp+calls, call)
+	elapsed, cpuTime := time.Since(start).Nanoseconds(), cpuNanos()-cpuStart
+
+	sort.Slice(nanos, func(i, j int) bool { return nanos[i] < nanos[j] })
+	fmt.Println(elapsed, cpuTime, nanos[calls/2], nanos[calls*99/100])
 	check(client.Close())
 }
 
-// callAll lets each goroutine take the next number when its call has ended.
-func callAll(callers, from, to int, call func(number int)) {
+// callAll lets each goroutine take the next number when its call has ended. It returns how long
+// each call took.
+func callAll(callers, from, to int, call func(number int)) (nanos []int64) {
+	nanos = make([]int64, to-from)
 	var taken atomic.Int64
 	next := func() int { return from + int(taken.Add(1)) - 1 }
 	var running sync.WaitGroup
@@ -73,11 +81,14 @@ func callAll(callers, from, to int, call func(number int)) {
 		go func() {
 			defer running.Done()
 			for number := next(); number < to; number = next() {
+				start := time.Now()
 				call(number)
+				nanos[number-from] = time.Since(start).Nanoseconds()
 			}
 		}()
 	}
 	running.Wait()
+	return nanos
 }
 
 func cpuNanos() int64 {

@@ -15,6 +15,7 @@ use crate::process::install_packages;
 use anyhow::{Context, Result};
 use clap::Args;
 use fixture::Fixture;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -46,13 +47,19 @@ pub(crate) struct Flags {
     #[arg(long, conflicts_with_all = ["languages", "exec"])]
     bench: bool,
     /// How long the benchmark measures, not counting its builds.
-    #[arg(long, default_value_t = 120, requires = "bench")]
+    #[arg(long, default_value_t = 180, requires = "bench")]
     seconds: u64,
+    /// The stores of the benchmark's single server.
+    #[arg(long, default_value_t = 1, requires = "bench")]
+    stores: u16,
+    /// The numbers of callers that share a client in the benchmark.
+    #[arg(long, default_value = "50,500", value_delimiter = ',', requires = "bench")]
+    callers: Vec<NonZeroU64>,
 }
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     if flags.bench {
-        return bench::run(Duration::from_secs(flags.seconds));
+        return bench::run(Duration::from_secs(flags.seconds), flags.stores, &flags.callers);
     }
     let fixture = Fixture::start(flags.increments)?;
     if let Some((program, args)) = flags.exec.split_first() {

@@ -4,7 +4,7 @@
 
 use anyhow::{Result, bail, ensure};
 use dkc::client::tokio::Client;
-use dkc::client::{EventOptions, Throttle};
+use dkc::client::{Credentials, EventOptions, Options, Throttle};
 use rustix::time::{ClockId, clock_gettime};
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,23 +37,26 @@ impl Load {
     }
 }
 
-/// Each task takes the next number when its call has ended.
-async fn call_all(load: &Arc<Load>, callers: usize, numbers: Range<usize>) -> Result<()> {
+/// Each task takes the next number when its call has ended. Returns how long each call took.
+async fn call_all(load: &Arc<Load>, callers: usize, numbers: Range<usize>) -> Result<Vec<Duration>> {
     let next = Arc::new(AtomicUsize::new(numbers.start));
     let mut tasks = JoinSet::new();
     for _ in 0..callers {
         let (load, next, end) = (Arc::clone(load), Arc::clone(&next), numbers.end);
         tasks.spawn(async move {
+            let mut latencies = Vec::new();
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= end {
-                    return Ok(());
+                    return Ok(latencies);
                 }
+                let start = Instant::now();
                 load.call(number).await?;
+                latencies.push(start.elapsed());
             }
         });
     }
-    tasks.join_all().await.into_iter().collect()
+    Ok(tasks.join_all().await.into_iter().collect::<Result<Vec<_>>>()?.concat())
 }
 
 fn main() -> Result<()> {
@@ -68,17 +71,24 @@ fn main() -> Result<()> {
         _ => bail!("a call is `event` or `throttle`"),
     };
     let keys = (0..KEYS).map(|number| format!("{prefix}:{number:010}")).collect();
+    let mut options = Options::new(std::slice::from_ref(endpoint));
+    if let Some(path) = std::env::var_os("DKC_CREDENTIALS") {
+        options = options.credentials(&Credentials::read(path)?)?;
+    }
 
     // It has a thread for each core, like the runtime of `#[tokio::main]`.
     tokio::runtime::Runtime::new()?.block_on(async {
-        let client = Client::connect(std::slice::from_ref(endpoint), Duration::from_secs(15)).await?;
-        let load = Arc::new(Load { client, throttle, keys, run: run.clone() });
+        let load = Arc::new(Load { client: Client::with_options(&options), throttle, keys, run: run.clone() });
         let warm_up = calls / 10 + 1;
         call_all(&load, callers, 0..warm_up).await?;
 
         let (start, cpu_start) = (Instant::now(), cpu_nanos());
-        call_all(&load, callers, warm_up..warm_up + calls).await?;
-        println!("{} {}", start.elapsed().as_nanos(), cpu_nanos() - cpu_start);
+        let mut latencies = call_all(&load, callers, warm_up..warm_up + calls).await?;
+        let (time, cpu_time) = (start.elapsed().as_nanos(), cpu_nanos() - cpu_start);
+
+        latencies.sort_unstable();
+        let [p50, p99] = [calls / 2, calls * 99 / 100].map(|rank| latencies[rank].as_nanos());
+        println!("{time} {cpu_time} {p50} {p99}");
         Ok(())
     })
 }

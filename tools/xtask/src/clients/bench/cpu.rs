@@ -5,7 +5,7 @@
 //! pipeline. Each request waits for the new counts. The program sends `REQUESTS / 10 + 1` requests to warm up. Then it
 //! prints the CPU time of its process for `REQUESTS` more, in nanoseconds, with the kernel's share.
 
-use super::{Bench, KEYS, spread, take_turns, with_warm_up};
+use super::{Bench, KEYS, Target, spread, take_turns, with_warm_up};
 use crate::clients::go;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
@@ -29,11 +29,11 @@ struct Load {
 }
 
 /// Measures for about this long, and prints a table. Returns how many increments were sent.
-pub(super) fn run(bench: &Bench, duration: Duration) -> Result<u64> {
+pub(super) fn run(bench: &Bench, target: &Target, duration: Duration) -> Result<u64> {
     let mut contestants = build(bench)?;
     let mut sent = 0;
     let rounds = take_turns(duration, 2, contestants.len(), |load, position| {
-        sent += contestants[position].measure(load, bench)?;
+        sent += contestants[position].measure(load, bench, target)?;
         Ok(())
     })?;
     println!(
@@ -72,13 +72,13 @@ impl Contestant {
     }
 
     /// Runs one turn, and returns how many increments it has sent.
-    fn measure(&mut self, load: usize, bench: &Bench) -> Result<u64> {
+    fn measure(&mut self, load: usize, bench: &Bench, target: &Target) -> Result<u64> {
         let Load { batch, requests, ref mut nanos } = self.loads[load];
         if requests == 0 {
             return Ok(0);
         }
-        let arguments = [bench.server.address.to_string(), batch.to_string(), requests.to_string()];
-        let [total] = bench.measure(&self.command, &arguments)?;
+        let arguments = [target.server.address.to_string(), batch.to_string(), requests.to_string()];
+        let [total] = bench.measure(target, &self.command, &arguments)?;
         nanos.push(total / (batch * requests) as f64);
         Ok(batch * with_warm_up(requests))
     }

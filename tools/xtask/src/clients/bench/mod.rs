@@ -1,23 +1,23 @@
 //! `cargo xtask clients --bench`: measures the client of each language, with [one caller](cpu) and with [many](callers).
 //!
-//! The programs take turns against one server with one store, so that all meet the same noise.
+//! The programs take turns against a [`target`], so that all meet the same noise.
 
 mod callers;
 mod cpu;
+mod target;
 
 use super::fixture::prebuilt_or;
 use super::{go, install_packages, python};
 use crate::libdkc::{self, Profile, SOURCES};
 use crate::package::target_folder;
 use crate::process::{cargo, run as run_program};
-use crate::reserved_address::ReservedAddress;
-use crate::server::{Server, empty_folder};
+use crate::server::empty_folder;
 use anyhow::{Context, Result, ensure};
-use std::io::{BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
+use target::Target;
 
 const KEYS: u64 = 1_024;
 /// Debian's package of go-redis, and its folder.
@@ -32,11 +32,10 @@ struct Bench {
     programs: PathBuf,
     /// An interpreter that has the client.
     python: PathBuf,
-    server: Server,
 }
 
-/// Measures for about this long, not counting the builds.
-pub(super) fn run(duration: Duration) -> Result<()> {
+/// Measures for about this long, not counting the builds. The single server has this many `stores`.
+pub(super) fn run(duration: Duration, stores: u16, callers: &[NonZeroU64]) -> Result<()> {
     install_packages(&[go::TOOLS[0], go::TOOLS[1], GO_REDIS])?;
     let folder = empty_folder("clients-bench")?;
     let library = prebuilt_or("DKC_LIBRARY", || {
@@ -50,17 +49,19 @@ pub(super) fn run(duration: Duration) -> Result<()> {
     })?;
     let python = python::install(&folder, &library)?;
 
-    let reserved = ReservedAddress::new()?;
-    let (mut command, address) = (Command::new(programs.join("dkc-server")), reserved.address);
-    command.args(["--listen", &address.to_string(), "--admin-listen", "127.0.0.1:0", "--stores", "1"]);
-    let server = Server::start(command.arg("--data-dir").arg(folder.join("data")), address, &folder.join("dkc.log"))?;
-    let bench = Bench { folder, library, programs, python, server };
+    let bench = Bench { folder, library, programs, python };
+    let many = callers::Programs::build(&bench)?;
 
-    let sent = cpu::run(&bench, duration / 2)? + callers::run(&bench, duration / 2)?;
-    let counted = sum_of_counts(address)?;
-    ensure!(counted == sent, "the clients should have sent {sent} increments, but the server has counted {counted}");
+    // Each of the three tables gets the same time.
+    let duration = duration / 3;
+    let single = Target::start_single(&bench, stores)?;
+    let sent = cpu::run(&bench, &single, duration)? + many.run(&bench, &single, callers, duration)?;
+    single.finish(&bench, sent)?;
 
-    drop(bench.server);
+    let cluster = Target::start_cluster(&bench)?;
+    let sent = many.run(&bench, &cluster, callers, duration)?;
+    cluster.finish(&bench, sent)?;
+
     std::fs::remove_dir_all(&bench.folder).with_context(|| format!("cannot remove {}", bench.folder.display()))
 }
 
@@ -92,10 +93,11 @@ impl Bench {
     }
 
     /// Runs a program with further arguments, and returns the numbers that it prints.
-    fn measure<const N: usize>(&self, program: &[PathBuf], arguments: &[String]) -> Result<[f64; N]> {
+    fn measure<const N: usize>(&self, target: &Target, program: &[PathBuf], arguments: &[String]) -> Result<[f64; N]> {
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).args(arguments);
         command.env("LD_LIBRARY_PATH", self.library.join("lib")).env_remove("DKC_CREDENTIALS");
+        command.envs(target.credentials.iter().map(|path| ("DKC_CREDENTIALS", path)));
         let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot run {command:?}"))?;
         ensure!(output.status.success(), "{command:?} failed: {}", output.status);
 
@@ -130,17 +132,6 @@ fn take_turns(
 /// How many requests a program sends if it measures this many.
 fn with_warm_up(requests: u64) -> u64 {
     requests + requests / 10 + 1
-}
-
-/// Reads all counters of the benchmark through the Redis protocol.
-fn sum_of_counts(server: SocketAddr) -> Result<u64> {
-    let mut stream = TcpStream::connect(server)?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-    let keys: String = (0..KEYS).map(|number| format!("$16\r\nbench:{number:010}\r\n")).collect();
-    stream.write_all(format!("*{}\r\n$4\r\nMGET\r\n{keys}", KEYS + 1).as_bytes())?;
-    // After the array's length, each count has a line with its length and one with its digits.
-    let counts = BufReader::new(stream).lines().skip(2).step_by(2).take(KEYS as usize);
-    counts.map(|line| line?.parse::<u64>().context("the server has not replied with a count")).sum()
 }
 
 /// The minimum, the median and the maximum of at least one value.
