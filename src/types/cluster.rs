@@ -91,8 +91,7 @@ impl NodeDescription {
     /// each node stands for a machine of its own.
     #[must_use]
     pub fn host(&self) -> Option<String> {
-        let (host, _) = self.peers.rsplit_once(':')?;
-        (!is_loopback(&self.peers)).then(|| host.to_ascii_lowercase())
+        (!self.peers.is_empty() && !is_loopback(&self.peers)).then(|| host_of(&self.peers).to_ascii_lowercase())
     }
 
     /// Whether the zone has a valid name.
@@ -110,11 +109,17 @@ pub fn address_of(first: &str, store: StoreId) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
+/// The host of a `host:port`.
+#[must_use]
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
 /// Whether a `host:port` means the machine on which it is used. Names are not resolved: some machines map their own
 /// name to loopback, and other machines still reach them by it.
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let host = host_of(address).trim_matches(['[', ']']);
     host == "localhost" || host.parse::<core::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::login::Identity;
 use crate::cluster::namespaces::Namespaces;
+use crate::types::cluster::host_of;
 use crate::types::ids::{Micros, NamespaceId, Revision};
 use crate::types::user::Right;
 use crate::wire::calls::AnyControl;
@@ -103,7 +104,7 @@ impl AuditTrail {
         while let Some((_, source)) = self.login_times.pop_front_if(|(at, _)| at.plus(LOGIN_INTERVAL_MICROS) <= now) {
             self.login_sources.remove(&source);
         }
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = host_of(address);
         let source = (user.name.clone(), user.revision, host.to_owned());
         if self.login_sources.contains(&source) {
             return None;

@@ -8,7 +8,7 @@ use crate::runtime::config::{Advertise, Config, Listen, resolve};
 use crate::runtime::data_dir::node::Node;
 use crate::runtime::net::{self, ListenError};
 use crate::runtime::server::serve_error::ServeError;
-use crate::types::cluster::address_of;
+use crate::types::cluster::{address_of, host_of};
 use crate::types::ids::{NodeId, StoreId};
 use crate::types::limits::{ADMIN_PORTS_ABOVE, CLIENT_PORT_DEFAULT};
 use crate::types::location::StoreAddress;
@@ -115,11 +115,11 @@ fn named_address(named: &str, node: &Node) -> Result<SocketAddr, ServeError> {
 /// Whether an address has a host name while other nodes have, or will have, other hosts. Some systems resolve their own
 /// host name to loopback.
 fn is_name_among_others(named: &str, nodes: &[ClusterMember]) -> bool {
-    let host = |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_owned();
-    let own = host(named);
+    let own = host_of(named);
     let is_name = own != "localhost" && own.trim_matches(['[', ']']).parse::<IpAddr>().is_err();
     is_name
-        && (nodes.is_empty() || nodes.iter().any(|member| host(&member.peers) != own && host(&member.clients) != own))
+        && (nodes.is_empty()
+            || nodes.iter().any(|member| host_of(&member.peers) != own && host_of(&member.clients) != own))
 }
 
 /// Binds the admin port, for `/metrics` and the like. If nobody configured it and it is taken, uses a free port, or

@@ -4,7 +4,7 @@ use crate::cluster::state::ClusterState;
 use crate::node_file::Node;
 use crate::node_file::members::is_loopback;
 use crate::runtime::server::startup_message::show_stores;
-use crate::types::cluster::NodeState;
+use crate::types::cluster::{NodeState, host_of};
 
 /// The warning, if the nodes of this host have fewer than half of the stores that a single server would choose.
 /// A cluster on one machine is only a trial, and gets no warning.
@@ -16,7 +16,7 @@ pub(crate) fn warning(node: &Node, state: &ClusterState, single_server_stores: u
     let listed = active.map(|(_, record)| &record.description).map(|one| (one.node, &one.peers, one.stores));
     let founders = node.nodes.iter().filter(|_| state.is_empty()).map(|one| (one.node, &one.peers, one.stores));
     let others = listed.chain(founders).filter(|(id, peers, _)| *id != own.node && **peers != own.peers);
-    let (here, elsewhere): (Vec<_>, Vec<_>) = others.partition(|(_, peers, _)| host(peers) == host(&own.peers));
+    let (here, elsewhere): (Vec<_>, Vec<_>) = others.partition(|(_, peers, _)| host_of(peers) == host_of(&own.peers));
 
     let neighbours = here.iter().map(|(.., stores)| u32::from(*stores)).sum::<u32>();
     let is_unused = 2 * (u32::from(own.stores) + neighbours) < u32::from(single_server_stores);
@@ -34,10 +34,6 @@ pub(crate) fn warning(node: &Node, state: &ClusterState, single_server_stores: u
             show_stores(own.stores)
         )
     })
-}
-
-fn host(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
 #[cfg(test)]
