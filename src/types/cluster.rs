@@ -120,7 +120,10 @@ pub fn host_of(address: &str) -> &str {
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let host = host_of(address).trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<core::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    // The engine may not use the networking modules of the standard library.
+    let octets: Result<Vec<u8>, _> = host.split('.').map(str::parse).collect();
+    let is_ipv6_loopback = host.contains(':') && host.trim_start_matches(['0', ':']) == "1";
+    host == "localhost" || matches!(octets.as_deref(), Ok([127, _, _, _])) || is_ipv6_loopback
 }
 
 /// A change that an operator asks for, or a new node.
@@ -323,4 +326,20 @@ pub struct MemberLoad {
 #[must_use]
 pub fn since(now: Micros, at: Micros) -> u64 {
     now.0.saturating_sub(at.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_has_a_host_unless_it_is_on_loopback() {
+        let host = |peers: &str| NodeDescription { peers: peers.into(), ..NodeDescription::default() }.host();
+        for peers in ["", "localhost:1", "127.0.0.1:1", "127.8.9.10:1", "[::1]:1", "[0:0:0:0:0:0:0:0001]:1"] {
+            assert_eq!(host(peers), None, "{peers}");
+        }
+        for name in ["DB1", "1", "127.example.com", "10.0.0.127", "[fe80::1]", "[::10]", "[1::]"] {
+            assert_eq!(host(&format!("{name}:8400")), Some(name.to_lowercase()));
+        }
+    }
 }
