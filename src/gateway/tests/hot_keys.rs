@@ -48,7 +48,7 @@ fn repeated(key: &str, count: usize) -> PackedKeys {
 fn increment(subject: &mut Subject, namespace: NamespaceId, key: &str, count: usize) -> Option<ShardId> {
     let (keys, deltas) = (repeated(key, count), vec![1; count]);
     subject.send(|encoder, out| {
-        encoder.within(Scope { namespace, at: None }).increment(out, 1, &keys, &deltas, false, None)
+        encoder.within(Scope { namespace, at: None }).increment(out, 1, &keys, &deltas, false, None);
     });
     subject.output().1.first().map(|part| part.shard)
 }
