@@ -44,8 +44,8 @@ impl Hosts {
             fs::write(hosts.path(host).join("dkc.toml"), config).expect("written");
         }
 
-        // The scripts are written by another process. A file that this one has open for writing is inherited by the
-        // children of other tests for a moment, and cannot be executed meanwhile.
+        // A shell writes the scripts. If the test process wrote them, a child of another test could inherit the open
+        // file for a moment, and executing it would fail with `ETXTBSY`.
         let programs = hosts.path("bin");
         fs::create_dir(&programs).expect("created");
         for (name, text) in PROGRAMS {
