@@ -121,9 +121,11 @@ pub fn host_of(address: &str) -> &str {
 pub fn is_loopback(address: &str) -> bool {
     let host = host_of(address).trim_matches(['[', ']']);
     // The engine may not use the networking modules of the standard library.
+    // A resolver reads a number with a leading zero as octal, so 0127.0.0.1 is another machine.
     let octets: Result<Vec<u8>, _> = host.split('.').map(str::parse).collect();
+    let is_ipv4_loopback = host.starts_with("127.") && octets.is_ok_and(|octets| octets.len() == 4);
     let is_ipv6_loopback = host.contains(':') && host.trim_start_matches(['0', ':']) == "1";
-    host == "localhost" || matches!(octets.as_deref(), Ok([127, _, _, _])) || is_ipv6_loopback
+    host == "localhost" || is_ipv4_loopback || is_ipv6_loopback
 }
 
 /// A change that an operator asks for, or a new node.
@@ -338,7 +340,7 @@ mod tests {
         for peers in ["", "localhost:1", "127.0.0.1:1", "127.8.9.10:1", "[::1]:1", "[0:0:0:0:0:0:0:0001]:1"] {
             assert_eq!(host(peers), None, "{peers}");
         }
-        for name in ["DB1", "1", "127.example.com", "10.0.0.127", "[fe80::1]", "[::10]", "[1::]"] {
+        for name in ["DB1", "1", "127.example.com", "10.0.0.127", "0127.0.0.1", "[fe80::1]", "[::10]", "[1::]"] {
             assert_eq!(host(&format!("{name}:8400")), Some(name.to_lowercase()));
         }
     }
