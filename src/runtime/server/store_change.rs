@@ -278,13 +278,12 @@ impl Shards {
         let stores = u64::from(stores);
         let room = self.own_memory / stores / 100 * FULL_PERCENT;
         let quota_percent = self.quota_percent.min(QUOTA_PERCENT_MAX);
-        let fits = |count: u64| {
-            let most = self.held(count).div_ceil(stores);
-            most.saturating_mul(self.bytes / count) < room && most * stores * quota_percent < self.held(count) * 100
-        };
+        let most = |count: u64| self.held(count).div_ceil(stores);
+        let fits_memory = |count: u64| most(count).saturating_mul(self.bytes / count) < room;
+        let fits_quotas = |count: u64| most(count) * stores * quota_percent < self.held(count) * 100;
         let mut counts = (0..).map(|splits| self.count << splits).take_while(|count| *count <= self.count_max);
 
-        match counts.find(|count| self.held(*count) >= stores && fits(*count)) {
+        match counts.find(|count| self.held(*count) >= stores && fits_memory(*count) && fits_quotas(*count)) {
             Some(count) if count == self.count => Ok(()),
             Some(count) => Err(format!(
                 "the shards are too large for {stores} stores. The node would hold {} of them, each store gets \
@@ -295,6 +294,13 @@ impl Shards {
             )),
             None if self.held(self.count_max) < stores => Err(format!(
                 "the node would hold at most {} shards, so choose fewer --stores",
+                self.held(self.count_max)
+            )),
+            None if fits_memory(self.count_max) => Err(format!(
+                "a memory quota is {} % used, and each store gets 1/{stores} of it. That is too little for a store with \
+                 {} of the node's {} shards, and they cannot split further; raise the quota, or choose fewer --stores",
+                self.quota_percent,
+                most(self.count_max),
                 self.held(self.count_max)
             )),
             None => Err(format!(
@@ -358,6 +364,8 @@ mod tests {
         for (shards, advice) in [
             (Shards { bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
             (Shards { count_max: 24, ..THREE }, "fewer --stores"),
+            (Shards { count_max: 48, quota_percent: 80, ..THREE }, "raise the quota"),
+            (Shards { count_max: 48, quota_percent: 80, bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
             (Shards { copies: 1, ..THREE }, "join --stores"),
             (Shards { bytes: u64::MAX, own_memory: 0, ..THREE }, "raise --memory-max"),
         ] {
