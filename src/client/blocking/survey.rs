@@ -17,6 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread::Builder;
 use std::time::Duration;
 
+/// The only release that knows [`ReadQuotaUse`], but not [`ReadUserLoad`].
+const VERSION_WITHOUT_USER_LOAD: &str = "0.5.0";
+
 /// A node and its status.
 #[derive(Debug)]
 pub struct NodeReport {
@@ -249,8 +252,8 @@ fn read_node(connection: &mut Connection, reads_user_load: bool) -> Result<NodeR
     // A cluster below the format level of quotas has none.
     reply.quota_use = unless_refused(connection.quota_use())?;
 
-    // The only older server that gets here is 0.5.0. It would close a connection without a place after an unknown call.
-    if reads_user_load && reply.status.server_version != "0.5.0" {
+    // An older server would close a connection without a place after an unknown call.
+    if reads_user_load && reply.status.server_version != VERSION_WITHOUT_USER_LOAD {
         reply.user_load = Some(unless_refused(connection.read_call(ReadUserLoad))?);
     }
     Ok(reply)
