@@ -199,6 +199,23 @@ fn bench_in(folder: &Path, args: &str) -> String {
 }
 
 #[test]
+fn a_comparison_and_its_chart_name_the_steal_time_and_whether_all_replies_have_counts() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
+    let compare = format!("compare --loads batches --batch 8 --seconds 0.5 --rounds 1 --endpoints {}", server.address);
+
+    for (flag, has_values) in [("", false), (" --values", true)] {
+        let text = bench_in(folder.path(), &format!("{compare} --save saved.json{flag}"));
+        bench_in(folder.path(), "report saved.json -o chart.svg");
+        for report in [text, std::fs::read_to_string(folder.path().join("chart.svg")).unwrap()] {
+            assert!(report.to_lowercase().contains("steal time"), "{report}");
+            assert_eq!(report.contains("all servers reply with the new counts"), has_values, "{report}");
+            assert_eq!(report.contains("dkc, values"), !has_values, "{report}");
+        }
+    }
+}
+
+#[test]
 fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);

@@ -374,6 +374,9 @@ pub(crate) struct CompareArgs {
     /// The loads to measure
     #[arg(long, value_name = "LOAD,...", value_enum, value_delimiter = ',', default_value = "one,many,batches")]
     pub(crate) loads: Vec<Load>,
+    /// Ask dkc for the new counts of all increments; Redis and Valkey always reply with them
+    #[arg(long)]
+    pub(crate) values: bool,
 
     /// Folder for the baseline's writes, on the disk that the servers log to
     #[arg(long, value_name = "PATH", default_value = ".")]

@@ -27,6 +27,7 @@ use crate::plan::{LoopKind, Plan, Until, random_prefix};
 use crate::protocol::Protocol;
 use crate::results::environment::Environment;
 use crate::results::processor::{listening_at, time_of, time_of_thread};
+use crate::results::steal::{CpuTicks, Steal};
 use crate::run::{addresses, measure};
 use crate::warn;
 use anyhow::Context;
@@ -217,7 +218,11 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         filled: Vec::new(),
         prefix,
     };
+
+    let ticks = CpuTicks::read();
     let measured = contest.run();
+    let steal = Steal::since(ticks);
+
     let is_clean = contest.delete_sorted_sets();
     let (summary, slice) = measured?;
     let report = summary::Report {
@@ -228,6 +233,8 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         is_direct: contest.file.is_direct,
         rounds: args.rounds,
         slice,
+        has_values: args.values,
+        steal,
     };
     args.output.write(&report.json(), |out| report.text(out))?;
     Ok(is_clean)
@@ -275,7 +282,7 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         mix: Mix::only(if load == Load::Top { Operation::Top } else { Operation::Increment }),
         event_ids: EventIds::default(),
         throttle: crate::plan::throttle(None, None).expect("the defaults are valid"),
-        want_values: false,
+        want_values: args.values,
         sessions: true,
         replica_wait: None,
         read_consistency: ReadConsistency::Linearizable,
@@ -322,6 +329,7 @@ impl Contest<'_> {
             Contestant::Redis | Contestant::Valkey if load == Load::One && self.args.wait_replicas => false,
             Contestant::Redis | Contestant::Valkey | Contestant::Other => self.servers.contains_key(who),
             Contestant::CopiedWrite => self.copied.is_some(),
+            Contestant::DkcValues => !self.args.values,
             _ => true,
         };
         let mut summary = Summary::new();
@@ -356,7 +364,7 @@ impl Contest<'_> {
         let measured = slice - warmup;
         let mut plan = plan(self.args, load, &self.prefix);
         plan.options = options_of(self.args, who);
-        plan.want_values = who == Contestant::DkcValues;
+        plan.want_values |= who == Contestant::DkcValues;
         // The peer gives up before the generator does, so the error can name the cause.
         let waits = self.args.wait_replicas && matches!(who, Contestant::Redis | Contestant::Valkey);
         plan.replica_wait = waits.then(|| plan.timeout / 2);
@@ -454,4 +462,20 @@ fn drive<P: Protocol>(
     // latency for each slice, and most for the slowest server.
     let time = if let Until::Elapsed(planned) = plan.until { planned } else { measured.elapsed };
     Ok(Sample::new(done as f64 / time.as_secs_f64(), &tally.latency).with_processor(processor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{Args, Command};
+    use clap::Parser;
+
+    #[test]
+    fn with_values_each_load_asks_for_the_new_counts() {
+        for (line, expected) in [("dkc-bench compare", false), ("dkc-bench compare --values", true)] {
+            let Command::Compare(args) = Args::parse_from(line.split(' ')).command else { panic!("{line}") };
+            let asked = [Load::One, Load::Many, Load::Batches].map(|load| plan(&args, load, "a").want_values);
+            assert_eq!(asked, [expected; 3], "{line}");
+        }
+    }
 }

@@ -4,7 +4,8 @@ use super::redis::RedisSettings;
 use super::replicas::REPLICAS;
 use super::{Contestant, Load};
 use crate::results::environment::Environment;
-use crate::results::report::{grouped, micros};
+use crate::results::report::{describe_steal, grouped, micros};
+use crate::results::steal::Steal;
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -188,6 +189,9 @@ pub(crate) struct Report<'a> {
     pub(crate) is_direct: bool,
     pub(crate) rounds: u32,
     pub(crate) slice: Duration,
+    /// Whether dkc has replied to all increments with the new counts.
+    pub(crate) has_values: bool,
+    pub(crate) steal: Option<Steal>,
 }
 
 impl Report<'_> {
@@ -217,6 +221,13 @@ impl Report<'_> {
         writeln!(out, "durable write: 4 KiB, {writes}, then fdatasync")?;
         let slice = self.slice.as_secs_f64();
         writeln!(out, "medians of {} rounds, slices of {slice:.2} s that take turns", self.rounds)?;
+        if self.has_values {
+            writeln!(out, "all servers reply with the new counts")?;
+        }
+        if let Some(steal) = self.steal {
+            writeln!(out, "steal time of this machine: {}", describe_steal(steal))?;
+        }
+
         for table in &self.summary.tables {
             let (connections, depth, batch) = table.shape;
             let title = match table.load {
@@ -257,6 +268,8 @@ impl Report<'_> {
             "durable_write_direct": self.is_direct,
             "rounds": self.rounds,
             "slice_seconds": self.slice.as_secs_f64(),
+            "values": self.has_values,
+            "steal": self.steal.map(Steal::json),
             "loads": self.summary.tables.iter().map(|table| self.table_json(table)).collect::<Value>(),
         })
     }
@@ -375,6 +388,8 @@ mod tests {
             is_direct: true,
             rounds: 1,
             slice: Duration::from_secs(1),
+            has_values: false,
+            steal: None,
         };
         let json = report.json();
         assert_eq!((&json["redis"]["version"], &json["valkey"]["version"]), (&json!("8.8"), &json!("9.1")));
@@ -393,6 +408,8 @@ mod tests {
             is_direct: true,
             rounds: 3,
             slice: Duration::from_secs(1),
+            has_values: false,
+            steal: None,
         };
         let mut text = Vec::new();
         report.text(&mut text).expect("a Vec takes everything");

@@ -189,7 +189,7 @@ impl Report<'_> {
             "environment": self.environment.json(),
             "plan": plan_json(self.plan, self.addresses),
             "cluster": self.topology.json(),
-            "steal": measured.steal.map(|steal| json!({ "seconds": steal.seconds, "percent": steal.percent })),
+            "steal": measured.steal.map(Steal::json),
             "elapsed_seconds": seconds,
             "operations": operations,
             "total": of_tally(&measured.tallies.total()),

@@ -2,6 +2,7 @@
 //! and local servers alike, and can decide the tail of the latencies.
 
 use rustix::param::clock_ticks_per_second;
+use serde_json::{Value, json};
 
 /// The columns of the line `cpu` in `/proc/stat`, up to the steal time. Later ones repeat parts of these.
 const COLUMNS: usize = 8;
@@ -22,6 +23,17 @@ pub(crate) struct Steal {
     pub(crate) percent: f64,
 }
 
+impl Steal {
+    /// The steal time from a reading until now. `None` if the system does not tell.
+    pub(crate) fn since(earlier: Option<CpuTicks>) -> Option<Steal> {
+        Some(CpuTicks::read()?.steal_since(earlier?))
+    }
+
+    pub(crate) fn json(self) -> Value {
+        json!({ "seconds": self.seconds, "percent": self.percent })
+    }
+}
+
 impl CpuTicks {
     /// `None` if the system does not tell.
     pub(crate) fn read() -> Option<CpuTicks> {
@@ -34,7 +46,7 @@ impl CpuTicks {
         Some(CpuTicks { all: ticks.iter().copied().fold(0, u64::saturating_add), stolen: *ticks.get(COLUMNS - 1)? })
     }
 
-    pub(crate) fn steal_since(self, earlier: CpuTicks) -> Steal {
+    fn steal_since(self, earlier: CpuTicks) -> Steal {
         let (all, stolen) = (self.all.saturating_sub(earlier.all), self.stolen.saturating_sub(earlier.stolen));
         Steal {
             seconds: stolen as f64 / clock_ticks_per_second() as f64,

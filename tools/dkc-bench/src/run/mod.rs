@@ -172,7 +172,7 @@ pub(crate) fn measure<P: Protocol>(plan: &Plan, addresses: &[String]) -> anyhow:
         let join = |thread: ScopedJoinHandle<'_, _>| thread.join().expect("a panic ends the process");
         anyhow::Ok(threads.into_iter().map(join).collect::<Result<_, std::io::Error>>()?)
     })?;
-    let steal = CpuTicks::read().zip(ticks).map(|(after, before)| after.steal_since(before));
+    let steal = Steal::since(ticks);
     Ok(Measured { outages: outages.into_list(), steal, ..gather(plan, start, driven) })
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     let [dkc, redis, valkey] = servers.each_ref().map(|contestant| contestant.server.address);
     let Flags { seconds, rounds, keys, .. } = flags;
     let compare = format!(
-        "compare --loads one,many,batches,top --seconds {seconds} --rounds {rounds} --keys {keys} \
+        "compare --values --loads one,many,batches,top --seconds {seconds} --rounds {rounds} --keys {keys} \
          --endpoints {dkc} --redis {redis} --valkey {valkey} --save {RESULTS}"
     );
     bench(&compare.split(' ').collect::<Vec<_>>())?;

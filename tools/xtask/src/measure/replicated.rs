@@ -34,7 +34,7 @@ pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
 
     // `WAITAOF` blocks its connection, so a second batch in flight would only help dkc.
     let compare = format!(
-        "compare --wait-replicas --replicas 3 --batch-connections 8 --batch-depth 1 --rounds {rounds} \
+        "compare --values --wait-replicas --replicas 3 --batch-connections 8 --batch-depth 1 --rounds {rounds} \
          --seconds {} --endpoints {} --redis {} --valkey {}",
         rounds.saturating_mul(ROUND_SECONDS),
         dkc.address,

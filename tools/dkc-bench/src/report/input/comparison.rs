@@ -51,6 +51,11 @@ pub(super) fn of_compare(root: &Field<'_>, origin: &mut Origin) -> Result<Compar
         }
         peers.push((key, name));
     }
+    if root.get("values").flag() == Some(true) {
+        origin.facts.push(("Replies", "all servers reply with the new counts".to_owned()));
+    }
+    origin.read_steal(root)?;
+
     let rounds = root.get("rounds").number()?;
     Ok(Comparison {
         title: "Side by side",

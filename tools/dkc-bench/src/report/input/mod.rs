@@ -5,6 +5,8 @@ mod field;
 pub(super) mod run;
 pub(super) mod speed_up;
 
+use crate::results::report::describe_steal;
+use crate::results::steal::Steal;
 use anyhow::{Context, Result, bail, ensure};
 use comparison::Comparison;
 use field::Field;
@@ -96,6 +98,15 @@ impl Origin {
     fn unknown() -> Origin {
         let [command, machine, durability] = [NOT_RECORDED; 3].map(str::to_owned);
         Origin { command, machine, durability, facts: Vec::new(), warnings: Vec::new() }
+    }
+
+    /// Adds the steal time, if the file has it.
+    fn read_steal(&mut self, root: &Field<'_>) -> Result<()> {
+        if let Some(steal) = root.get("steal").present() {
+            let steal = Steal { seconds: steal.get("seconds").number()?, percent: steal.get("percent").number()? };
+            self.facts.push(("Steal time", describe_steal(steal)));
+        }
+        Ok(())
     }
 
     fn of(environment: &Field<'_>) -> Result<Origin> {

@@ -2,8 +2,7 @@
 
 use super::Origin;
 use super::field::{Field, is_measurement};
-use crate::results::report::{PERCENTILES, describe_steal, without_validation};
-use crate::results::steal::Steal;
+use crate::results::report::{PERCENTILES, without_validation};
 use crate::topology::Topology;
 use anyhow::{Context, Result, ensure};
 
@@ -100,10 +99,7 @@ fn read_facts(root: &Field<'_>, origin: &mut Origin) -> Result<()> {
         };
         origin.facts.push(("Cluster", topology.text()));
     }
-    if let Some(steal) = root.get("steal").present() {
-        let steal = Steal { seconds: steal.get("seconds").number()?, percent: steal.get("percent").number()? };
-        origin.facts.push(("Steal time", describe_steal(steal)));
-    }
+    origin.read_steal(root)?;
 
     // Released versions do not record whether a validation was asked for.
     let (verdict, is_warning) = match (root.get("validation").present(), root.get("plan").get("validate").flag()) {
