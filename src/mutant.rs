@@ -522,6 +522,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "first-link-kept", what: "all clients keep a connection to the store of their first endpoint" },
     Mutant { name: "lost-connections-found-one-by-one", what: "each lost connection costs a client a request" },
     Mutant { name: "seeds-not-probed", what: "all copies of a request go to ports that a firewall drops" },
+    Mutant { name: "one-seed-probed", what: "a client probes only a seed that is down, although another works" },
     Mutant { name: "silent-seeds-preferred", what: "the last copy of a request goes to a seed that is down" },
     Mutant { name: "sick-nodes-tried-again", what: "each new connection to a sick node costs a client a request" },
     Mutant { name: "redials-never-back-off", what: "during an outage, each client connects every other second" },

@@ -4,7 +4,7 @@
 //! one it waits for a long time. The seeds are most likely to work, because the user has named them. But they may be
 //! down too, and then the last copy must not go there.
 //!
-//! So when two copies are late, the client *probes* the seeds: it asks them for the shard map, or connects to one. The
+//! So when two copies are late, the client *probes* the seeds: it asks them for the shard map, or connects to them. The
 //! last copy prefers a link that has received something since the first copy was sent.
 
 use super::{Link, LinkId, Links, Phase};
@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// The seeds are probed when this many copies are late. Then their replies can arrive before the last copy is due.
 const PROBE_AFTER_ATTEMPTS: usize = CLIENT_ATTEMPTS_MAX - 2;
+/// A probe dials seeds until this many have a link. More would add handshakes to a cluster that is only slow.
+const PROBED_SEEDS: usize = 3;
 
 impl Link {
     fn is_silent_since(&self, attempt: &Attempt) -> bool {
@@ -38,13 +40,10 @@ impl Links {
 
         let seeds = self.endpoints.values().filter(|endpoint| endpoint.seed);
         let linked: Vec<LinkId> = seeds.filter_map(|endpoint| endpoint.link).collect();
-        if linked.is_empty() {
-            return self.dial_seed(now);
-        }
 
         // A link that awaits a reply needs no probe.
-        for id in linked {
-            if let Some(link) = self.links.get_mut(&id)
+        for id in &linked {
+            if let Some(link) = self.links.get_mut(id)
                 && link.is_idle()
                 && link.is_silent_since(&attempts[0])
             {
@@ -52,11 +51,19 @@ impl Links {
                 link.greet(&self.options, self.cluster);
             }
         }
+
+        // The last copy is due before a probe times out, so several seeds are probed at once.
+        let has_replied = |link: &Link| link.phase == Phase::Up && !link.is_silent_since(&attempts[0]);
+        if !linked.iter().any(|id| self.links.get(id).is_some_and(has_replied)) {
+            let wanted = if mutant!("one-seed-probed") { 1 } else { PROBED_SEEDS };
+            (linked.len()..wanted).for_each(|_| self.dial_seed(now));
+        }
     }
 
-    /// Dials the seed that has failed least, unless all have a back-off. Closes an idle link if there is no room.
+    /// Dials the seed that has failed least, unless each has a link or a back-off. Closes an idle link to make room.
     fn dial_seed(&mut self, now: Micros) {
-        let ready = self.endpoints.iter().filter(|(_, endpoint)| endpoint.seed && endpoint.not_before <= now);
+        let unlinked = self.endpoints.iter().filter(|(_, endpoint)| endpoint.seed && endpoint.link.is_none());
+        let ready = unlinked.filter(|(_, endpoint)| endpoint.not_before <= now);
         let Some((seed, _)) = ready.min_by_key(|(_, endpoint)| endpoint.failures) else { return };
         let seed = Arc::clone(seed);
 

@@ -43,13 +43,17 @@ struct Site {
 
 impl Site {
     fn warm(seed: &str, stores: u16) -> Site {
+        Site::warm_with_seeds(&[seed], stores)
+    }
+
+    fn warm_with_seeds(seeds: &[&str], stores: u16) -> Site {
         let mut map = welcome(stores);
         for (store, shard) in map.stores.iter_mut().zip(&mut map.shards) {
             store.node = NodeId(1 + u64::from(store.store.0) % 3);
             shard.node = store.node;
         }
         let mut site = Site {
-            script: Script::new(&[seed]),
+            script: Script::new(seeds),
             map,
             paths: BTreeMap::new(),
             new_path: FAST,
@@ -235,6 +239,32 @@ fn a_request_finds_the_port_that_a_firewall_leaves_open() {
     finds("name", 12, 30);
     finds("name", CLIENT_LINKS_MAX as u16 + 32, 1);
     mutant::assert_caught("seeds-not-probed", || finds("s0", 12, 30));
+}
+
+#[test]
+fn a_request_finds_the_only_seed_that_still_works() {
+    fn finds(seeds: &[&str]) {
+        for round in 1..=8 {
+            let mut site = Site::warm_with_seeds(seeds, 12);
+            site.calls = round * 1_000;
+            site.drop_ports(|address| address != "open");
+            assert!(site.timed_call(0) < SECOND, "{seeds:?}, round {round}");
+        }
+    }
+    // The other seeds have a link, or would be dialled first.
+    finds(&["s5", "open"]);
+    finds(&["db1", "db2", "open"]);
+    mutant::assert_caught("one-seed-probed", || finds(&["s5", "open"]));
+}
+
+#[test]
+fn a_probe_connects_to_only_three_of_many_seeds() {
+    let mut site = Site::warm_with_seeds(&["db1", "db2", "db3", "db4", "db5", "db6"], 12);
+    site.drop_ports(|address| address.starts_with("db"));
+    let seed_dials = |site: &Site| site.script.addresses.values().filter(|address| address.starts_with("db")).count();
+    let before = seed_dials(&site);
+    site.timed_call(CLIENT_ATTEMPTS_MAX - 1);
+    assert_eq!(seed_dials(&site) - before, 3);
 }
 
 #[test]
