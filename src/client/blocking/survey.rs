@@ -252,7 +252,7 @@ fn read_node(connection: &mut Connection, reads_user_load: bool) -> Result<NodeR
     // A cluster below the format level of quotas has none.
     reply.quota_use = unless_refused(connection.quota_use())?;
 
-    // An older server would close a connection without a place after an unknown call.
+    // After an unknown call, that release closes a connection that is over its connection limit.
     if reads_user_load && reply.status.server_version != VERSION_WITHOUT_USER_LOAD {
         reply.user_load = Some(unless_refused(connection.read_call(ReadUserLoad))?);
     }

@@ -363,7 +363,7 @@ mod tests {
     fn no_split_is_named_if_none_helps() {
         for (shards, advice) in [
             (Shards { bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
-            (Shards { count_max: 24, ..THREE }, "fewer --stores"),
+            (Shards { count_max: 24, ..THREE }, "at most 24 shards, so choose fewer --stores"),
             (Shards { count_max: 48, quota_percent: 80, ..THREE }, "raise the quota"),
             (Shards { count_max: 48, quota_percent: 80, bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
             (Shards { copies: 1, ..THREE }, "join --stores"),

@@ -180,7 +180,7 @@ struct Contest<'a> {
 /// A server cannot be reached, or a request failed or was refused: then there is nothing to compare.
 pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
     let prefix = random_prefix().map_err(anyhow::Error::msg)?;
-    let all = plan(args, Load::Many, &prefix);
+    let all = plan(args, Load::Many, Contestant::Dkc, &prefix);
     let mut control = control::connect(&all, &all.options)?;
     let environment = Environment::new(Some(&control.status()?));
     let mut servers = BTreeMap::from([(Contestant::Dkc, Server::of_dkc(&all, &control))]);
@@ -255,10 +255,10 @@ fn options_of(args: &CompareArgs, who: Contestant) -> Options {
     }
 }
 
-fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
+fn plan(args: &CompareArgs, load: Load, who: Contestant, prefix: &str) -> Plan {
     let (connections, depth, batch) = load.shape(args);
     Plan {
-        options: args.server.options(),
+        options: options_of(args, who),
         dial_timeout: args.server.dial_timeout,
         timeout: args.server.timeout,
         namespace: dkc::client::Namespace::default(),
@@ -282,7 +282,7 @@ fn plan(args: &CompareArgs, load: Load, prefix: &str) -> Plan {
         mix: Mix::only(if load == Load::Top { Operation::Top } else { Operation::Increment }),
         event_ids: EventIds::default(),
         throttle: crate::plan::throttle(None, None).expect("the defaults are valid"),
-        want_values: args.values,
+        want_values: args.values || who == Contestant::DkcValues,
         sessions: true,
         replica_wait: None,
         read_consistency: ReadConsistency::Linearizable,
@@ -362,9 +362,7 @@ impl Contest<'_> {
     fn slice(&mut self, load: Load, who: Contestant, slice: Duration, round: u64) -> anyhow::Result<Sample> {
         let warmup = slice / WARMUP_PART;
         let measured = slice - warmup;
-        let mut plan = plan(self.args, load, &self.prefix);
-        plan.options = options_of(self.args, who);
-        plan.want_values |= who == Contestant::DkcValues;
+        let mut plan = plan(self.args, load, who, &self.prefix);
         // The peer gives up before the generator does, so the error can name the cause.
         let waits = self.args.wait_replicas && matches!(who, Contestant::Redis | Contestant::Valkey);
         plan.replica_wait = waits.then(|| plan.timeout / 2);
@@ -471,11 +469,12 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn with_values_each_load_asks_for_the_new_counts() {
+    fn with_values_each_dkc_contestant_asks_for_the_new_counts() {
+        let contestants = [Contestant::Dkc, Contestant::DkcRouted, Contestant::Other, Contestant::DkcValues];
         for (line, expected) in [("dkc-bench compare", false), ("dkc-bench compare --values", true)] {
             let Command::Compare(args) = Args::parse_from(line.split(' ')).command else { panic!("{line}") };
-            let asked = [Load::One, Load::Many, Load::Batches].map(|load| plan(&args, load, "a").want_values);
-            assert_eq!(asked, [expected; 3], "{line}");
+            let asked = contestants.map(|who| plan(&args, Load::Batches, who, "a").want_values);
+            assert_eq!(asked, [expected, expected, expected, true], "{line}");
         }
     }
 }
