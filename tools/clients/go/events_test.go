@@ -142,6 +142,30 @@ func TestOnlyEventsWithTheSameOptionsShareABatch(t *testing.T) {
 	equal(t, must(m.Get(background, key)), int64(len(valid)+len(unshared)+1))
 }
 
+func TestSharedEventsCountInThePeriodsOfTheirTimes(t *testing.T) {
+	client := open(t, plain(t))
+	created := newNamespace(t, client, ResetEvery(366*24*time.Hour, 2))
+	since := must(created.Top(background, 1)).Since
+	times := []time.Time{since, since.Add(-time.Second)}
+
+	m := openManual(t, sharingEvents(plain(t)))
+	counters := Counters{driver: m.driver, scope: created.scope}
+	m.warmUp(counters)
+	var results []<-chan outcome
+	for i, at := range append(times, times...) {
+		results = append(results, m.enqueueEvent(background, counters.At(at), Event{"a", 1 << i, fmt.Sprint(i)}))
+	}
+	m.driver.takeCalls()
+	equal(t, len(m.driver.inFlight), len(times))
+	m.run()
+
+	for _, result := range results {
+		check(t, (<-result).err)
+	}
+	equal(t, must(created.At(times[0]).Get(background, "a")), 1+4)
+	equal(t, must(created.At(times[1]).Get(background, "a")), 2+8)
+}
+
 func TestASharedBatchOfTheLongestEventsFitsIntoARequest(t *testing.T) {
 	const calls = maxSharedKeys + 100
 	m, key := openManual(t, sharingEvents(plain(t))), (unique() + strings.Repeat("k", MaxKeyBytes))[:MaxKeyBytes]
