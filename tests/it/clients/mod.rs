@@ -15,3 +15,4 @@ pub(crate) mod outsiders;
 pub(crate) mod redis;
 pub(crate) mod released_api;
 pub(crate) mod secure;
+pub(crate) mod tokio_callers;

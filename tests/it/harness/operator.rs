@@ -22,6 +22,14 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a secure cluster, and writes the file `admin.pem`. [`Cluster::client`] logs in with it.
+    pub(crate) fn with_login(setup: Setup) -> Cluster {
+        let mut cluster = Cluster::start(setup);
+        cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
+        cluster.login = Some(cluster.credentials("admin.pem"));
+        cluster
+    }
+
     /// The command line of `dkc-server` for a node's data directory.
     pub(crate) fn subcommand(&self, node: usize, args: &[&str]) -> Command {
         let mut command = bare_command();

@@ -14,10 +14,7 @@ use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::stdout;
 
 fn start() -> Cluster {
-    let mut cluster = Cluster::start(Setup { stores: 2, shards: 6, flags: SECURE, ..Setup::default() });
-    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
-    cluster.login = Some(cluster.credentials("admin.pem"));
-    cluster
+    Cluster::with_login(Setup { stores: 2, shards: 6, flags: SECURE, ..Setup::default() })
 }
 
 /// Runs `dkc hot`, and `send` again and again until that ends. `send` gets a number for its keys.

@@ -44,9 +44,7 @@ fn bucket_of_five() -> Throttle {
 
 impl Teams {
     fn start(setup: Setup) -> Teams {
-        let mut cluster = Cluster::start(Setup { checkpoints: true, flags: FLAGS, ..setup });
-        cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
-        cluster.login = Some(cluster.credentials("admin.pem"));
+        let cluster = Cluster::with_login(Setup { checkpoints: true, flags: FLAGS, ..setup });
 
         let [a, b] = [("a", "ads-eu", "ads-*"), ("b", "bills", "bills")].map(|(user, name, pattern)| {
             stdout(&cluster.dkc(&["namespace", "create", name]));

@@ -25,9 +25,7 @@ fn total(cluster: &Cluster, series: &str) -> Option<u64> {
 #[test]
 fn the_metrics_count_each_team_and_the_log_has_its_first_login() {
     let mut cluster =
-        Cluster::start(Setup { stores: STORES, flags: &["--member", "--tls=always"], ..Setup::default() });
-    cluster.save("admin.pem", &cluster.run(0, &["credentials"]));
-    cluster.login = Some(cluster.credentials("admin.pem"));
+        Cluster::with_login(Setup { stores: STORES, flags: &["--member", "--tls=always"], ..Setup::default() });
     stdout(&cluster.dkc(&["namespace", "create", "api", "--max", "10"]));
     for user in ["batches", "limiter", "unused"] {
         cluster.save(user, &cluster.dkc(&["user", "create", user, "--may", "count", "--namespace", "api"]));
