@@ -7,6 +7,7 @@ mod settings;
 
 const README: &str = include_str!("../../README.md");
 const CONTRIBUTING: &str = include_str!("../../docs/CONTRIBUTING.md");
+const CHART: &str = include_str!("../../benches/compare.svg");
 const LIMITS: &str = include_str!("../../docs/reference/limits.md");
 
 #[test]
@@ -14,4 +15,24 @@ fn the_documents_name_the_oldest_rust_that_works() {
     let sentence = concat!("Rust ", env!("CARGO_PKG_RUST_VERSION"), " or later");
     assert!(README.contains(sentence), "README.md does not say `{sentence}`");
     assert!(CONTRIBUTING.contains(sentence), "CONTRIBUTING.md does not say `{sentence}`");
+}
+
+/// The rate of the chart's bar for batches, of the server whose name begins like this.
+fn charted_batch_rate(server: &str) -> f64 {
+    let texts = CHART.lines().filter_map(|line| Some(line.strip_suffix("</text>")?.rsplit_once('>')?.1));
+    let panel = texts.skip_while(|text| *text != "Batches of 1,024");
+    let label = panel.skip_while(|text| !text.starts_with(server)).nth(1).expect("the server has a bar");
+    let (number, unit) = label.split_once(' ').expect("a number and a unit");
+    number.parse::<f64>().expect("a number") * if unit == "M" { 1e6 } else { 1e3 }
+}
+
+#[test]
+fn the_headline_of_the_readme_agrees_with_its_chart() {
+    assert!(CHART.contains("all servers reply with the new counts"));
+    let [dkc, redis] = ["dkc", "Redis"].map(charted_batch_rate);
+    let rate = format!("**{:.1} million increments a second**", dkc / 1e6);
+    let ratio = format!(" {:.0} times the rate of Redis", dkc / redis);
+    for words in [rate, ratio] {
+        assert!(README.contains(&words), "README.md does not say `{words}`");
+    }
 }
