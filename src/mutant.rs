@@ -10,6 +10,7 @@ mod compression;
 mod events;
 mod id_backups;
 mod network;
+mod partial_failures;
 mod quotas;
 mod seeds;
 mod splits;
@@ -20,6 +21,7 @@ pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
 pub use network::{NETWORK, SICK_NODES};
+pub use partial_failures::{FULL_WINDOWS, PARTIAL_FAILURES};
 pub use quotas::QUOTAS;
 pub use splits::SPLITS;
 pub use turn::{BUDGET, TURN};
@@ -792,6 +794,8 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         COMPRESSION,
         ID_BACKUPS,
         QUOTAS,
+        FULL_WINDOWS,
+        PARTIAL_FAILURES,
         CAUGHT_BY_TESTS,
     ]
     .into_iter()
@@ -800,7 +804,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS, BUCKETS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS, BUCKETS, FULL_WINDOWS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

@@ -23,7 +23,7 @@ pub struct Config {
     pub endpoints: Vec<String>,
     /// The name that the client tells to servers; cut to [`CLIENT_NAME_BYTES_MAX`] bytes.
     pub client_name: String,
-    /// Operations in flight, at most.
+    /// Operations in flight, at most. Those that wait for a lost shard or a quota count too.
     pub requests_max: usize,
     /// Bytes of the operations in flight, at most. A single operation is accepted whatever its size.
     pub request_bytes_max: usize,
@@ -58,6 +58,9 @@ pub struct Options {
     pub(super) cluster: Option<ClusterId>,
     pub(super) token: Option<Token>,
     pub(super) top_parts: bool,
+    /// Whether the limits are not those of the caller's own [`Config`].
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the tokio client has many callers"))]
+    pub(super) has_default_limits: bool,
     /// With a CA, every connection uses TLS.
     #[cfg(feature = "tls")]
     pub(super) ca: Option<TrustedCa>,
@@ -76,7 +79,7 @@ impl Options {
     /// others from it.
     #[must_use]
     pub fn new(endpoints: &[String]) -> Options {
-        Config::new(endpoints).into()
+        Options { has_default_limits: true, ..Config::new(endpoints).into() }
     }
 
     /// Replaces the servers to connect to first.
@@ -198,6 +201,7 @@ impl From<Config> for Options {
             cluster: None,
             token: None,
             top_parts: true,
+            has_default_limits: false,
             #[cfg(feature = "tls")]
             ca: None,
         };

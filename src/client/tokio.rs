@@ -4,6 +4,8 @@
 //! Dropping a future does not cancel its operation once that was accepted: it continues, and only its result is lost.
 //! The task ends when the last handle is dropped and all operations have ended.
 //!
+//! Calls that wait for a lost shard or a quota let the others pass: see [`core::Places`].
+//!
 //! ```
 //! # use dkc::client::tokio::Client;
 //! # use std::time::Duration;
@@ -23,25 +25,24 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a client for tokio has sockets and clocks")]
 
 mod calendars;
+mod driver;
 mod events;
 mod reports;
 
 pub use reports::Items;
 
 use super::batch::Batch;
-use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Event, LinkId, NO_ROOM, Named, Op, OpId, Rejected};
+use super::core::{self, Answer, AnyOp, ClusterOp, Delivery, Named, Op};
 use super::expiry::{self, ExpiringCount, ExpiringIncrement, TimeToLive};
-use super::process::{self, Process};
+use super::process::Process;
 use super::report::NamespacesReport;
 use super::request_id::RequestId;
 use super::resolved::Resolved;
-use super::{
-    BoundedCount, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount, first_address,
-};
+use super::{BoundedCount, ClientError, Decision, IncrementOptions, Incremented, Options, SaturatedCount};
 use crate::types::cluster::{ClusterChange, ClusterStatus, NodeDescription};
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{KeyHash, Micros, NodeNumber, ShardId};
+use crate::types::ids::{KeyHash, NodeNumber, ShardId};
 use crate::types::namespace::{Namespace, NamespaceChange, Scope};
 use crate::types::operation::{self, Case};
 use crate::types::operator::{ClusterPlan, Invitation, OperatorKey, PlannedNode};
@@ -49,36 +50,14 @@ use crate::types::throttle::Throttle;
 use crate::types::update::{Bounds, Update};
 use crate::wire::calls::Control;
 use crate::wire::client::{GetReply, IncrementReply, NamespacesRequest, Status, TopKReply};
-use ::tokio::net::{TcpStream, lookup_host};
 use ::tokio::sync::{mpsc, oneshot};
-use ::tokio::time::{Instant, Sleep, sleep_until};
-use std::collections::BTreeMap;
-use std::future::{Future, poll_fn};
-use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use ::tokio::time::Instant;
+use driver::Driver;
+use std::future::poll_fn;
 use std::time::Duration;
-
-/// Operations that wait for the task, at most. When the queue is full, calls wait (backpressure).
-const COMMANDS_MAX: usize = 256;
-/// Reads from one socket before the others get their turn.
-const READS_MAX: usize = 16;
-/// How often the task yields to callers before it sends their requests, at most.
-const YIELDS_MAX: u32 = 2;
-/// Timers are set at most this far ahead, because tokio's timers have a limit.
-const TIMER_MAX: Duration = Duration::from_secs(3_600);
 
 type Outcome = Result<Answer, ClientError>;
 type ShardsSender = oneshot::Sender<Vec<(ShardId, KeyHash)>>;
-type Dialling = Pin<Box<dyn Future<Output = io::Result<Dialled>> + Send>>;
-
-/// A step of a connection attempt that has succeeded.
-enum Dialled {
-    LookedUp(Vec<SocketAddr>),
-    Connected(TcpStream),
-}
 
 /// A client of a cluster. Clones share its connections and its session.
 #[derive(Clone, Debug)]
@@ -123,8 +102,7 @@ impl Client {
     /// Outside of a tokio runtime.
     #[must_use]
     pub fn with_options(options: &Options) -> Client {
-        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let mut driver = Driver::new(options, receiver);
+        let (mut driver, commands) = Driver::new(options);
         let process = driver.process;
         ::tokio::spawn(poll_fn(move |context| driver.poll(context)));
         Client { commands, process, timeout: options.timeout, scope: Scope::default() }
@@ -135,7 +113,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unreachable`] names each endpoint that was tried.
     pub async fn connect(endpoints: &[String], timeout: Duration) -> Result<Client, ClientError> {
-        let client = Client::new(core::Config::new(endpoints), timeout);
+        let client = Client::with_options(&Options::new(endpoints).timeout(timeout));
         client.call(Op::Connect).await?;
         Ok(client)
     }
@@ -564,254 +542,3 @@ impl Client {
         outcome.await.unwrap_or_else(|_| Err(ClientError::from_code(ErrorCode::Unknown, gone(), increments)))
     }
 }
-
-/// The task that owns the sockets and drives the core.
-struct Driver {
-    core: core::Client,
-    process: Process,
-    origin: Instant,
-    commands: mpsc::Receiver<Command>,
-    /// How often the task has yielded since it last did I/O.
-    yields: u32,
-    /// A command that the core has no room for yet.
-    waiting: Option<Command>,
-    closed: bool,
-    replies: BTreeMap<OpId, Reply>,
-    dialling: BTreeMap<LinkId, Dialling>,
-    sockets: BTreeMap<LinkId, TcpStream>,
-    timer: Pin<Box<Sleep>>,
-    deadline: Option<Micros>,
-}
-
-impl Driver {
-    fn new(options: &Options, commands: mpsc::Receiver<Command>) -> Driver {
-        Driver {
-            core: core::Client::with_options(options.clone(), process::seed()),
-            process: Process::current(),
-            origin: Instant::now(),
-            commands,
-            yields: 0,
-            waiting: None,
-            closed: false,
-            replies: BTreeMap::new(),
-            dialling: BTreeMap::new(),
-            sockets: BTreeMap::new(),
-            timer: Box::pin(sleep_until(Instant::now())),
-            deadline: None,
-        }
-    }
-
-    /// Does everything that can be done now. Ready when the task has nothing left to do, ever.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.process.is_current() {
-            // A single-threaded runtime that was forked. Its sockets are registered with the epoll instance that it
-            // shares with the parent: dropping them would deregister them there, too.
-            std::mem::forget((std::mem::take(&mut self.sockets), std::mem::take(&mut self.dialling)));
-            return Poll::Ready(());
-        }
-
-        loop {
-            // The first caller wakes this task, and tokio runs it before the other callers. So yield while their
-            // commands keep coming, or most requests would have a system call of their own. A lone one leaves at once.
-            let mut busy = self.take_commands(context);
-            if busy && self.replies.len() > 1 && self.yields < YIELDS_MAX {
-                self.yields += 1;
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            self.yields = 0;
-
-            busy |= self.take_output();
-            busy |= self.dial(context);
-            let links: Vec<LinkId> = self.sockets.keys().copied().collect();
-            for &link in &links {
-                busy |= self.send(context, link) | self.receive(context, link);
-            }
-            busy |= self.tick(context);
-
-            if self.closed && self.replies.is_empty() && self.waiting.is_none() {
-                // Closes the session. Nobody waits for the answer: without it, the session expires.
-                self.core.leave(self.now());
-                for link in links {
-                    self.send(context, link);
-                }
-                return Poll::Ready(());
-            }
-            if !busy {
-                return Poll::Pending;
-            }
-        }
-    }
-
-    fn now(&self) -> Micros {
-        Micros(1 + self.origin.elapsed().as_micros() as u64)
-    }
-
-    /// Submits commands while the core has room for them. Returns whether it submitted any.
-    fn take_commands(&mut self, context: &mut Context<'_>) -> bool {
-        let mut busy = false;
-        loop {
-            // A command that has found no room comes first. Meanwhile the others stay in the channel (backpressure).
-            let command = match self.waiting.take() {
-                Some(command) => command,
-                None if self.closed => return busy,
-                None => match self.commands.poll_recv(context) {
-                    Poll::Ready(Some(command)) => command,
-                    Poll::Ready(None) => {
-                        self.closed = true;
-                        return busy;
-                    }
-                    Poll::Pending => return busy,
-                },
-            };
-
-            let Command { op, scope, deadline, reply } = command;
-            self.core.select(scope);
-            let until = Micros(1 + deadline.duration_since(self.origin).as_micros() as u64);
-            match self.core.submit_any(self.now(), op, until) {
-                Ok(id) => {
-                    self.replies.insert(id, reply);
-                    busy = true;
-                }
-                // The caller has dropped its future if this fails.
-                Err(Rejected::Refused(error)) => drop(reply.outcome.send(Err(error))),
-                Err(Rejected::Full(op)) if self.replies.is_empty() || until <= self.now() => {
-                    drop(reply.outcome.send(Err(self.core.any_not_sent(&op, NO_ROOM))));
-                }
-                Err(Rejected::Full(op)) => {
-                    self.waiting = Some(Command { op, scope, deadline, reply });
-                    return busy;
-                }
-            }
-        }
-    }
-
-    /// Carries out what the core asks for. Returns whether there was anything to do.
-    fn take_output(&mut self) -> bool {
-        let output = self.core.take_output();
-        self.deadline = output.deadline;
-        let busy = !(output.dials.is_empty() && output.closes.is_empty() && output.done.is_empty());
-
-        for (link, address) in output.dials {
-            self.core.lookup_started(self.now(), link);
-            self.dialling.insert(link, Box::pin(look_up(address, link.0 - 1)));
-        }
-        for link in output.closes {
-            self.dialling.remove(&link);
-            self.sockets.remove(&link);
-        }
-
-        for (id, outcome) in output.done {
-            if let Some(reply) = self.replies.remove(&id) {
-                // The caller has dropped its future if this fails.
-                drop(reply.outcome.send(outcome));
-                if let Some(shards) = reply.shards {
-                    drop(shards.send(self.core.shard_starts()));
-                }
-            }
-        }
-        busy
-    }
-
-    fn dial(&mut self, context: &mut Context<'_>) -> bool {
-        let mut ended = Vec::new();
-        for (&link, dialling) in &mut self.dialling {
-            if let Poll::Ready(result) = dialling.as_mut().poll(context) {
-                ended.push((link, result));
-            }
-        }
-
-        let busy = !ended.is_empty();
-        for (link, result) in ended {
-            self.dialling.remove(&link);
-            let event = match result {
-                Ok(Dialled::LookedUp(addresses)) => {
-                    self.core.lookup_ended(self.now(), link);
-                    self.dialling.insert(link, Box::pin(connect(addresses)));
-                    continue;
-                }
-                Ok(Dialled::Connected(stream)) => {
-                    if let Ok(remote) = stream.peer_addr() {
-                        self.core.note_remote_address(link, remote.to_string());
-                    }
-                    self.sockets.insert(link, stream);
-                    Event::Connected(link)
-                }
-                Err(error) => Event::Disconnected(link, error.to_string()),
-            };
-            self.core.step(self.now(), event);
-        }
-        busy
-    }
-
-    fn send(&mut self, context: &mut Context<'_>, link: LinkId) -> bool {
-        let mut busy = false;
-        while let Some(stream) = self.sockets.get(&link)
-            && !self.core.seal_unsent(link).is_empty()
-            && let Poll::Ready(ready) = stream.poll_write_ready(context)
-        {
-            match ready.and_then(|()| stream.try_write(self.core.unsent(link))) {
-                Ok(count) => self.core.step(self.now(), Event::Sent(link, count)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
-                Err(error) => self.broken(link, error.to_string()),
-            }
-            busy = true;
-        }
-        busy
-    }
-
-    fn receive(&mut self, context: &mut Context<'_>, link: LinkId) -> bool {
-        let mut busy = false;
-        for _ in 0..READS_MAX {
-            let Some(stream) = self.sockets.get(&link) else { break };
-            let Poll::Ready(ready) = stream.poll_read_ready(context) else { break };
-            let space = self.core.space(link);
-            if space.is_empty() {
-                break;
-            }
-            match ready.and_then(|()| stream.try_read(space)) {
-                Ok(0) => self.broken(link, "the server closed the connection".to_owned()),
-                Ok(count) => self.core.step(self.now(), Event::Received(link, count)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
-                Err(error) => self.broken(link, error.to_string()),
-            }
-            busy = true;
-        }
-        busy
-    }
-
-    /// Tells the core that its deadline has passed, or sets the timer for it.
-    fn tick(&mut self, context: &mut Context<'_>) -> bool {
-        let Some(at) = self.deadline else { return false };
-        let now = self.now();
-        if at <= now {
-            self.core.step(now, Event::Tick);
-            return true;
-        }
-        let left = Duration::from_micros(at.0 - now.0).min(TIMER_MAX);
-        self.timer.as_mut().reset(Instant::now() + left);
-        self.timer.as_mut().poll(context).is_ready()
-    }
-
-    fn broken(&mut self, link: LinkId, reason: String) {
-        self.sockets.remove(&link);
-        self.core.step(self.now(), Event::Disconnected(link, reason));
-    }
-}
-
-/// `attempt` determines which address is tried first.
-async fn look_up(address: Arc<str>, attempt: u64) -> io::Result<Dialled> {
-    let mut addresses: Vec<SocketAddr> = lookup_host(&*address).await?.collect();
-    let first = first_address(attempt, addresses.len());
-    addresses.rotate_left(first);
-    Ok(Dialled::LookedUp(addresses))
-}
-
-async fn connect(addresses: Vec<SocketAddr>) -> io::Result<Dialled> {
-    let stream = TcpStream::connect(&addresses[..]).await?;
-    stream.set_nodelay(true)?;
-    Ok(Dialled::Connected(stream))
-}
-
-#[cfg(test)]
-mod tests;

@@ -139,6 +139,7 @@ report! {
     resolved_otherwise: "unknown requests that can no longer be resolved",
     named: "named sessions opened",
     taken_over: "named sessions taken over",
+    small_windows: "real clients whose session windows hold only a few requests",
     client_deaths: "crashes of real clients",
     elections: "leaders elected",
     remote_parts: "parts sent to other nodes",

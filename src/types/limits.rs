@@ -153,6 +153,12 @@ pub const ACCEPT_RETRY_MICROS: u64 = 100_000;
 pub const LINGERING_CONNECTIONS_MAX: usize = 256;
 /// Default limit of the requests in flight of a client.
 pub const CLIENT_REQUESTS_DEFAULT: usize = 1_024;
+/// With that default, a client with many callers takes this many more requests that wait for a lost shard or a quota.
+pub const CLIENT_WAITING_REQUESTS_DEFAULT: usize = 16_384;
+/// This long before its deadline, a request that would wait stops letting others pass.
+pub const CLIENT_LAST_CHANCE_MICROS: u64 = 500_000;
+/// Maximum number of sessions that a client uses at once.
+pub const CLIENT_SESSIONS_MAX: usize = 64;
 /// Default limit of the bytes in flight of a client.
 pub const CLIENT_REQUEST_BYTES_DEFAULT: usize = 64 << 20;
 /// Maximum number of connections of a client.
@@ -163,7 +169,8 @@ pub const CLIENT_SEEDS_MAX: usize = 64;
 pub const CLIENT_DIAL_AFTER: u32 = 4;
 /// Timeout of a client for connecting and for the server's `Welcome`.
 pub const CLIENT_DIAL_MICROS_MAX: u64 = 4_000_000;
-/// How long a client without a connection waits for one server before it tries the next one in parallel.
+/// How long a client without a connection waits for one server before it tries the next one in parallel. With a
+/// short timeout, it waits a quarter of that.
 pub const CLIENT_DIAL_STAGGER_MICROS: u64 = 250_000;
 /// First pause before a client reconnects to a server that failed. It doubles with each failure.
 pub const CLIENT_DIAL_BACK_OFF_MICROS_MIN: u64 = 25_000;

@@ -72,6 +72,11 @@ impl Dialling {
         self.go_on();
     }
 
+    /// How many addresses have not failed yet.
+    pub(super) fn addresses_left(&self) -> usize {
+        usize::from(self.stream.is_some()) + self.rest.len()
+    }
+
     /// Whether the host name does not exist.
     pub(super) fn is_misdirected(&self) -> bool {
         self.is_misdirected

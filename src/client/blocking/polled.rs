@@ -2,7 +2,7 @@
 
 use super::descriptor::Descriptor;
 use super::{Client, Wakeup};
-use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Rejected, SubmitError};
+use crate::client::core::{Answer, AnyOp, Client as Core, Op, OpId, Rejected, SubmitError, Taken};
 use crate::client::{ClientError, Options, Scope, TIMEOUT_MAX};
 use crate::types::ids::{KeyHash, Micros, ShardId};
 use rustix::event::epoll::EventFlags;
@@ -123,6 +123,30 @@ impl Polled {
     #[must_use]
     pub fn shard_of(&self, scope: Scope, key: &[u8]) -> usize {
         self.0.core.shard_in(scope, key)
+    }
+
+    /// The timeout of an operation that has none of its own.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.0.timeout()
+    }
+
+    /// See [`Core::waiting`].
+    #[must_use]
+    pub fn waiting(&self) -> Taken {
+        self.0.core.waiting()
+    }
+
+    /// See [`Core::is_waiting`].
+    #[must_use]
+    pub fn is_waiting(&self, id: OpId) -> bool {
+        self.0.core.is_waiting(id)
+    }
+
+    /// See [`Core::would_wait`].
+    #[must_use]
+    pub fn would_wait(&self, scope: Scope, op: &AnyOp) -> bool {
+        self.0.core.would_wait(self.0.now(), scope, op)
     }
 
     /// The number of established connections.

@@ -132,7 +132,9 @@ impl Client {
         let Some(dialling) = self.dialling.get_mut(&link) else { return };
         if dialling.is_looking_up() {
             dialling.end_lookup();
+            let addresses = dialling.addresses_left();
             self.core.lookup_ended(self.now(), link);
+            self.core.note_addresses(self.now(), link, addresses);
         } else if let Some(stream) = dialling.take() {
             self.dialling.remove(&link);
             if let Ok(remote) = stream.peer_addr() {

@@ -96,7 +96,9 @@ impl Client {
 
         let Some(id) = id else { return Ok(()) };
         if is_cut_off {
-            self.links.avoid(now, link_id);
+            if !self.operations.get(&id).is_some_and(|pending| self.waiting.excuses(now, pending)) {
+                self.links.avoid(now, link_id);
+            }
         } else {
             let is_local = self.operations.get(&id).is_some_and(|pending| pending.is_local());
             self.links.note_answer(link_id, !is_local && !is_refused);
@@ -123,6 +125,9 @@ impl Client {
         }
         if !is_cut_off && !is_refused && !pending.is_local() {
             self.pacer.replied(pending.window_bytes, micros);
+            if !is_refused_in_part(&reply) {
+                self.waiting.note_result(now, &self.links, id, pending);
+            }
         }
 
         // The shard map may be out of date. `ScanLost` counts too, because a split ends the scans of its shard.
@@ -361,6 +366,7 @@ impl Client {
             let mut numbers = SequenceNumbers::new(opened.credentials, Sequence(0), rotate_at);
             numbers.stale_at = rotate_at.plus(time);
             numbers.auto_close = true;
+            numbers.span_max = self.session_sizes.span_max;
             self.current = Some(self.install(numbers));
             self.end(id, Ok(Answer::Connected));
             return Ok(());
@@ -466,6 +472,12 @@ fn is_cut_off(reply: &Reply) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether some increments of a batch are refused for the moment.
+fn is_refused_in_part(reply: &Reply) -> bool {
+    let Reply::Increment(reply) = reply else { return false };
+    reply.outcomes.iter().filter_map(|code| ErrorCode::from_u8(*code)).any(ErrorCode::is_transient)
 }
 
 /// Whether an error means that the client cannot use the session any more.

@@ -3,17 +3,12 @@
 use super::links::Link;
 use super::operation::{Attempt, CachedRoute, Pending, Request, Stage};
 use super::verdict::Verdict;
-use super::{Answer, Client, Closing, Delivery, LinkId, NO_ROOM, OpId, SessionKey, SessionNumber};
-use crate::client::pipeline::Expected;
+use super::{Answer, Client, Delivery, LinkId, NO_ROOM, OpId, SessionNumber};
 use crate::client::{ClientError, TOO_LATE};
 use crate::mutant::mutant;
 use crate::types::error::ErrorCode;
-use crate::types::ids::{Micros, Sequence};
-use crate::types::limits::{
-    CLIENT_BACK_OFF_MICROS_MAX, CLIENT_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_RETRY_DOUBLINGS_MAX,
-    CLIENT_SESSION_WAIT_MICROS,
-};
-use crate::types::session::Credentials;
+use crate::types::ids::Micros;
+use crate::types::limits::{CLIENT_BACK_OFF_MICROS_MAX, CLIENT_BACK_OFF_MICROS_MIN, CLIENT_RETRY_DOUBLINGS_MAX};
 use crate::wire::client::SessionStamp;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -26,13 +21,6 @@ pub(super) const CLIENT_ATTEMPTS_MAX: usize = 4;
 const CLIENT_FULL_BACK_OFF_MICROS: u64 = 2_000_000;
 /// A large request pauses at least in proportion to its size before it is retried.
 const BACK_OFF_MICROS_PER_BYTE: u64 = 1;
-/// How many keys of a batch a client hashes to find the shard that most of them belong to.
-const CLIENT_ROUTE_KEYS: usize = 32;
-
-/// Timeout for opening a session. After it, another attempt begins if a session is still needed.
-const OPENING_MICROS_MAX: u64 = 8 * CLIENT_DIAL_MICROS_MAX;
-/// Sessions that wait to be closed, at most. If there are more, the oldest is dropped, and expires on the servers.
-const SESSIONS_TO_CLOSE_MAX: usize = 64;
 /// Operations that have ended are removed from a queue when it has this many more than it needs.
 const QUEUE_SLACK: usize = 64;
 
@@ -73,125 +61,8 @@ impl Client {
         if is_local { self.ready_local.push_back(id) } else { self.ready.push_back(id) }
     }
 
-    /// Gives sequence numbers to the increments that wait for one, and sends them.
-    fn assign_numbers(&mut self, now: Micros) {
-        self.session_wait_until = None;
-        while let Some(&id) = self.unnumbered.front() {
-            let Some(pending) = self.operations.get(&id).filter(|pending| pending.stage == Stage::Unnumbered) else {
-                self.unnumbered.pop_front();
-                continue;
-            };
-
-            let bytes = pending.outcome_bytes();
-            let current = self.current.and_then(|key| Some((key, self.sessions.get(&key)?)));
-            let Some((key, numbers)) = current else { return self.open_session(now) };
-            let is_due = numbers.rotate_at <= now;
-            let is_stale = numbers.stale_at <= now;
-
-            // Answers make room in a full window, unless it begins with an unresolved number. That needs a new session.
-            if !numbers.has_room(bytes) {
-                if !numbers.is_stuck() {
-                    return;
-                }
-                self.retire(key);
-                continue;
-            }
-
-            // The old session is used while the next one is opened. But servers may have evicted a stale one, so
-            // increments then wait a while for the next.
-            if is_due {
-                self.open_session(now);
-            }
-            if is_stale && !mutant!("stale-sessions-used") {
-                self.session_wait_until = self.new_session_deadline().filter(|by| now < *by);
-                if self.session_wait_until.is_some() {
-                    return;
-                }
-            }
-
-            // An increment gets its number only when it is first sent, so it needs a link first.
-            let Some(link) = self.route(now, id) else { return };
-            self.unnumbered.pop_front();
-            let number = self.sessions.get_mut(&key).map(|numbers| numbers.take(bytes));
-            if let Some(pending) = self.operations.get_mut(&id) {
-                pending.number = number.map(|sequence| SessionNumber { key, sequence });
-            }
-            self.send_by(now, id, link);
-        }
-    }
-
-    /// Starts to open the next session, unless that is in progress.
-    fn open_session(&mut self, now: Micros) {
-        if self.opening.is_some() {
-            return;
-        }
-        let id = self.next_operation();
-        let pending = Pending::new(Request::OpenSession, 0, now, now.plus(OPENING_MICROS_MAX));
-        self.timers.insert((pending.wake, id));
-        self.operations.insert(id, Box::new(pending));
-        self.opening = Some(id);
-        if !self.send(now, id) {
-            self.push_ready(id);
-        }
-    }
-
-    /// Until when to wait for the next session. `None` if none will come.
-    fn new_session_deadline(&self) -> Option<Micros> {
-        let is_refused = self.opening_refusal.as_ref().is_some_and(|(code, _)| !code.is_transient());
-        if is_refused {
-            return None;
-        }
-
-        let opening = self.operations.get(&self.opening?)?;
-        // Counted from when it was sent: there may have been no link before.
-        let asked = opening.unanswered.first().map_or(opening.submitted, |attempt| attempt.sent);
-        Some(asked.plus(CLIENT_SESSION_WAIT_MICROS))
-    }
-
-    /// Closes old sessions. Nobody waits for the answers: a session that is not closed expires on the servers.
-    pub(super) fn close_old_sessions(&mut self, now: Micros) {
-        while let Some(Closing { credentials, progress }) = self.sessions_to_close.front()
-            && let Some(id) = self.links.choose_least_loaded(now)
-            && let Some(link) = self.links.get_mut(id)
-        {
-            link.note_request(now);
-            link.pipeline.request(Expected::Closing, |encoder, out, id| {
-                encoder.close_session(out, id, credentials, *progress);
-            });
-            self.sessions_to_close.pop_front();
-        }
-    }
-
-    /// Queues a session to be closed.
-    pub(super) fn close_later(&mut self, credentials: Credentials, progress: Sequence) {
-        if self.sessions_to_close.len() == SESSIONS_TO_CLOSE_MAX {
-            self.sessions_to_close.pop_front();
-        }
-        self.sessions_to_close.push_back(Closing { credentials, progress });
-    }
-
-    /// Uses a session for no further requests. It is kept while requests in it are in flight.
-    pub(super) fn retire(&mut self, key: SessionKey) {
-        if self.current == Some(key) {
-            self.current = None;
-        }
-        self.drop_unused_session(key);
-    }
-
-    fn drop_unused_session(&mut self, key: SessionKey) {
-        let in_use = self.current == Some(key) || self.named == Some(key);
-        if !in_use
-            && self.sessions.get(&key).is_some_and(|numbers| !numbers.is_busy())
-            && let Some(numbers) = self.sessions.remove(&key)
-            && numbers.auto_close
-            && numbers.is_all_answered()
-        {
-            self.close_later(numbers.credentials, numbers.acked_up_to());
-        }
-    }
-
     /// Chooses the link for an operation.
-    fn route(&mut self, now: Micros, id: OpId) -> Option<LinkId> {
+    pub(super) fn route(&mut self, now: Micros, id: OpId) -> Option<LinkId> {
         let shard_position = self.shard_position_of(id);
         let pending = self.operations.get(&id)?;
         if pending.is_top() {
@@ -200,7 +71,21 @@ impl Client {
         if pending.is_local() {
             return self.links.choose_any(now, shard_position, &pending.unanswered);
         }
+        if self.waiting.limits_links(now, pending) {
+            return self.links.choose_for_waiting(now, &pending.unanswered);
+        }
         self.links.choose(now, shard_position, &pending.unanswered)
+    }
+
+    /// There is no link for an operation. If only its share of the links is full, it must not block its queue, and is
+    /// postponed. Returns whether it was.
+    pub(super) fn step_aside(&mut self, now: Micros, id: OpId) -> bool {
+        let is_limited = self.operations.get(&id).is_some_and(|pending| self.waiting.limits_links(now, pending));
+        let steps_aside = is_limited && self.links.is_any_up();
+        if steps_aside {
+            self.postpone(now, id);
+        }
+        steps_aside
     }
 
     /// The shard that owns most of an operation's keys, judged by a sample of them. In a tie, the shard of the earliest
@@ -212,10 +97,7 @@ impl Client {
             return Some(route.shard_position);
         }
 
-        let keys = pending.keys()?;
-        let namespace = pending.scope.namespace;
-        let stride = keys.len().div_ceil(CLIENT_ROUTE_KEYS);
-        let sample = keys.iter().step_by(stride.max(1)).filter_map(|key| self.links.shard_of(namespace, key));
+        let sample = self.links.sample_shards(pending.scope.namespace, pending.keys()?);
 
         // Sorted by shard and then by place in the sample, each shard's keys form a run that begins with its earliest.
         let mut numbered: Vec<(usize, usize)> = sample.zip(0..).collect();
@@ -231,9 +113,9 @@ impl Client {
         Some(shard_position)
     }
 
-    /// Sends an operation that is ready. Returns whether there was a link for it.
-    fn send(&mut self, now: Micros, id: OpId) -> bool {
-        let Some(link) = self.route(now, id) else { return false };
+    /// Sends an operation that is ready. Returns false if it has to wait for a link in its queue.
+    pub(super) fn send(&mut self, now: Micros, id: OpId) -> bool {
+        let Some(link) = self.route(now, id) else { return self.step_aside(now, id) };
         if self.operations.get(&id).is_some_and(|pending| matches!(pending.request, Request::Connect)) {
             self.end(id, Ok(Answer::Connected));
             return true;
@@ -242,7 +124,7 @@ impl Client {
         true
     }
 
-    fn send_by(&mut self, now: Micros, id: OpId, link_id: LinkId) {
+    pub(super) fn send_by(&mut self, now: Micros, id: OpId, link_id: LinkId) {
         let (Some(pending), Some(link)) = (self.operations.get_mut(&id), self.links.get_mut(link_id)) else { return };
         let stamp = pending.number.and_then(|SessionNumber { key, sequence }| {
             let numbers = self.sessions.get(&key)?;
@@ -254,7 +136,9 @@ impl Client {
         link.note_request(now);
         let request_id = pending.write(&mut link.pipeline, stamp.as_ref());
         link.operations.insert(request_id, id);
-        link.health.note_request(now, request_id, pending);
+        if !self.waiting.excuses(now, pending) {
+            link.health.note_request(now, request_id, pending);
+        }
         pending.unanswered.push(Attempt { link: link_id, request_id, sent: now });
         pending.history.sent();
         pending.stage = Stage::InFlight;
@@ -285,6 +169,7 @@ impl Client {
     /// Handles all timers that are due, and closes links that have timed out.
     pub(super) fn handle_timers(&mut self, now: Micros) {
         self.replace_stalled_links(now);
+        self.find_late_operations(now);
 
         while let Some(&(at, id)) = self.timers.first()
             && at <= now
@@ -296,6 +181,10 @@ impl Client {
                 continue;
             }
             let stage = pending.stage;
+            if matches!(stage, Stage::BackOff | Stage::InFlight) && !self.waiting.take_retry(now, pending) {
+                self.postpone(now, id);
+                continue;
+            }
             self.set_timer(id, Micros(u64::MAX));
             match stage {
                 Stage::BackOff => self.queue_to_send(id),
@@ -370,8 +259,10 @@ impl Client {
         }
 
         // The answer is late. Before the retry is due, only a hedged request may be sent, if the budget allows it.
-        self.links.avoid(now, last.link);
-        self.links.probe_seeds(now, &pending.unanswered);
+        if !self.waiting.excuses(now, pending) {
+            self.links.avoid(now, last.link);
+            self.links.probe_seeds(now, &pending.unanswered);
+        }
         if now < retry_at {
             // Not to the same server: it would only do the same work twice.
             let has_untried =
@@ -393,6 +284,10 @@ impl Client {
         if let Some(pending) = self.operations.get_mut(&id)
             && !matches!(pending.stage, Stage::Ready | Stage::Unnumbered)
         {
+            if pending.number.is_none() && pending.delivery() == Some(Delivery::ExactlyOnce) {
+                pending.stage = Stage::Unnumbered;
+                return self.unnumbered.push_back(id);
+            }
             pending.stage = Stage::Ready;
             self.push_ready(id);
         }
@@ -449,6 +344,13 @@ impl Client {
             self.pacer.release(&mut pending.window_bytes);
         }
 
+        let has_met_fault = pending.has_met_fault();
+        if has_met_fault {
+            self.waiting.note_fault(now, &self.links, pending);
+        } else if pending.hindrance() == Some(ErrorCode::Overloaded) {
+            self.waiting.note_answer(now, pending);
+        }
+
         let is_full = pending.history.is_storage_full();
         let wait = if is_full { CLIENT_FULL_BACK_OFF_MICROS } else { wait.min(CLIENT_BACK_OFF_MICROS_MAX) };
         if pending.stage == Stage::InFlight {
@@ -457,6 +359,9 @@ impl Client {
             // A definite refusal is better than a last attempt that stays in doubt.
             let gives_up = is_overloaded && !pending.history.may_be_applied() && pending.is_nearly_over(at);
             self.set_timer(id, if gives_up { Micros(u64::MAX) } else { at });
+            if has_met_fault {
+                self.release_number(id);
+            }
         }
     }
 
@@ -558,6 +463,11 @@ impl Client {
         self.pacer.release(&mut pending.window_bytes);
         self.timers.remove(&(pending.wake, id));
         self.bytes -= pending.bytes;
+        self.waiting.note_end(&pending);
+        if self.operations.is_empty() {
+            self.waiting.check_at = None;
+            self.links.timeout_micros_min = u64::MAX;
+        }
 
         // Each attempt to open a session can open one. Its answer is still needed, to close the session.
         let keeps_listening = matches!(pending.request, Request::OpenSession);

@@ -21,10 +21,12 @@
 //! gRPC call this outlier detection. A link that serves nothing (see `health`) gets a `replacement`. If several
 //! copies of a request are late, a `seed_probe` looks for a port that works.
 
+mod dialling;
 mod first_link;
 mod health;
 mod replacement;
 mod seed_probe;
+mod shares;
 
 use super::LinkId;
 use super::advertised::Advertised;
@@ -34,17 +36,18 @@ use crate::client::pipeline::Pipeline;
 use crate::client::{ClientError, TOO_LATE, Transport};
 use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, KeyHash, Micros, NamespaceId, NodeId, ShardId, StoreId};
+use crate::types::keys::PackedKeys;
 use crate::types::limits::{
-    CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_AVOIDED_NODES_MAX, CLIENT_DIAL_AFTER,
-    CLIENT_DIAL_BACK_OFF_MICROS_MAX, CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX,
-    CLIENT_DIAL_STAGGER_MICROS, CLIENT_LINKS_MAX, CLIENT_SEEDS_MAX, CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
+    CLIENT_AVOID_DOUBLINGS_MAX, CLIENT_AVOID_MICROS_MIN, CLIENT_DIAL_BACK_OFF_MICROS_MAX,
+    CLIENT_DIAL_BACK_OFF_MICROS_MIN, CLIENT_DIAL_MICROS_MAX, CLIENT_DIAL_STAGGER_MICROS, CLIENT_SEEDS_MAX,
+    CLIENT_SILENCE_MICROS_MAX, CONNECTION_REQUESTS_MAX,
 };
 use crate::types::prng::Prng;
 use crate::wire::client::{PROTOCOL_VERSION, ShardRange, Welcome};
-use first_link::{FirstLink, MOVE_AFTER_REQUESTS};
+use first_link::FirstLink;
 use health::Health;
 pub(super) use health::ReplyKind;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum send queue of a client's connection, bytes. When it is full, requests use another connection or wait.
@@ -55,6 +58,8 @@ const LOOKUP_MICROS_MAX: u64 = 30_000_000;
 const REDIAL_MICROS_MIN: u64 = CLIENT_DIAL_BACK_OFF_MICROS_MAX / 2;
 /// Maximum size of a server's address, bytes. A client ignores longer ones.
 const CLIENT_ADDRESS_BYTES_MAX: usize = 300;
+/// How many keys of a batch a client hashes to find the shard that most of them belong to.
+const CLIENT_ROUTE_KEYS: usize = 32;
 
 /// The state of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +108,15 @@ impl Link {
         self.phase == Phase::Up
             && self.pipeline.waiting() < CONNECTION_REQUESTS_MAX
             && self.pipeline.backlog_bytes() < CLIENT_LINK_BYTES_MAX
+    }
+
+    fn is_idle(&self) -> bool {
+        self.phase == Phase::Up && self.load() == (0, 0)
+    }
+
+    fn is_less_than_half_full(&self) -> bool {
+        let (requests, bytes) = self.load();
+        self.phase == Phase::Up && requests < CONNECTION_REQUESTS_MAX / 2 && bytes < CLIENT_LINK_BYTES_MAX / 2
     }
 
     fn is_avoided(&self, now: Micros) -> bool {
@@ -201,6 +215,16 @@ struct Endpoint {
     rejection: Option<ClientError>,
     /// The host name does not exist, or something else than a server of this protocol answers.
     misdirected: bool,
+    /// Its host name has several addresses.
+    has_other_addresses: bool,
+    /// Dials since it last had no link.
+    parallel_dials: u64,
+}
+
+impl Endpoint {
+    fn may_be_dialled(&self, now: Micros) -> bool {
+        self.link.is_none() && self.not_before <= now
+    }
 }
 
 /// The shard map, as a server sent it.
@@ -210,7 +234,7 @@ struct Map {
     routing_seed: u64,
     /// In ascending order of their ranges.
     shards: Vec<Shard>,
-    /// The addresses of the stores, each with its node.
+    /// The addresses of the stores, each with its node. Sorted by node.
     stores: Vec<(NodeId, Arc<str>)>,
 }
 
@@ -253,6 +277,8 @@ pub(super) struct Links {
     /// The number of the newest link.
     pub(super) last_link: u64,
     last_dial: Option<Micros>,
+    /// The shortest timeout of an operation since the client was last idle.
+    pub(super) timeout_micros_min: u64,
     /// No replacement for any link is dialled before.
     redial_at: Micros,
     /// A replacement that gets the next request, to show whether it serves.
@@ -281,6 +307,7 @@ impl Links {
             links: BTreeMap::new(),
             last_link: 0,
             last_dial: None,
+            timeout_micros_min: u64::MAX,
             redial_at: Micros(0),
             on_trial: None,
             first: None,
@@ -598,6 +625,20 @@ impl Links {
         map.position_of(KeyHash::of(namespace.routing_seed(map.routing_seed), key))
     }
 
+    /// The shard that owns all these keys, judged by a sample of them.
+    pub(super) fn sole_shard(&self, namespace: NamespaceId, keys: &PackedKeys) -> Option<ShardId> {
+        let mut sample = self.sample_shards(namespace, keys);
+        let first = sample.next()?;
+        let shard = self.map.as_ref()?.shards.get(first)?;
+        sample.all(|other| other == first).then_some(shard.id)
+    }
+
+    /// The positions of the shards of a sample of keys.
+    pub(super) fn sample_shards(&self, namespace: NamespaceId, keys: &PackedKeys) -> impl Iterator<Item = usize> {
+        let stride = keys.len().div_ceil(CLIENT_ROUTE_KEYS).max(1);
+        keys.iter().step_by(stride).filter_map(move |key| self.shard_of(namespace, key))
+    }
+
     /// The owner of the shard at a position of the map.
     fn owner(&self, shard_position: usize) -> Option<Arc<str>> {
         self.map.as_ref()?.shards.get(shard_position)?.owner.clone()
@@ -756,105 +797,30 @@ impl Links {
         able.min_by_key(|(id, link)| (link.is_avoided(now), link.load(), **id)).map(|(id, _)| *id)
     }
 
-    /// A request goes to another store than its owner.
-    ///
-    /// If the client cannot have links to all stores, it picks at random. Otherwise clients that go through the shards
-    /// in order would all fill their links with the same stores. One such pass is about enough to fill them.
-    fn dial_owner(&mut self, now: Micros, address: &Arc<str>) {
-        let Some(map) = self.map.as_ref().filter(|map| map.stores.len() > CLIENT_LINKS_MAX) else {
-            return self.dial_when_wanted(now, address);
+    /// Chooses the link for a request that waits for a fault to end. Links take turns, and half of each stays free for
+    /// other requests.
+    pub(super) fn choose_for_waiting(&mut self, now: Micros, attempts: &[Attempt]) -> Option<LinkId> {
+        let able = self.links.iter().filter(|(_, link)| link.is_less_than_half_full());
+        let rank = |(id, link): &(&LinkId, &Link)| {
+            (is_tried(attempts, **id), link.health.is_stalled, link.is_avoided(now), link.load(), link.last_turn)
         };
-        let requests_per_dial = (map.shards.len() / CLIENT_LINKS_MAX).max(CLIENT_DIAL_AFTER as usize);
-        if self.last_turn >= u64::from(MOVE_AFTER_REQUESTS) && self.prng.chance(1, requests_per_dial as u64) {
-            self.dial_if_possible(now, address);
-        }
+        let (&id, _) = able.min_by_key(rank)?;
+        self.note_turn(id);
+        Some(id)
     }
 
-    fn dial_when_wanted(&mut self, now: Micros, address: &Arc<str>) {
-        let Some(endpoint) = self.endpoints.get_mut(address) else { return };
-        endpoint.wanted = endpoint.wanted.saturating_add(1);
-        if endpoint.wanted >= CLIENT_DIAL_AFTER {
-            self.dial_if_possible(now, address);
-        }
+    /// Whether a link is idle, and the only one of its endpoint.
+    fn may_close(&self, link: &Link) -> bool {
+        link.is_idle() && !self.links.values().any(|spare| spare.is_spare && spare.endpoint == link.endpoint)
     }
 
-    /// Dials an endpoint, unless it has a link or a back-off, or the client has no room.
-    fn dial_if_possible(&mut self, now: Micros, address: &Arc<str>) {
-        let is_ready = |endpoint: &Endpoint| endpoint.link.is_none() && endpoint.not_before <= now;
-        if self.endpoints.get(address).is_some_and(is_ready) && self.links.len() < CLIENT_LINKS_MAX {
-            self.dial(now, address);
-        }
-    }
-
-    /// Dials the next endpoint if no link is up, or all of them are avoided. Returns when to call this again, unless
-    /// something else happens first: when another endpoint is to be dialled, or requests have waited long enough for a
-    /// link.
-    pub(super) fn dial_if_needed(&mut self, now: Micros) -> Option<Micros> {
-        let next = self.dial_next(now);
-        let coming = self.links.values().filter_map(Link::worth_waiting_until).filter(|until| *until > now);
-        coming.chain(next).chain(self.replacement_deadline(now)).min()
-    }
-
-    fn dial_next(&mut self, now: Micros) -> Option<Micros> {
-        let up = || self.links.values().filter(|link| link.phase == Phase::Up);
-        if up().any(|link| !link.is_avoided(now)) || self.links.len() >= CLIENT_LINKS_MAX {
-            return None;
-        }
-        let avoided: BTreeSet<NodeId> = up().filter_map(|link| link.node).collect();
-        if avoided.len() >= CLIENT_AVOIDED_NODES_MAX {
-            return None;
-        }
-
-        // The candidates have no link, and their node is not avoided. The one whose back-off ends first is next.
-        let is_avoided = |endpoint: &Endpoint| endpoint.node.is_some_and(|node| avoided.contains(&node));
-        let is_idle = |endpoint: &Endpoint| endpoint.link.is_none() && !is_avoided(endpoint);
-        let idle = |address: &&Arc<str>| self.endpoints.get(*address).is_some_and(is_idle);
-        let dial_after = |address: &Arc<str>| self.endpoints.get(address).map_or(Micros(u64::MAX), |e| e.not_before);
-        let next = self.order.iter().filter(idle).min_by_key(|address| dial_after(address)).cloned()?;
-
-        // While there are links, dials are staggered: the last one may still succeed.
-        let stagger = if self.links.is_empty() { None } else { self.last_dial };
-        let at = stagger.map_or(Micros(0), |dial| dial.plus(CLIENT_DIAL_STAGGER_MICROS)).max(dial_after(&next));
-        if at > now {
-            return Some(at);
-        }
-        self.dial(now, &next);
-        Some(now.plus(CLIENT_DIAL_STAGGER_MICROS))
-    }
-
-    fn dial(&mut self, now: Micros, address: &Arc<str>) {
-        self.last_link += 1;
-        let id = LinkId(self.last_link);
-        let link = Link {
-            endpoint: Arc::clone(address),
-            remote: None,
-            node: None,
-            phase: Phase::Dialling { until: now.plus(CLIENT_DIAL_MICROS_MAX) },
-            dialled: now,
-            // It is replaced before anything is sent.
-            pipeline: Pipeline::new(Transport::plain()),
-            operations: BTreeMap::new(),
-            greeting: None,
-            rejection: None,
-            last_progress: now,
-            silent_since: now,
-            avoided_until: Micros(0),
-            times_avoided: 0,
-            health: Health::default(),
-            is_spare: self.endpoints.get(address).is_some_and(|endpoint| endpoint.link.is_some()),
-            last_turn: 0,
-        };
-        self.links.insert(id, link);
-
-        // An endpoint that has a link keeps it. The new link is then spare (see `replacement`).
-        if let Some(endpoint) = self.endpoints.get_mut(address) {
-            endpoint.link.get_or_insert(id);
-            endpoint.redial_at = endpoint.redial_at.max(now.plus(REDIAL_MICROS_MIN));
+    /// Closes such a link. That is no failure of its endpoint.
+    fn close_unneeded(&mut self, id: LinkId) {
+        if let Some(endpoint) = self.links.remove(&id).and_then(|link| self.endpoints.get_mut(&link.endpoint)) {
+            endpoint.link = None;
             endpoint.wanted = 0;
         }
-
-        self.last_dial = Some(now);
-        self.dials.push((id, Arc::clone(address)));
+        self.closes.push(id);
     }
 
     /// Links to give up, with the reason: those that take too long to be up, are silent, or take no more requests.

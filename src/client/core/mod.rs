@@ -14,6 +14,9 @@
 //! |---|---|
 //! | `verdict` | what an answer means for a request that was sent several times: a table |
 //! | `numbers` | which sequence numbers of a session are in use, and up to which all are answered |
+//! | `sessions` | when to open the next session |
+//! | `waiting` | which operations wait for a lost shard or a quota, and how often they are retried |
+//! | `places` | which request is accepted, and which has to let others pass |
 //! | `links` | which servers to connect to, on which connection to send a request, and when to replace one |
 //! | `advertised` | whether the addresses that a server advertises may be used |
 //! | `hedging` | when to send a hedged request |
@@ -27,14 +30,15 @@
 //! | `outcome` | nothing: these are the types of results |
 //!
 //! **Sequence numbers.** An increment that counts exactly once gets the next sequence number of the client's session
-//! when it is first sent, and keeps it: each retry has the same number and the same content. No number is ever used for
-//! a second request.
+//! when it is first sent, and keeps it while any attempt may be applied: each retry has the same number and the same
+//! content. No number is ever used for a second request.
 //!
 //! **Sessions.** The first increment opens a session. The client replaces it by a new one after a minute, when a server
-//! says that it has expired, and when its window is full because of a request that ended unknown: the client never
-//! acknowledges such a request, so that servers keep its outcome for a later `resolve`. An old session is closed once
-//! all of its requests are answered. Servers have a limited number of slots for sessions, and evict the oldest when
-//! they run out. So a session that was idle for long is used again only if no new one can be opened.
+//! says that it has expired, and when its window is full because of a request that waits for a fault or ended unknown.
+//! The client never acknowledges an unknown request, so that servers keep its outcome for a later `resolve`. An old
+//! session is closed once all of its requests are answered. Servers have a limited number of slots for sessions, and
+//! evict the oldest when they run out. So a session that was idle for long is used again only if no new one can be
+//! opened.
 //!
 //! **Every operation ends** exactly once, at its deadline at the latest. Everything is bounded: the operations in
 //! flight and their bytes, the connections, the bytes that wait to be sent on each, the attempts of a request, and what
@@ -57,8 +61,11 @@ mod operation;
 mod outcome;
 mod pacing;
 mod periods;
+mod places;
 mod rejection;
+mod sessions;
 mod verdict;
+mod waiting;
 
 #[cfg(test)]
 mod fault_injection_tests;
@@ -91,8 +98,11 @@ use numbers::{NumberState, SequenceNumbers};
 use operation::{Pending, Request, Stage};
 pub use outcome::{Answer, Named};
 use pacing::Pacer;
+pub use places::{Places, Taken};
+pub(crate) use sessions::SessionSizes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use waiting::{LaneKind, Waiting};
 
 /// Characters kept of the reason why a connection ended.
 const REASON_CHARACTERS_MAX: usize = 300;
@@ -302,6 +312,10 @@ pub struct Client {
     links: Links,
     hedging: HedgePolicy,
     pacer: Pacer,
+    waiting: Waiting,
+    /// Whether waiting operations have the extra places of [`Places`]. A single caller needs backpressure instead.
+    pub(super) has_extra_places: bool,
+    pub(crate) session_sizes: SessionSizes,
     /// Reads of the cluster's time, after a request was refused with `NoPeriod`.
     probes: periods::Probes,
     /// In boxes, because the map moves the neighbours of each operation that ends.
@@ -355,6 +369,9 @@ impl Client {
             links,
             hedging: HedgePolicy::new(),
             pacer: Pacer::new(),
+            waiting: Waiting::default(),
+            has_extra_places: false,
+            session_sizes: SessionSizes::default(),
             probes: periods::Probes::new(),
             operations: BTreeMap::new(),
             last_operation: 0,
@@ -438,16 +455,21 @@ impl Client {
             return Err(SubmitError::Full(op));
         }
 
-        let request = Request::of(op, closing, self.next_opening());
-        Ok(self.enqueue(now, Pending::new(request, bytes, now, deadline), number))
+        let lane_kind = LaneKind::of(&op).map(|(kind, _)| kind);
+        let mut pending = Pending::new(Request::of(op, closing, self.next_opening()), bytes, now, deadline);
+        pending.lane_kind = lane_kind;
+        Ok(self.enqueue(now, pending, number))
     }
 
     /// Whether there is no room for an operation of this size.
     fn is_full(&self, bytes: usize) -> bool {
         let taken = self.in_flight().max(self.output.done.len());
+        self.places().is_full(taken, self.waiting().requests, self.bytes + bytes)
+    }
+
+    pub(super) fn places(&self) -> Places {
         let Config { requests_max, request_bytes_max, .. } = self.options().config;
-        let full = taken > 0 && self.bytes + bytes > request_bytes_max;
-        full || taken >= requests_max
+        Places::new((!self.has_extra_places).then_some(requests_max), request_bytes_max)
     }
 
     fn next_opening(&mut self) -> OpeningId {
@@ -491,6 +513,8 @@ impl Client {
             numbers.closing = !mutant!("numbers-after-close");
         }
 
+        self.waiting.note_start(now, &self.links, &mut pending);
+        self.links.timeout_micros_min = self.links.timeout_micros_min.min(pending.deadline.0 - now.0);
         self.bytes += pending.bytes;
         self.timers.insert((pending.wake, id));
         self.operations.insert(id, Box::new(pending));
@@ -584,7 +608,7 @@ impl Client {
         self.output.dials.append(&mut self.links.dials);
         self.output.closes.append(&mut self.links.closes);
         let timer = self.timers.first().map(|(at, _)| *at);
-        let deadlines = [timer, self.links.deadline(), self.dial_at, self.session_wait_until];
+        let deadlines = [timer, self.links.deadline(), self.dial_at, self.session_wait_until, self.waiting.check_at];
         self.output.deadline = deadlines.into_iter().flatten().min();
         std::mem::take(&mut self.output)
     }
@@ -648,6 +672,12 @@ impl Client {
     /// Reports that the host name of a link was looked up. The timeout for connecting starts now.
     pub fn lookup_ended(&mut self, now: Micros, link: LinkId) {
         self.links.lookup_ended(now, link);
+    }
+
+    /// Reports how many addresses the host name of a link has. With several, the client does not wait for a silent one.
+    pub(super) fn note_addresses(&mut self, now: Micros, link: LinkId, addresses: usize) {
+        self.links.note_addresses(link, addresses);
+        self.pump(now);
     }
 
     /// Reports the `ip:port` that a link has reached, before [`Event::Connected`]. Without it, the client connects to

@@ -12,6 +12,7 @@
 //! are not acknowledged is bounded. So an unresolved number fills it in the end, and the client opens a new session.
 //! No number is used for two requests.
 
+use super::OpId;
 use crate::mutant::mutant;
 use crate::types::ids::{Micros, Sequence};
 use crate::types::limits::{CLIENT_WINDOW_BYTES_MAX, SESSION_SPAN_MAX};
@@ -34,6 +35,8 @@ struct WindowItem {
     number_state: NumberState,
     /// Estimated bytes that a shard keeps for its outcome.
     bytes: u32,
+    /// The operation that has the number. Named sessions do not need it.
+    operation: Option<OpId>,
 }
 
 /// The numbers of one session.
@@ -51,6 +54,8 @@ pub(super) struct SequenceNumbers {
     /// The numbers above `acked_up_to`, in order.
     window: VecDeque<WindowItem>,
     window_bytes: usize,
+    /// Numbers in the window, at most.
+    pub(super) span_max: u64,
     open: usize,
     /// The session is being closed. The server was told which number is the last, so no more can be used.
     pub(super) closing: bool,
@@ -73,6 +78,7 @@ impl SequenceNumbers {
             acked_up_to: settled,
             window,
             window_bytes: 0,
+            span_max: SESSION_SPAN_MAX,
             open: 0,
             closing: false,
             reached: settled,
@@ -106,12 +112,22 @@ impl SequenceNumbers {
     /// Whether the window has room for another request, whose outcome takes `bytes`.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.window.is_empty()
-            || ((self.window.len() as u64) < SESSION_SPAN_MAX && self.window_bytes + bytes <= CLIENT_WINDOW_BYTES_MAX)
+            || ((self.window.len() as u64) < self.span_max && self.window_bytes + bytes <= CLIENT_WINDOW_BYTES_MAX)
     }
 
     /// Whether it is useless to wait for room, because the window begins with an unresolved number.
     pub(super) fn is_stuck(&self) -> bool {
         self.window.front().is_some_and(|item| item.number_state == NumberState::Unresolved)
+    }
+
+    /// The operation that has the first number of the window.
+    pub(super) fn first_operation(&self) -> Option<OpId> {
+        self.window.front()?.operation
+    }
+
+    /// Whether a quarter of the window's requests have ended.
+    pub(super) fn has_many_answered(&self) -> bool {
+        4 * self.open <= 3 * self.window.len()
     }
 
     /// Whether requests are in flight.
@@ -127,8 +143,13 @@ impl SequenceNumbers {
 
     /// Takes the next number.
     pub(super) fn take(&mut self, bytes: usize) -> Sequence {
+        self.take_for(None, bytes)
+    }
+
+    /// The same, and remembers the operation.
+    pub(super) fn take_for(&mut self, operation: Option<OpId>, bytes: usize) -> Sequence {
         let number = self.next();
-        self.window.push_back(WindowItem { number_state: NumberState::Open, bytes: bytes as u32 });
+        self.window.push_back(WindowItem { number_state: NumberState::Open, bytes: bytes as u32, operation });
         self.window_bytes += bytes;
         self.open += 1;
         number

@@ -1,6 +1,7 @@
 //! One operation, from its submission to its answer.
 
 use super::verdict::AttemptHistory;
+use super::waiting::{LaneId, LaneKind};
 use super::{Closing, ClusterOp, Delivery, LinkId, Op, SessionNumber};
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
@@ -164,6 +165,10 @@ pub(super) struct Pending {
     pub(super) bytes: usize,
     /// Its bytes in the window of `pacing`.
     pub(super) window_bytes: usize,
+    /// `None` if it never counts as `waiting`.
+    pub(super) lane_kind: Option<LaneKind>,
+    /// Its lane, if it waits for a fault to end.
+    pub(super) waits_in: Option<LaneId>,
 }
 
 impl Pending {
@@ -186,6 +191,8 @@ impl Pending {
             route: None,
             bytes,
             window_bytes: 0,
+            lane_kind: None,
+            waits_in: None,
         }
     }
 

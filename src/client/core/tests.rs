@@ -5,6 +5,7 @@ mod bulk;
 mod cluster;
 mod login;
 mod outage;
+mod partial_failures;
 mod periods;
 mod replacement;
 mod spread;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use super::World;
 use super::damage::backups::BackupCall;
 use crate::client::ClientError;
-use crate::client::core::{Answer, AnyOp, Client, Config, Delivery, Event, Named, Op, OpId, Rejected};
+use crate::client::core::{Answer, AnyOp, Client, Config, Delivery, Event, Named, Op, OpId, Rejected, SessionSizes};
 use crate::client::request_id::RequestId;
 use crate::sim::workload::{ClientRequest, CountersAsked, packed, refusal, reply_of};
 use crate::types::error::ErrorCode;
-use crate::types::prng::Prng;
+use crate::types::prng::{Prng, mix};
 use crate::wire::client::{Reply, Resolution};
 
 /// Operations that an application has under way, at most.
@@ -162,11 +162,22 @@ impl World {
     fn start_client(&mut self, position: usize) {
         if self.applications[position].client.is_none() {
             let endpoints = self.network.seeds(self.sites());
-            let client = Client::new(Config::new(&endpoints), self.prng.bits());
+            let mut client = Client::new(Config::new(&endpoints), self.prng.bits());
+            if let Some(sizes) = self.small_sessions() {
+                client.session_sizes = sizes;
+                self.report.small_windows += 1;
+            }
             let application = &mut self.applications[position];
             application.client = Some(client);
             application.life += 1;
         }
+    }
+
+    /// In some worlds with faults, the few requests of an application fill its window and use up its sessions.
+    fn small_sessions(&self) -> Option<SessionSizes> {
+        let prng = &mut Prng::new(mix(self.seed ^ 0x5e55));
+        let is_small = prng.chance(1, 4) && !self.is_slow();
+        is_small.then(|| SessionSizes { span_max: 1 + prng.below(4), sessions_max: 3 + prng.below(4) as usize })
     }
 
     /// An application sends this request in its session.

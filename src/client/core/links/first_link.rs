@@ -80,21 +80,13 @@ impl Links {
         if serves { self.endpoints.get(endpoint)?.link } else { None }
     }
 
-    /// Closes the first link, if the client is leaving it and no reply is awaited. That is no failure of its endpoint.
+    /// Closes the first link, if the client is leaving it and no reply is awaited.
     pub(in crate::client::core) fn close_first_link(&mut self, now: Micros) {
         let Some(id) = self.leaving_link(now) else { return };
-        let Some(link) = self.links.get(&id).filter(|link| link.load() == (0, 0)) else { return };
-        if self.links.values().any(|spare| spare.is_spare && spare.endpoint == link.endpoint) {
-            return;
+        if self.links.get(&id).is_some_and(|link| self.may_close(link)) {
+            self.close_unneeded(id);
+            self.set_stage(Stage::Left);
         }
-
-        if let Some(endpoint) = self.endpoints.get_mut(&link.endpoint) {
-            endpoint.link = None;
-            endpoint.wanted = 0;
-        }
-        self.links.remove(&id);
-        self.closes.push(id);
-        self.set_stage(Stage::Left);
     }
 
     pub(super) fn is_on_first_node(&self, link: &Link) -> bool {

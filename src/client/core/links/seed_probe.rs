@@ -25,10 +25,6 @@ impl Link {
     fn is_silent_since(&self, attempt: &Attempt) -> bool {
         self.last_progress <= attempt.sent
     }
-
-    fn is_idle(&self) -> bool {
-        self.phase == Phase::Up && self.load() == (0, 0)
-    }
 }
 
 impl Links {

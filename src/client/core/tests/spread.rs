@@ -10,6 +10,8 @@ struct Served {
     map: Welcome,
     /// Dials of other endpoints than the first one fail.
     is_tunnelled: bool,
+    /// Dials of this node fail.
+    down: Option<NodeId>,
 }
 
 impl Served {
@@ -23,7 +25,7 @@ impl Served {
             shard.node = node(shard.store);
         }
         let client = Client::new(Config::new(&["s0".to_owned()]), seed);
-        Served { script: Script { client, ..Script::new(&[]) }, map, is_tunnelled: false }
+        Served { script: Script { client, ..Script::new(&[]) }, map, is_tunnelled: false, down: None }
     }
 
     fn store_of(&self, link: LinkId) -> usize {
@@ -40,7 +42,7 @@ impl Served {
         self.script.drain();
         while let Some(&(link, _)) = self.script.dials.last() {
             let store = self.store_of(link);
-            if self.is_tunnelled && store > 0 {
+            if (self.is_tunnelled && store > 0) || self.down == Some(self.map.stores[store].node) {
                 self.script.dials.pop();
                 self.script.step(Event::Disconnected(link, "refused".to_owned()));
             } else {
@@ -207,4 +209,34 @@ fn top_requests_spread_over_the_stores_of_the_first_node() {
     (0..600).for_each(|key| _ = busy.get_one(key));
     assert!(busy.linked_stores().len() >= CLIENT_LINKS_MAX - 1);
     assert!(busy.top() < 32);
+}
+
+/// Reads many keys. Returns the links to each of three nodes with 48 stores.
+fn links_by_node(served: &mut Served) -> [usize; 3] {
+    (0..1_500).for_each(|key| _ = served.get_one(key));
+    [0, 1, 2].map(|node| served.linked_stores().iter().filter(|store| **store / 48 == node).count())
+}
+
+#[test]
+fn a_node_that_returns_or_joins_gets_its_share_of_the_links() {
+    fn check(mut served: Served) {
+        assert_eq!(links_by_node(&mut served)[2], 0);
+        served.script.now = served.script.now.plus(AGE);
+        served.down = None;
+        served.map = Served::new(1, 3, 48).map;
+        let link = served.script.client.links().next().expect("a link");
+        let welcome = Welcome { node: served.map.stores[served.store_of(link)].node, ..served.map.clone() };
+        served.script.client.links.welcomed(served.script.now, link, welcome).expect("the same cluster");
+
+        let links = links_by_node(&mut served);
+        assert!(links.iter().all(|links| (21..=22).contains(links)), "{links:?}");
+        let dials = served.script.addresses.len();
+        assert_eq!((links_by_node(&mut served), served.script.addresses.len()), (links, dials), "they stay");
+    }
+    let cases: [fn(); 2] =
+        [|| check(Served { down: Some(NodeId(3)), ..Served::new(1, 3, 48) }), || check(Served::new(1, 2, 48))];
+    for case in cases {
+        case();
+        mutant::assert_caught("links-not-shared-by-node", case);
+    }
 }

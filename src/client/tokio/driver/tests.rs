@@ -1,6 +1,9 @@
 //! When the client's task yields to callers, and when it does I/O.
 
 use super::*;
+use crate::client::Scope;
+use crate::client::core::Op;
+use ::tokio::sync::oneshot;
 use std::net::TcpListener;
 use std::task::Waker;
 
@@ -11,8 +14,7 @@ fn yields_before_io(arrivals: &[usize]) -> Option<usize> {
     let options = Options::new(&[server.local_addr().expect("bound").to_string()]);
     let runtime = ::tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let _entered = runtime.enter();
-    let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-    let mut driver = Driver::new(&options, receiver);
+    let (mut driver, commands) = Driver::new(&options);
 
     arrivals.iter().position(|&count| {
         for _ in 0..count {
