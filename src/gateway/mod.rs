@@ -27,7 +27,7 @@
 //! | `hot_keys` | a sample of the requested keys, while an admin asks for it |
 //! | `in_flight` | slots, timeouts, the byte budget, parked requests |
 //! | `neighbours` | messages to the node's other gateways, and which of them forwards a part |
-//! | `routing` | probable leaders and outgoing parts |
+//! | `routing` | probable leaders, lost shards and outgoing parts |
 //! | `timers` | scheduled retries |
 //! | `top` | TopK rounds, which several requests share |
 //! | `user_load` | the requests, keys and refusals of each user |
@@ -88,6 +88,7 @@ pub use output::{Admission, GatewayOutput, ReplyFrame, RequestInfo, Unencoded};
 use requests::RequestState;
 use requests::scan::ScanTracker;
 use routing::Router;
+use routing::losses::Losses;
 use routing::routes::Routes;
 use timers::{Timers, earlier};
 pub use timing::GatewayTiming;
@@ -158,6 +159,7 @@ pub struct Gateway {
     connections: Connections,
     in_flight: InFlight,
     router: Router,
+    losses: Losses,
     timers: Timers,
     top_rounds: TopRounds,
     scans: ScanTracker,
@@ -183,6 +185,7 @@ impl Gateway {
             connections: Connections::new(),
             in_flight: InFlight::new(here, config.first_generation),
             router: Router::new(Routes::new(&config.founding_map, all_stores, here)),
+            losses: Losses::default(),
             timers: Timers::default(),
             top_rounds: TopRounds::new(config.top_margin),
             scans: ScanTracker::default(),

@@ -48,6 +48,10 @@ impl Gateway {
             _ => routes.answered(reply.shard, false),
         }
 
+        if shows_leader(&reply.body) {
+            self.losses.note_leader(reply.shard);
+        }
+
         // After a redirect or a split the part is sent again. Any other answer is final.
         let PartReply { ticket, shard, body } = reply;
         match body {
@@ -285,5 +289,18 @@ impl Gateway {
         }
 
         self.in_flight.close(self.now, self.timing, ticket)
+    }
+}
+
+/// Whether an answer shows that its shard has a leader.
+#[inline]
+fn shows_leader(answer: &PartResult) -> bool {
+    match answer {
+        // Without members it comes from no replica, and only asks to try the same store again.
+        PartResult::Redirect { leader, members, .. } => leader.is_some() && !members.is_empty(),
+        PartResult::Counts { age_micros, .. } | PartResult::Top { age_micros, .. } => *age_micros == 0,
+        PartResult::Refused { code } => matches!(code, ErrorCode::MemoryFull | ErrorCode::DiskFull),
+        PartResult::Status(..) | PartResult::Level(_) => false,
+        _ => true,
     }
 }

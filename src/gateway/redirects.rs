@@ -1,13 +1,14 @@
 //! Parts that come back, because another replica has to answer them or because their shard was split.
 //!
 //! While a shard has no leader, its parts wait in `timers` and are retried. After some election timeouts (`timing`)
-//! they are refused.
+//! they are refused. Once the shard is known to be lost (`routing/losses`), a part is refused after one attempt.
 
 use super::requests::RequestState;
 use super::routing::children::parts_for_children;
 use super::timers::Timer;
 use super::wait::Wait;
 use super::{ConnectionId, Gateway};
+use crate::mutant::mutant;
 use crate::store::part::{PartBody, PartRequest, PartResult};
 use crate::types::error::ErrorCode;
 use crate::types::ids::{NodeId, ShardId};
@@ -18,8 +19,13 @@ use crate::types::location::StoreLocation;
 const REDIRECTS_AT_ONCE: u32 = 3;
 /// First pause before a gateway retries a part whose shard has no known leader. It doubles with each retry.
 const LEADER_RETRY_MICROS_MIN: u64 = 500;
-/// Longest pause before a gateway retries a part whose shard has no known leader.
+/// Longest such pause while few parts wait.
 const LEADER_RETRY_MICROS_MAX: u64 = 20_000;
+/// After this many redirects, the pause of a part grows with the number of parts that wait. A new leader is announced,
+/// and that ends the pause.
+const SHORT_PAUSES_MAX: u32 = 12;
+const PAUSE_MICROS_PER_PART: u64 = 1_250;
+const LONG_PAUSE_MICROS_MAX: u64 = 250_000;
 /// A large part pauses longer, because each retry carries it there and back.
 const RETRY_BYTES_PER_MICRO: u64 = 2;
 
@@ -43,6 +49,7 @@ impl Gateway {
 
         // Update the route even if the request has ended: later requests use the route too.
         let now = self.now;
+        let is_from_replica = !members.is_empty() || mutant!("old-routes-taken-for-losses");
         let knows_leader = self.router.routes.redirected(now, part.shard, leader, members);
         if !knows_leader && self.router.routes.needs_lookup(now, part.shard) {
             self.router.look_up(now);
@@ -57,6 +64,14 @@ impl Gateway {
             pending.context.info.wait = Wait::Leader;
         }
 
+        // A store probes while the cluster starts. The first client must still wait for the election.
+        if is_from_replica && !knows_leader && pending.context.connection != ConnectionId::PROBE {
+            self.losses.note_no_leader(now, part.shard, self.timing.leader_wait_micros());
+        }
+        // A read first goes to a replica on this node, which may be the only one that knows no leader.
+        let has_tried = redirects > 1 || !part.body.is_read();
+        let is_lost = !knows_leader && has_tried && self.losses.is_lost(now, part.shard);
+
         // Give up before the request times out: the part was not applied, so the client can get a definite error.
         let is_translated = match pending.context.connection {
             ConnectionId::PASSED_ROUND => !pending.context.is_framed,
@@ -67,7 +82,7 @@ impl Gateway {
             true => pending.context.info.since.plus(LEADER_WAIT_MICROS_MAX),
             false => pending.started.plus(self.timing.leader_wait_micros()),
         };
-        if until <= now {
+        if until <= now || (is_lost && !mutant!("lost-shards-polled")) {
             // A leader keeps sending the part back. If it knew the time, this node would have learned it by now.
             if knows_leader && part.shard != ShardId::META && self.view.clock.is_none() {
                 pending.context.info.wait = Wait::Clock;
@@ -80,6 +95,8 @@ impl Gateway {
             self.resend(part);
         } else {
             let wait = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
+            let crowd = if redirects > SHORT_PAUSES_MAX && !knows_leader { self.timers.len() as u64 } else { 0 };
+            let wait = wait.max((crowd * PAUSE_MICROS_PER_PART).min(LONG_PAUSE_MICROS_MAX).min(until.0 - now.0));
             let wait = match &part.body {
                 PartBody::Increment { encoded, .. } => wait.max(encoded.len() as u64 / RETRY_BYTES_PER_MICRO),
                 _ => wait,
@@ -136,6 +153,7 @@ impl Gateway {
         // A child with a leader shows that its parent was split.
         self.router.routes.add_splits(self.view.config.founding_map.parent_of(shard));
         self.router.routes.redirected(self.now, shard, Some(leader), Vec::new());
+        self.losses.note_leader(shard);
         self.in_flight.end_stall(shard);
         for part in self.timers.take_parts(shard) {
             if self.in_flight.get(part.ticket).is_some() {

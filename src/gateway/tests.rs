@@ -6,6 +6,7 @@ mod expiry;
 mod hot_keys;
 mod lookups;
 mod lost_nodes;
+mod lost_shards;
 mod neighbours;
 mod operators;
 mod overload;

@@ -31,6 +31,10 @@ impl Timers {
         self.queue.first_key_value().map(|((at, _), _)| *at)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
     pub(crate) fn pop_due(&mut self, now: Micros) -> Option<Timer> {
         Some(self.queue.first_entry().filter(|first| first.key().0 <= now)?.remove())
     }

@@ -6,6 +6,7 @@
 pub(crate) mod children;
 pub(crate) mod key_order;
 mod lookups;
+pub(super) mod losses;
 pub(crate) mod routes;
 pub(crate) mod split;
 

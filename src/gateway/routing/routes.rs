@@ -12,6 +12,7 @@ use crate::cluster::{FoundingMap, PresentShard, ShardMap};
 use crate::types::ids::{Micros, NodeId, ShardId};
 use crate::types::limits::{GROUP_MEMBERS_MAX, LEADER_SILENCE_MICROS_MAX, LEADER_WAIT_MICROS_MAX};
 use crate::types::location::{ShardRange, StoreLocation};
+use crate::types::prng::mix;
 
 /// How long only the known replicas of a shard without a leader are tried, if the controller can be asked. Most
 /// elections are over by then.
@@ -65,6 +66,8 @@ struct ShardRoute {
     without_leader: usize,
     leaderless_since: Micros,
     tried_at: Micros,
+    /// When a replica last sent a part back.
+    returned_at: Option<Micros>,
     /// How many stores in a row had no replica, or could not be reached.
     misses: usize,
     /// When the oldest part was sent to the leader that is unanswered, if nothing came back since.
@@ -189,6 +192,7 @@ impl Routes {
         let Some(route) = self.shards.get_mut(shard) else { return false };
         members.truncate(GROUP_MEMBERS_MAX);
         if !members.is_empty() {
+            route.returned_at = Some(now);
             route.set_members(members);
         } else if leader.is_none() && route.tried_at != now {
             route.misses += 1;
@@ -271,6 +275,7 @@ impl ShardRoute {
             leader,
             is_guess: true,
             misses: 0,
+            returned_at: None,
             leaderless_since: Micros(0),
             without_leader: 0,
             tried_at: Micros(0),
@@ -290,6 +295,10 @@ impl ShardRoute {
             self.unlisted_leaders.insert(0, leader);
             self.unlisted_leaders.truncate(GROUP_MEMBERS_MAX);
         }
+    }
+
+    fn has_replica_answered(&self, now: Micros) -> bool {
+        self.returned_at.is_some_and(|at| now <= at.plus(LEADER_WAIT_MICROS_MAX))
     }
 
     fn is_overdue(&self, now: Micros) -> bool {
@@ -315,6 +324,19 @@ impl ShardRoute {
         // controller still has time to answer a lookup.
         let has_tried_all = self.without_leader > 2 * self.members.len();
         let searches = has_tried_all && !search.stores.is_empty() && (!search.is_delayed || self.is_overdue(now));
+
+        // While a known replica answers, the known replicas get half of the attempts. In a large cluster, a loss of the
+        // shard would else not be noticed. The choice is pseudo-random, so that no rhythm of requests skips a store.
+        let choice = mix(self.without_leader as u64) as usize;
+        if searches
+            && search.stores.len() > self.members.len()
+            && self.has_replica_answered(now)
+            && choice.is_multiple_of(2)
+        {
+            self.leader = self.members[choice / 2 % self.members.len()];
+            return;
+        }
+
         let locations = if searches { search.stores } else { &self.members };
         if locations[self.without_leader % locations.len()] == self.leader {
             self.without_leader += 1;
