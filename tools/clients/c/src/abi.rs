@@ -14,6 +14,7 @@ pub(crate) enum Status {
     Unknown = 5,
     Full = 6,
     Partial = 7,
+    WouldWait = 8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,7 @@ pub(crate) const EXIST_OK: u32 = 64;
 pub(crate) const AT_DATE: u32 = 128;
 pub(crate) const MORE: u32 = 256;
 pub(crate) const MORE_PER_CONNECTION: u32 = 512;
+pub(crate) const YIELD: u32 = 1024;
 
 pub(crate) const KEY_OVERHEAD_BYTES: usize = 12;
 pub(crate) const TTL_KEY_OVERHEAD_BYTES: usize = 256;

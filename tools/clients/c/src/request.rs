@@ -49,6 +49,8 @@ pub(crate) struct Parameters<'a> {
     pub(crate) last_seconds: Option<u64>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) gathering: Option<GatheringLimit>,
+    /// `DKC_YIELD`.
+    pub(crate) yields: bool,
 }
 
 /// The columns of `dkc_batch`. `ends` ascends up to the length of `keys`, and `deltas` is as long as `ends`.
@@ -70,6 +72,8 @@ pub(crate) struct Request<'a> {
     pub(crate) bytes: usize,
     /// Set if it may wait to be sent with later requests.
     pub(crate) gathering: Option<GatheringLimit>,
+    /// `DKC_YIELD`.
+    pub(crate) yields: bool,
 }
 
 impl Columns<'_> {
@@ -329,7 +333,7 @@ impl<'a> Parameters<'a> {
     }
 
     fn with_work(&self, work: Work, kind: Kind, bytes: usize) -> Request<'a> {
-        let Parameters { namespace, at, timeout, gathering, .. } = *self;
-        Request { work, kind, namespace, at, timeout, bytes, gathering }
+        let Parameters { namespace, at, timeout, gathering, yields, .. } = *self;
+        Request { work, kind, namespace, at, timeout, bytes, gathering, yields }
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! Each accepted request is in one of these four until its result is taken, also after a fork or a panic.
 
+mod admission;
 mod gathering;
 mod local_namespaces;
 mod namespaces;
@@ -21,11 +22,11 @@ use crate::outcome::{Failure, Kind, Outcome, PeriodLength};
 use crate::request::Request;
 use crate::work::{AnyReport, Start};
 use dkc::client::blocking::{Polled, Wakeup};
-use dkc::client::core::{Answer, AnyOp, OpId, Rejected};
+use dkc::client::core::{Answer, AnyOp, OpId, Places, Rejected};
 use dkc::client::{ClientError, Namespace, Options, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Micros;
-use dkc::types::limits::{CLIENT_REQUEST_BYTES_DEFAULT, CLIENT_REQUESTS_DEFAULT};
+use dkc::types::limits::CLIENT_REQUEST_BYTES_DEFAULT;
 use gathering::Gathering;
 use namespaces::{Cached, Deferred, Lookup, Named, find_compatible, scope_in};
 use std::collections::{BTreeMap, VecDeque};
@@ -42,7 +43,7 @@ const FORKED: &str = "the process was forked while the request was in flight: on
 
 pub(crate) struct Client {
     polled: Polled,
-    requests_max: usize,
+    places: Places,
     deferred: VecDeque<Deferred>,
     /// In flight whenever a request is deferred.
     lookup: Option<Lookup>,
@@ -97,7 +98,7 @@ impl Client {
     pub(crate) fn new(options: &Options, requests_max: Option<usize>) -> Client {
         Client {
             polled: Polled::new(options),
-            requests_max: requests_max.unwrap_or(CLIENT_REQUESTS_DEFAULT),
+            places: Places::new(requests_max, CLIENT_REQUEST_BYTES_DEFAULT),
             deferred: VecDeque::new(),
             lookup: None,
             gathered: Gathering::default(),
@@ -198,11 +199,16 @@ impl Client {
         self.deferred.len() + self.gathered.len() + self.in_flight.len() + self.ready.len()
     }
 
+    pub(crate) fn timeout(&self) -> Duration {
+        self.polled.timeout()
+    }
+
     pub(crate) fn shard_of(&self, namespace: Option<&str>, key: &[u8]) -> usize {
-        let scope = namespace.map_or(Some(Scope::default()), |name| {
-            self.namespaces.get(name).map(|cached| cached.info.namespace.scope())
-        });
-        scope.map_or(0, |scope| self.polled.shard_of(scope, key))
+        self.cached_scope(namespace).map_or(0, |scope| self.polled.shard_of(scope, key))
+    }
+
+    fn cached_scope(&self, namespace: Option<&str>) -> Option<Scope> {
+        namespace.map_or(Some(Scope::default()), |name| Some(self.namespaces.get(name)?.info.namespace.scope()))
     }
 
     pub(crate) fn descriptor(&mut self) -> Result<RawFd, Failure> {
@@ -218,9 +224,7 @@ impl Client {
     }
 
     fn accept(&mut self, request: Request<'_>, tag: u64) -> Result<(), Failure> {
-        if self.pending() >= self.requests_max || self.bytes + request.bytes > CLIENT_REQUEST_BYTES_DEFAULT {
-            return Err(Failure::new(Status::Full, "too many requests are pending; take a result first"));
-        }
+        self.admit(&request)?;
         self.start(request, Some(tag))
     }
 
@@ -297,7 +301,7 @@ impl Client {
             return Err(Failure::new(Status::Failed, text.as_str()));
         }
 
-        let Request { work, kind, namespace: name, at, timeout, bytes, gathering } = request;
+        let Request { work, kind, namespace: name, at, timeout, bytes, gathering, .. } = request;
         if gathering.is_none() {
             self.start_gathered();
         }

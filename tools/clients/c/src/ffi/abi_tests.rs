@@ -87,6 +87,7 @@ fn render() -> Vec<String> {
     let constants = constants! {
         OK = Status::Ok, FAILED = Status::Failed, USAGE = Status::Usage, UNREACHABLE = Status::Unreachable,
         REFUSED = Status::Refused, UNKNOWN = Status::Unknown, FULL = Status::Full, PARTIAL = Status::Partial,
+        WOULD_WAIT = Status::WouldWait,
         CODE_OK = Code::Ok, CODE_MALFORMED = Code::Malformed, CODE_TOO_LARGE = Code::TooLarge,
         CODE_UNSUPPORTED = Code::Unsupported, CODE_OVERFLOW = Code::Overflow, CODE_OVERLOADED = Code::Overloaded,
         CODE_UNAVAILABLE = Code::Unavailable, CODE_MEMORY_FULL = Code::MemoryFull, CODE_DISK_FULL = Code::DiskFull,
@@ -106,7 +107,8 @@ fn render() -> Vec<String> {
         KEY_OVERHEAD_BYTES = abi::KEY_OVERHEAD_BYTES, TTL_KEY_OVERHEAD_BYTES = abi::TTL_KEY_OVERHEAD_BYTES,
         TOP_KEYS_MAX = TOP_KEYS_MAX, ID_BYTES_MAX = EVENT_ID_BYTES_MAX, EVENT_OVERHEAD_BYTES = abi::EVENT_OVERHEAD_BYTES,
         AT_DATE = abi::AT_DATE, DAY = CalendarUnit::Day, WEEK = CalendarUnit::Week, MONTH = CalendarUnit::Month,
-        MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION
+        MORE = abi::MORE, MORE_PER_CONNECTION = abi::MORE_PER_CONNECTION, YIELD = abi::YIELD,
+        LAST_CHANCE_US = dkc::types::limits::CLIENT_LAST_CHANCE_MICROS
     };
     let fields = [
         fields!(DkcOptions = DkcOptions::default(); size requests_max endpoints name credentials credentials_text token
@@ -124,6 +126,7 @@ fn render() -> Vec<String> {
         dkc_version() dkc_code_text(_) dkc_open(_, _) dkc_close(_) dkc_error(_) dkc_add(_, _, _, _, _)
         dkc_increment(_, _, _, _) dkc_get(_, _, _, _) dkc_delete(_, _, _, _) dkc_set(_, _, _, _) dkc_expire(_, _, _, _)
         dkc_top(_, _, _, _) dkc_resolve(_, _, _, _) dkc_create_namespace(_, _, _, _, _) dkc_next(_, _) dkc_pending(_)
+        dkc_timeout_us(_)
         dkc_cancel(_, _) dkc_shard_of(_, _, _, _) dkc_fd(_)
         dkc_series(_, _, _, _, _, _) dkc_top_of_periods(_, _, _, _, _) dkc_rank(_, _, _, _, _)
         dkc_list(_, _, _, _, _, _) dkc_list_namespaces(_, _, _) dkc_set_namespace(_, _, _, _)

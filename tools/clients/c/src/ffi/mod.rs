@@ -381,6 +381,12 @@ unsafe extern "C" fn dkc_next(client: *mut Client, timeout_us: i64) -> *const Dk
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn dkc_timeout_us(client: *const Client) -> u64 {
+    // SAFETY: the caller passes a client.
+    unsafe { client.as_ref() }.map_or(0, |client| client.timeout().as_micros() as u64)
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn dkc_pending(client: *const Client) -> u32 {
     // SAFETY: the caller passes a client.
     unsafe { client.as_ref() }.map_or(0, |client| client.pending() as u32)
