@@ -55,6 +55,9 @@ type Options struct {
 	Timeout time.Duration
 	// MaxRequests limits the requests in flight; the default is 1,024. Further calls wait in
 	// order, until there is room or their context ends. Their Timeout begins after this wait.
+	//
+	// Requests that wait for a lost shard or a quota get half of these places, and by default
+	// 16,384 more. A further such call lets the others pass, and is tried within its Timeout.
 	MaxRequests int
 	// ShareEvents lets concurrent calls of [Counters.IncrementOnce] share a batch, if they have the
 	// same namespace, time and options. Each caller gets its own count, and learns whether its

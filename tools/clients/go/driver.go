@@ -13,6 +13,14 @@ import (
 // Such a server refuses a whole batch if one of its keys is new.
 const sharingPause = time.Minute
 
+const (
+	// The pauses of a call that lets others pass.
+	minPause = 20 * time.Millisecond
+	maxPause = time.Second
+	// With less of its timeout left, a write would only end as unknown.
+	minTimeLeft = 20 * time.Millisecond
+)
+
 // driver is the only goroutine that calls the library, and those calls never block. It waits for
 // the library's descriptor in Go's network poller, so neither it nor its callers hold a thread.
 type driver struct {
@@ -28,7 +36,7 @@ type driver struct {
 	lastTag    uint64
 	inFlight   map[uint64]group
 	ready      []group         // Taken from the queue, and not yet accepted by the library.
-	full       bool            // The library accepts no request until one has ended.
+	full       bool            // The library has no room for the first group in ready.
 	finished   int             // Calls that have ended since the queue was last read.
 	routed     map[string]bool // Namespaces in which the library knows the shards of keys.
 	aloneUntil time.Time
@@ -102,11 +110,23 @@ func (d *driver) work() bool {
 		d.submitReady()
 		d.takeCalls()
 		d.receive(nil)
+		if d.full && d.findsRoom() {
+			continue
+		}
 		if d.full || len(d.ready) == 0 && d.queue.park() {
 			return false
 		}
 	}
 	return true
+}
+
+// findsRoom asks a full library again. It has room without a reply if it has found that requests
+// wait for a fault.
+func (d *driver) findsRoom() bool {
+	before := len(d.ready)
+	d.full = false
+	d.submitReady()
+	return len(d.ready) < before
 }
 
 // takeCalls submits the queued calls, until the library is full.
@@ -173,18 +193,49 @@ func (d *driver) submit(g group, more bool) bool {
 		}
 		d.sharedKeys, d.sharedIDs = r.batch, r.ids
 	}
+	if c := g[0]; !c.deadline.IsZero() {
+		if r.timeout = time.Until(c.deadline); r.timeout < minTimeLeft {
+			// It has found no room within its timeout. Only the context ends a wait for room.
+			if d.queue.hasLeft(c) {
+				c.finish(reply{failure: notApplied(os.ErrDeadlineExceeded)})
+				return true
+			}
+			c.deadline, r.timeout = time.Time{}, 0
+		}
+	}
 	d.lastTag++
-	failure, full := d.library.submit(&r, d.lastTag, more)
+	failure, admission := d.library.submit(&r, d.lastTag, more)
 	switch {
-	case full:
+	case admission == full:
 		d.full = true
 		return false
+	case admission == wouldWait:
+		for _, c := range g {
+			d.letOthersPass(c)
+		}
 	case failure != nil:
 		d.finish(g, reply{failure: failure})
 	default:
 		d.inFlight[d.lastTag] = g
 	}
 	return true
+}
+
+// letOthersPass queues a call again after a pause, in time for its last chance. Its timeout runs
+// meanwhile, so it shares no batch with other calls.
+func (d *driver) letOthersPass(c *call) {
+	if c.deadline.IsZero() {
+		c.deadline, c.shareable = time.Now().Add(d.library.timeout), false
+	}
+	left := time.Until(c.deadline)
+	pause := d.library.timeout - left + minPause
+	if pause > maxPause {
+		pause = maxPause
+	}
+	if pause > left-lastChance {
+		pause = left - lastChance
+	}
+	d.queue.pushAfter(c, pause)
 }
 
 // receive sends the gathered requests, and delivers all replies that the library has. Their

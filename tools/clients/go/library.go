@@ -11,6 +11,10 @@ enum {
     GO_INCREMENT_ONCE, GO_THROTTLE
 };
 
+// Older libraries lack this function.
+extern uint64_t dkc_timeout_us(const dkc_client *client) __attribute__((weak));
+static uint64_t go_timeout_us(const dkc_client *client) { return dkc_timeout_us ? dkc_timeout_us(client) : 0; }
+
 // Go may not pass a struct that points to Go's memory, so this function puts the pointers in.
 // The library keeps none of them.
 static int32_t go_submit(dkc_client *client, int operation, dkc_request request, dkc_bucket bucket, const char *namespace_name,
@@ -124,6 +128,22 @@ const (
 	versionOfMorePerConnection = 7000
 )
 
+// DKC_YIELD, DKC_WOULD_WAIT and DKC_LAST_CHANCE_US. Older headers lack the names.
+const (
+	flagYield       = 1024
+	statusWouldWait = 8
+	lastChance      = 500 * time.Millisecond
+)
+
+// admission is what the library's backpressure says about a request.
+type admission int
+
+const (
+	admitted  admission = iota
+	full                // No request is accepted now.
+	wouldWait           // Too many requests wait for a fault. Others are accepted.
+)
+
 // gatheringFlag lets the library send many requests together. It is 0 if the library cannot.
 var gatheringFlag = gatheringFlagOf(uint32(C.dkc_version()))
 
@@ -166,6 +186,8 @@ const (
 // file, and no pointer to the library's memory leaves it.
 type library struct {
 	client *C.dkc_client
+	// The timeout of a request. It is 0 if the library is too old to tell it, and to know flagYield.
+	timeout time.Duration
 }
 
 func openLibrary(options Options) (library, error) {
@@ -195,6 +217,7 @@ func openLibrary(options Options) (library, error) {
 		defer l.close()
 		return library{}, l.lastError()
 	}
+	l.timeout = durationOf(C.go_timeout_us(l.client), time.Microsecond)
 	return l, nil
 }
 
@@ -225,9 +248,9 @@ func (l library) events() (*os.File, error) {
 	return file, nil
 }
 
-// submit starts a request. Unless it fails or the library is full, next will return its reply.
+// submit starts a request. If it is admitted and does not fail, next will return its reply.
 // With more, the library may gather it with later ones, until next has no reply left.
-func (l library) submit(r *request, tag uint64, more bool) (failure *Error, full bool) {
+func (l library) submit(r *request, tag uint64, more bool) (*Error, admission) {
 	options := C.dkc_request{
 		flags:        C.uint32_t(r.flags),
 		at:           C.uint64_t(r.scope.at),
@@ -235,6 +258,10 @@ func (l library) submit(r *request, tag uint64, more bool) (failure *Error, full
 		maximum:      C.int64_t(r.maximum),
 		ttl_ms:       C.uint64_t(r.ttlMillis),
 		last_seconds: C.uint64_t(r.lastSeconds),
+		timeout_us:   C.uint64_t(r.timeout / time.Microsecond),
+	}
+	if l.timeout > 0 {
+		options.flags |= flagYield
 	}
 	if more {
 		options.flags |= C.uint32_t(gatheringFlag)
@@ -252,10 +279,15 @@ func (l library) submit(r *request, tag uint64, more bool) (failure *Error, full
 		C.uint32_t(len(b.ends)), (*C.uint8_t)(address(b.keys)), (*C.uint32_t)(address(b.ends)), (*C.int64_t)(address(b.deltas)),
 		(*C.uint8_t)(address(r.ids.keys)), (*C.uint32_t)(address(r.ids.ends)), C.uint32_t(r.idTTLSeconds), C.uint32_t(r.unit), cString(r.zone),
 		C.uint32_t(r.k), C.uint32_t(r.periods), C.uint32_t(r.periodSeconds), C.int64_t(r.periodsKept), cString(r.id), C.uint64_t(tag))
-	if status == C.DKC_OK || status == C.DKC_FULL {
-		return nil, status == C.DKC_FULL
+	switch status {
+	case C.DKC_OK:
+		return nil, admitted
+	case C.DKC_FULL:
+		return nil, full
+	case statusWouldWait:
+		return nil, wouldWait
 	}
-	return l.lastError(), false
+	return l.lastError(), admitted
 }
 
 // shardOf returns the shard of a request with one key, once a request in its namespace has succeeded.

@@ -5,6 +5,7 @@ package dkc
 import (
 	"container/list"
 	"sync"
+	"time"
 )
 
 // queue passes calls to the driver, in order. A caller whose context ends removes its call, so
@@ -14,6 +15,7 @@ type queue struct {
 
 	mutex  sync.Mutex
 	calls  list.List
+	paused map[*call]*time.Timer // Calls that let others pass. Their timers queue them again.
 	closed bool
 	parked bool // The driver waits, and must be woken for a new call.
 }
@@ -25,6 +27,11 @@ func (q *queue) push(c *call) bool {
 		q.mutex.Unlock()
 		return false
 	}
+	q.appendAndUnlock(c)
+	return true
+}
+
+func (q *queue) appendAndUnlock(c *call) {
 	c.place = q.calls.PushBack(c)
 	parked := q.parked
 	q.parked = false
@@ -32,7 +39,39 @@ func (q *queue) push(c *call) bool {
 	if parked {
 		q.wake()
 	}
-	return true
+}
+
+// pushAfter queues a call again after a pause.
+func (q *queue) pushAfter(c *call, pause time.Duration) {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	if q.paused == nil {
+		q.paused = map[*call]*time.Timer{}
+	}
+	q.paused[c] = time.AfterFunc(pause, func() {
+		q.mutex.Lock()
+		if q.endPause(c) {
+			q.appendAndUnlock(c)
+		} else {
+			q.mutex.Unlock()
+		}
+	})
+}
+
+// endPause reports whether the call was paused. The mutex must be held.
+func (q *queue) endPause(c *call) bool {
+	timer, ok := q.paused[c]
+	if ok {
+		timer.Stop()
+		delete(q.paused, c)
+	}
+	return ok
+}
+
+func (q *queue) hasLeft(c *call) bool {
+	q.mutex.Lock()
+	defer q.mutex.Unlock()
+	return c.left
 }
 
 // pop returns the oldest call, or nil.
@@ -52,8 +91,9 @@ func (q *queue) pop() *call {
 func (q *queue) remove(c *call) bool {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
+	c.left = true
 	if c.place == nil {
-		return false
+		return q.endPause(c)
 	}
 	q.calls.Remove(c.place)
 	c.place = nil
@@ -77,6 +117,10 @@ func (q *queue) park() bool {
 func (q *queue) close() {
 	q.mutex.Lock()
 	q.closed = true
+	for c := range q.paused {
+		q.endPause(c)
+		c.place = q.calls.PushBack(c)
+	}
 	q.mutex.Unlock()
 	q.wake()
 }

@@ -29,6 +29,7 @@ type request struct {
 	flags                     uint32
 	minimum, maximum          int64
 	ttlMillis, lastSeconds    uint64
+	timeout                   time.Duration // 0 for that of the client.
 	k, periods, periodSeconds uint32
 	periodsKept               int64  // -1 leaves the retention as it is.
 	id                        string // A request id, or the cursor of a listing.
@@ -179,9 +180,11 @@ func (r *reply) explain(failure *Error) {
 // call is a request with a goroutine that waits for it.
 type call struct {
 	request
-	place *list.Element // In the queue, whose mutex guards this field.
-	reply reply         // Written before done is closed.
-	done  chan struct{}
+	place    *list.Element // In the queue, whose mutex guards this field.
+	left     bool          // Its caller has returned. The same mutex guards this field.
+	deadline time.Time     // Set by the driver, if the call has let others pass.
+	reply    reply         // Written before done is closed.
+	done     chan struct{}
 }
 
 func (c *call) finish(r reply) {

@@ -1,0 +1,87 @@
+package dkc
+
+import (
+	"context"
+	"testing"
+	"time"
+)
+
+func pausedCalls(client *Client) int {
+	queue := &client.driver.queue
+	queue.mutex.Lock()
+	defer queue.mutex.Unlock()
+	return len(queue.paused)
+}
+
+// overQuota returns a client with two places, and a namespace that refuses new keys until lift is called.
+func overQuota(t *testing.T) (client *Client, full Counters, lift func()) {
+	options := secure(t)
+	admin := open(t, options)
+	if admin.driver.library.timeout == 0 {
+		t.Skip("this library lets no call pass")
+	}
+	full = newNamespace(t, admin)
+	name := full.scope.namespace
+	must(full.Increment(background, "known", 1))
+	cli(t, "cluster", "set", "--memory-quota", name+"=1B")
+	lift = func() { cli(t, "cluster", "set", "--memory-quota", name+"=none") }
+	t.Cleanup(lift)
+	// All keys are refused once each node has measured the namespace.
+	refused := 0
+	eventually(t, "the quota was reached", func() bool {
+		if refused++; failure(full.Throttle(background, unique(), Bucket{Rate: 1, Per: time.Hour, Burst: 1}, 1)) == nil {
+			refused = 0
+		}
+		return refused == 100
+	})
+	options.MaxRequests = 2
+	client = open(t, options)
+	return client, client.Namespace(name), lift
+}
+
+// startWaiting starts a write that takes the only place for requests that wait.
+func startWaiting(client *Client, full Counters) <-chan outcome {
+	first := start(background, full, "new", 1)
+	// Enough writes for a second session, which the client opens only after it has seen the refusal.
+	for key, i := unique(), 0; i < 24; i++ {
+		increments := make([]Increment, MaxBatchKeys)
+		for j := range increments {
+			increments[j] = Increment{Key: key, Delta: 1}
+		}
+		must(client.IncrementMany(background, increments))
+	}
+	return first
+}
+
+func TestCallsThatWouldWaitLetOthersPass(t *testing.T) {
+	client, full, lift := overQuota(t)
+	equal(t, must(full.Get(background, "known")), 1)
+	first := startWaiting(client, full)
+	ctx, cancel := context.WithCancel(background)
+	second, cancelled := start(background, full, "new", 10), start(ctx, full, "new", 100)
+	eventually(t, "both calls paused", func() bool { return pausedCalls(client) == 2 })
+	equal(t, must(full.Get(background, "known")), 1)
+	equal(t, must(client.Increment(background, unique(), 1)), 1)
+
+	// The call is unknown only if the driver had just taken it from the queue.
+	cancel()
+	left := (<-cancelled).err.(*Error)
+	lift()
+	check(t, (<-first).err)
+	check(t, (<-second).err)
+	want := int64(11)
+	if left.Kind == ErrUnknown {
+		check(t, failure(left.Wait(background)))
+		want += 100
+	}
+	equal(t, must(full.Get(background, "new")), want)
+}
+
+func TestCloseEndsCallsThatLetOthersPass(t *testing.T) {
+	client := open(t, plain(t))
+	c := &call{done: make(chan struct{})}
+	client.driver.queue.pushAfter(c, time.Hour)
+	check(t, client.Close())
+	<-c.done
+	matches(t, c.reply.err(), ErrUnreachable, ErrClosed)
+}
