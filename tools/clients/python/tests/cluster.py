@@ -23,11 +23,11 @@ class Cluster:
     endpoints: str
     credentials: str | None = None
 
-    def client(self, requests_max: int = 1024) -> dkc.Client:
+    def client(self, requests_max: int | None = None) -> dkc.Client:
         """A new blocking client."""
         return dkc.Client(self.endpoints, credentials=self.credentials, timeout=PATIENCE, requests_max=requests_max)
 
-    def aio_client(self, requests_max: int = 1024) -> dkc.aio.Client:
+    def aio_client(self, requests_max: int | None = None) -> dkc.aio.Client:
         """A new asyncio client."""
         return dkc.aio.Client(self.endpoints, credentials=self.credentials, timeout=PATIENCE, requests_max=requests_max)
 

@@ -287,7 +287,9 @@ class Client(Namespace):
         name: The name that servers show for this client.
         timeout: How long each call retries, unless it has its own timeout. The default is $DKC_TIMEOUT, or 15 s.
         requests_max: The limit of requests in flight. Further calls wait in order, for their timeout at most. Each
-            then has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`.
+            then has its whole timeout again, so that a long queue does not turn outcomes into `Unknown`. Requests that
+            wait for a lost shard or a quota get half of the places; a further such call lets the others pass. The
+            default is 1,024, and 16,384 more for requests that wait.
 
     Raises:
         ValueError: An argument is invalid.
@@ -303,7 +305,7 @@ class Client(Namespace):
         token: str | None = None,
         name: str | None = None,
         timeout: Duration | None = None,
-        requests_max: int = 1024,
+        requests_max: int | None = None,
     ) -> None:
         options = Options(endpoints, credentials, credentials_text, token, name, client_timeout(timeout), requests_max)
         super().__init__(Driver(Handle(options)), Scope(options.timeout))

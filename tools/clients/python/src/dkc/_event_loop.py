@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 
 from dkc._native import ABANDONED, CLOSED, MORE, QUEUE_TIMEOUT, Handle, Reply, Request, lib, tags
 from dkc._operations import Operation
@@ -10,6 +11,7 @@ from dkc._types import T
 # A call is gathered only while this many are in flight. A gathered call waits for the other handlers of the loop, which
 # may take long. That pays only if it saves many system calls.
 GATHER_FROM_CALLS = 16
+WOULD_WAIT: int = lib.DKC_WOULD_WAIT
 
 
 class Multiplexer:
@@ -27,14 +29,23 @@ class Multiplexer:
 
     async def call(self, request: Request) -> Reply:
         """Sends a request, and waits for its reply. If the task is cancelled, a request that was submitted goes on."""
-        future: asyncio.Future[Reply] = self.loop.create_future()
-        if self._queue.locked() or not self._submit(request, future):
-            try:
-                await asyncio.wait_for(self._submit_when_room(request, future), request.timeout)
-            except asyncio.TimeoutError:
-                if not future.done() and future not in self._futures.values():
-                    return QUEUE_TIMEOUT
-        return await future
+        deadline: float | None = None
+        while True:
+            future: asyncio.Future[Reply] = self.loop.create_future()
+            if self._queue.locked() or not self._submit(request, future, deadline):
+                timeout = request.timeout if deadline is None else deadline - time.monotonic()
+                try:
+                    await asyncio.wait_for(self._submit_when_room(request, future, deadline), timeout)
+                except asyncio.TimeoutError:
+                    if not future.done() and future not in self._futures.values():
+                        return QUEUE_TIMEOUT
+            reply = await future
+            if reply.status != WOULD_WAIT:
+                return reply
+
+            # The call lets others pass. Its timeout runs meanwhile.
+            deadline = deadline or time.monotonic() + request.timeout
+            await asyncio.sleep(request.pause(deadline))
 
     def detach(self) -> None:
         """Ends all calls, and stops watching the descriptor."""
@@ -54,13 +65,13 @@ class Multiplexer:
             self._room.set()
         self._descriptor = -1
 
-    async def _submit_when_room(self, request: Request, future: asyncio.Future[Reply]) -> None:
+    async def _submit_when_room(self, request: Request, future: asyncio.Future[Reply], deadline: float | None) -> None:
         async with self._queue:
-            while not self._submit(request, future):
+            while not self._submit(request, future, deadline):
                 self._room.clear()
                 await self._room.wait()
 
-    def _submit(self, request: Request, future: asyncio.Future[Reply]) -> bool:
+    def _submit(self, request: Request, future: asyncio.Future[Reply], deadline: float | None) -> bool:
         """Returns False if there is no room. Otherwise the future has its reply, or will get it."""
         if self._descriptor < 0:
             future.set_result(CLOSED)
@@ -74,7 +85,7 @@ class Multiplexer:
         options.flags = options.flags | MORE if len(self._futures) >= GATHER_FROM_CALLS else options.flags & ~MORE
 
         tag = next(tags)
-        rejection = self._handle.submit(request, tag)
+        rejection = self._handle.submit(request, tag, deadline)
         if rejection is None:
             self._futures[tag] = future
             if self._descriptor < 0:
@@ -95,13 +106,14 @@ class Multiplexer:
             if not self.loop.is_closed():
                 self.loop.call_soon(self._drain)
             raise
+        # There is also room without a result, if the library has found that requests wait for a fault.
+        if not self.loop.is_closed():
+            self._room.set()
 
     def _deliver(self, tag: int, reply: Reply) -> None:
         future = self._futures.get(tag)
-        if not self.loop.is_closed():
-            self._room.set()
-            if future is not None and not future.done():
-                future.set_result(reply)
+        if future is not None and not future.done() and not self.loop.is_closed():
+            future.set_result(reply)
         # This comes last, so that an interrupted delivery can be repeated.
         self._futures.pop(tag, None)
 

@@ -4,6 +4,7 @@ import itertools
 import math
 import os
 import string
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -27,6 +28,12 @@ UNIT_SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w":
 GATHERING_FLAGS: dict[int, int] = {7_000: lib.DKC_MORE_PER_CONNECTION, 6_000: lib.DKC_MORE}
 # The best one that this library has, or 0. It refuses newer flags.
 MORE = next((flag for version, flag in GATHERING_FLAGS.items() if lib.dkc_version() >= version), 0)
+# The flag that keeps places free of requests that wait for a fault, or 0.
+YIELD: int = lib.DKC_YIELD if lib.dkc_version() >= 8_000 else 0
+# The pauses of a call that lets others pass.
+PAUSE_SECONDS_MIN = 0.02
+PAUSE_SECONDS_MAX = 1.0
+LAST_CHANCE_SECONDS: float = lib.DKC_LAST_CHANCE_US / 1e6
 
 tags = itertools.count(1)
 """Tags are unique in the process, and a child goes on after its parent's."""
@@ -84,7 +91,7 @@ class Options:
     token: str | None = field(repr=False)
     name: str | None
     timeout: float
-    requests_max: int
+    requests_max: int | None
 
 
 @dataclass(slots=True)
@@ -105,6 +112,11 @@ class Request:
     namespace: CData
     timeout: float
     buffers: object = None
+
+    def pause(self, deadline: float) -> float:
+        """The seconds for which it lets others pass, after DKC_WOULD_WAIT. They end in time for its last chance."""
+        left = deadline - time.monotonic()
+        return min(self.timeout - left + PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX, left - LAST_CHANCE_SECONDS)
 
 
 @dataclass(slots=True)
@@ -211,10 +223,10 @@ class Handle:
             "token": options.token,
             "name": options.name,
         }
-        if options.requests_max < 1:
+        if options.requests_max is not None and options.requests_max < 1:
             raise ValueError(f"requests_max must be positive, not {options.requests_max}")
         fields = {name: c_string(name, text) for name, text in texts.items()}
-        fields |= {"size": ffi.sizeof("dkc_options"), "requests_max": options.requests_max}
+        fields |= {"size": ffi.sizeof("dkc_options"), "requests_max": options.requests_max or 0}
         fields["timeout_us"] = math.ceil(options.timeout * 1e6)
         opened = ffi.new("dkc_client **")
         status = lib.dkc_open(ffi.new("dkc_options *", fields), opened)
@@ -276,9 +288,12 @@ class Handle:
         finally:
             self._end_call()
 
-    def submit(self, request: Request, tag: int) -> Reply | None:
-        """Submits a request. Returns a reply only if it was not accepted."""
-        request.options.timeout_us = math.ceil(request.timeout * 1e6)
+    def submit(self, request: Request, tag: int, deadline: float | None = None) -> Reply | None:
+        """Submits a request. A `deadline` replaces its timeout. Returns a reply only if it was not accepted."""
+        timeout = request.timeout if deadline is None else deadline - time.monotonic()
+        if timeout <= 0:
+            return QUEUE_TIMEOUT
+        request.options.timeout_us = math.ceil(timeout * 1e6)
         try:
             self._is_in_call = True
             if self._is_closed:

@@ -14,7 +14,7 @@ from types import EllipsisType
 from typing import Any, TypeAlias
 
 from dkc._errors import Code, Error, OutOfBounds, Partial, Refused, Unknown, Unreachable
-from dkc._native import CData, Reply, Request, c_string, ffi, lib, read_string, seconds
+from dkc._native import YIELD, CData, Reply, Request, c_string, ffi, lib, read_string, seconds
 from dkc._types import CalendarUnit, Capped, Decision, Duration, Fate, K, Key, Resolved, Settings, T, Trend
 
 Operation: TypeAlias = Generator[Request, Reply, T]
@@ -84,7 +84,7 @@ class Scope:
         flags: int = 0,
     ) -> Request:
         """A request without its arguments."""
-        options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags | self.flags, self.namespace, self.unix_time))
+        options = ffi.new(REQUEST_TYPE, (REQUEST_SIZE, flags | self.flags | YIELD, self.namespace, self.unix_time))
         if minimum is not None:
             options.flags |= lib.DKC_MINIMUM
             options.minimum = minimum

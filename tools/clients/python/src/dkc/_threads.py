@@ -24,13 +24,15 @@ LEASE_SECONDS = 0.3
 class Call:
     """A request that a thread waits for."""
 
-    __slots__ = ("deadline", "is_submitted", "reply", "request", "tag", "wake")
+    __slots__ = ("deadline", "is_submitted", "paused_until", "reply", "request", "tag", "wake")
 
     def __init__(self, request: Request) -> None:
         self.request = request
         self.tag = next(tags)
         self.deadline = time.monotonic() + request.timeout
         self.is_submitted = False
+        # Set once the call has let others pass.
+        self.paused_until = 0.0
         self.reply: Reply | None = None
         self.wake = threading.Lock()
         self.wake.acquire()
@@ -121,11 +123,17 @@ class Multiplexer:
         if self._descriptor < 0:
             self._descriptor = self._handle.fileno()
         self._calls[call.tag] = call
+        if now < call.paused_until:
+            return
         # Backpressure is first in, first out: only the oldest waiting call is submitted.
         if next(iter(self._queue), call.tag) == call.tag:
-            rejection = self._handle.submit(call.request, call.tag)
+            rejection = self._handle.submit(call.request, call.tag, call.deadline if call.paused_until else None)
             if rejection is None:  # The library has accepted the request.
                 call.is_submitted = True
+                self._dequeue(call)
+                return
+            if rejection.status == lib.DKC_WOULD_WAIT:
+                call.paused_until = now + call.request.pause(call.deadline)
                 self._dequeue(call)
                 return
             if rejection.status != lib.DKC_FULL:

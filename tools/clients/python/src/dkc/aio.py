@@ -244,7 +244,7 @@ class Client(Namespace):
         token: str | None = None,
         name: str | None = None,
         timeout: Duration | None = None,
-        requests_max: int = 1024,
+        requests_max: int | None = None,
     ) -> None:
         options = Options(endpoints, credentials, credentials_text, token, name, client_timeout(timeout), requests_max)
         super().__init__(Driver(Handle(options)), Scope(options.timeout))
