@@ -36,3 +36,19 @@ fn the_headline_of_the_readme_agrees_with_its_chart() {
         assert!(README.contains(&words), "README.md does not say `{words}`");
     }
 }
+
+/// Without a plain colour, librsvg draws black.
+#[test]
+fn each_css_variable_of_the_charts_follows_its_light_colour() {
+    const STYLE: &str = include_str!("../../tools/dkc-bench/src/report/drawing.css");
+    assert!(CHART.contains(STYLE) && include_str!("../../benches/latency.svg").contains(STYLE));
+
+    let declarations: Vec<_> = STYLE.split([';', '{']).filter_map(|text| text.trim().split_once(": ")).collect();
+    for pair in declarations.windows(2) {
+        let (property, value) = pair[1];
+        if let Some(variable) = value.strip_prefix("var(").and_then(|rest| rest.strip_suffix(')')) {
+            let (_, light) = declarations.iter().find(|(name, _)| *name == variable).expect("it is defined");
+            assert_eq!(pair[0], (property, *light));
+        }
+    }
+}
