@@ -375,8 +375,8 @@ pub enum Command {
     /// nothing.
     ///
     /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes. Importing the same
-    /// columns of the same file again adds nothing, unless you name another --session. Another file, or other columns,
-    /// are refused for the same --session.
+    /// columns of the same content again adds nothing, whatever the file's name and compression, unless you name
+    /// another --session. Another file, or other columns, are refused for the same --session.
     ///
     /// In a namespace with periods, a file is added once in each period. So give a job that may be retried --at with a
     /// date, or --session. The --min and --max of a namespace do not limit an import.

@@ -1,7 +1,7 @@
 //! `dkc import`: adds the counts of a file that `dkc export` or another program wrote.
 //!
 //! It always uses a named session, so that an interrupted import can resume and counts nothing twice. By default, the
-//! name is made from the file's content and the selected columns.
+//! name is made from the file's decompressed content and the selected columns.
 
 mod target;
 mod undo;
@@ -10,6 +10,7 @@ use crate::args::{FileFormat, Format, ImportArgs};
 use crate::count::named::{Tracked, Untracked, successor};
 use crate::count::report::Report;
 use crate::count::{Input, SessionKind, call, progress};
+use crate::input::decode::Decompressed;
 use crate::input::records::{Findings, ReadError, ReadOptions, read};
 use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
 use crate::input::source::{PausableReader, Source, shown};
@@ -29,7 +30,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
 use std::path::Path;
 use std::time::Instant;
-use target::{Naming, PeriodChoice};
+use target::{ContentNames, Naming, PeriodChoice};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes per read.
@@ -94,8 +95,8 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     }
 
     // The name of the session comes from the content, unless one is given. So the same command resumes an import.
-    let default_name = scanned.as_ref().map(|scanned| scanned.content.session() + &scanned.findings.session_suffix());
-    let Some(naming) = args.session.as_deref().map(Naming::Given).or(default_name.as_deref().map(Naming::Content))
+    let default_names = scanned.as_ref().map(Scanned::names);
+    let Some(naming) = args.session.as_deref().map(Naming::Given).or(default_names.as_ref().map(Naming::Content))
     else {
         bail!("input from a pipe needs a session name: give it one with --session, and use the same name to resume");
     };
@@ -127,6 +128,12 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     let undo_advice = undo::explain(client, &mut outcome, &name, naming);
     let code = report.write(&input.stats, &outcome, started.elapsed());
     undo_advice.iter().for_each(|text| warn(text));
+    if outcome.was_counted_before() && args.session.is_none() && checked.is_none() {
+        warn(
+            "files with equal content count once, whatever their names and compression; if different files of a job \
+             can be equal, give each its own --session",
+        );
+    }
     if code != 0 && choice != PeriodChoice::Absolute {
         advise_absolute_time(client);
     }
@@ -291,8 +298,28 @@ impl Content {
 
 /// The result of checking a file.
 struct Scanned {
+    /// The bytes of the file, as they are stored.
     content: Content,
+    decompressed: Content,
     findings: Findings,
+}
+
+impl Scanned {
+    fn read(file: &File, reading: ReadOptions<'_>, interrupt: &Interrupt) -> Result<Scanned, ReadError> {
+        let mut stored = Hashed::new(file, interrupt);
+        let (findings, decompressed) = {
+            let source = Decompressed::open(BufReader::with_capacity(CHUNK_BYTES, &mut stored));
+            let mut source = Hashed::new(source.map_err(anyhow::Error::from)?, interrupt);
+            (read(&mut source, reading, &mut RowCount(0))?, source.content())
+        };
+        Ok(Scanned { content: stored.content(), decompressed, findings })
+    }
+
+    fn names(&self) -> ContentNames {
+        let name = |content: Content| content.session() + &self.findings.session_suffix();
+        let compressed = (self.content != self.decompressed).then(|| name(self.content));
+        ContentNames { decompressed: name(self.decompressed), compressed }
+    }
 }
 
 /// Checks a file, and leaves it at its start. `None` if a signal came.
@@ -305,12 +332,10 @@ fn scan(
     reading: ReadOptions<'_>,
     interrupt: &Interrupt,
 ) -> anyhow::Result<Option<Scanned>> {
-    let mut hashed = Hashed::new(file, interrupt);
-    match read(BufReader::with_capacity(CHUNK_BYTES, &mut hashed), reading, &mut RowCount(0)) {
-        Ok(findings) => {
-            let content = hashed.content();
+    match Scanned::read(file, reading, interrupt) {
+        Ok(scanned) => {
             file.rewind().with_context(|| shown(path))?;
-            Ok(Some(Scanned { content, findings }))
+            Ok(Some(scanned))
         }
         Err(_) if interrupt.signal().is_some() => Ok(None),
         Err(ReadError::Input(error)) => Err(error.context(format!("{}: nothing was counted", shown(path)))),

@@ -78,6 +78,15 @@ pub(crate) fn with_prefix(client: &mut Client, prefix: &[u8]) -> anyhow::Result<
     }
 }
 
+/// Whether a session has this name. Unlike an opening, this creates no name and does not stop a run that uses it.
+///
+/// # Errors
+/// Those of the cluster.
+pub(crate) fn exists(client: &mut Client, name: &[u8]) -> anyhow::Result<bool> {
+    let Some((_, prefix)) = name.split_last() else { return Ok(false) };
+    Ok(with_prefix(client, prefix)?.iter().any(|session| session.name == name))
+}
+
 fn write_session(out: &mut impl Write, format: Format, session: &NamedSession) -> io::Result<()> {
     let NamedSession { name, progress, state, age_micros } = session;
     let age = Duration::from_micros(*age_micros);

@@ -7,6 +7,9 @@
 //! import-HASH[-COLUMNS] at START after REVISION in namespace ID
 //! ```
 //!
+//! `HASH` is that of the decompressed bytes. Versions before 0.8.0 took the compressed bytes. If a session has such a
+//! name, it is used, so that their imports resume and do not count again.
+//!
 //! A command without `--at`, or with a time such as `1d`, means another period later. So before it begins a new
 //! session, it looks for an unfinished one of the same file. A finished one gets a note: the command may be a retry,
 //! or the file may be the same in each period.
@@ -18,7 +21,8 @@ use crate::requests::periods::{Retention, at_option, selected_namespace};
 use crate::warn;
 use anyhow::bail;
 use dkc::client::blocking::Client;
-use dkc::client::{Calendar, Namespace};
+use dkc::client::{Calendar, ClientError, Namespace};
+use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::client::NamedState;
 
@@ -28,7 +32,14 @@ pub(super) enum Naming<'a> {
     /// From `--session`.
     Given(&'a str),
     /// From the content of the file and the selected columns.
-    Content(&'a str),
+    Content(&'a ContentNames),
+}
+
+/// The starts of the default session names of a file.
+pub(super) struct ContentNames {
+    pub(super) decompressed: String,
+    /// That of versions before 0.8.0, if the file is compressed.
+    pub(super) compressed: Option<String>,
 }
 
 /// How the period of an import was chosen.
@@ -60,8 +71,13 @@ pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoi
     let mut period = None;
     if let Some(retention) = Retention::of(client, &namespace)? {
         let mut start = retention.start_of(client.scope().at.unwrap_or(retention.periods.start(retention.present)));
-        if let (Naming::Content(content), false) = (naming, choice == PeriodChoice::Absolute) {
-            let mut earlier = earlier_imports(client, &namespace, content)?;
+        if let (Naming::Content(names), false) = (naming, choice == PeriodChoice::Absolute) {
+            let mut earlier = earlier_imports(client, &namespace, &names.decompressed)?;
+            if let Some(compressed) = &names.compressed {
+                let older = earlier_imports(client, &namespace, compressed)?;
+                earlier.retain(|import| older.iter().all(|older| older.period != import.period));
+                earlier.extend(older);
+            }
             earlier.retain(|import| import.is_complete || !retention.has_expired(import.period));
             start = period_to_use(start, choice, &earlier, retention.calendar.as_ref())?;
             note_repetition(start, &earlier, retention.calendar.as_ref());
@@ -71,8 +87,31 @@ pub(super) fn select(client: &mut Client, naming: Naming<'_>, choice: PeriodChoi
     }
     Ok(match naming {
         Naming::Given(name) => session_name(client, name),
-        Naming::Content(content) => default_name(client, &namespace, content, period),
+        Naming::Content(names) => choose_name(client, &namespace, names, period)?,
     })
+}
+
+/// The name from the compressed bytes if a session has it, or else the name from the decompressed bytes.
+fn choose_name(
+    client: &mut Client,
+    namespace: &Namespace,
+    names: &ContentNames,
+    period: Option<UnixSeconds>,
+) -> anyhow::Result<String> {
+    let name = default_name(client, namespace, &names.decompressed, period);
+    let Some(compressed) = &names.compressed else { return Ok(name) };
+    let older_name = default_name(client, namespace, compressed, period);
+    match session::exists(client, older_name.as_bytes()) {
+        Ok(exists) => Ok(if exists { older_name } else { name }),
+        // Format level 0 cannot list names. The older name may exist, and is still found after an upgrade.
+        Err(error) if error.downcast_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported) => {
+            warn(
+                "until this cluster is upgraded and finalized, a file counts again if it is compressed in another way",
+            );
+            Ok(older_name)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Released versions made the same names. With other ones, their imports would count again.

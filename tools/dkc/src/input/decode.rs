@@ -49,7 +49,7 @@ impl<'a> Decoded<'a> {
     pub(crate) fn open(&mut self) -> io::Result<()> {
         if !self.is_open {
             let source = std::mem::replace(&mut self.source, Box::new(FailedInput));
-            (self.source, self.kind) = open(source, false)?;
+            (self.source, self.kind) = open(source)?;
             self.is_open = true;
         }
         Ok(())
@@ -102,27 +102,53 @@ impl Read for FailedInput {
 }
 
 /// Also returns the format that was detected first.
-fn open<'a>(mut source: Box<dyn Read + 'a>, is_decompressed: bool) -> io::Result<(Box<dyn Read + 'a>, Option<Kind>)> {
-    let (kind, start) = detect_format(&mut source)?;
-    let skipped = if kind == Some(Kind::Utf8WithMark) { 3 } else { 0 };
-    let mut start = Cursor::new(start);
-    start.set_position(skipped);
-    let source = start.chain(source);
-    let source: Box<dyn Read + 'a> = match kind {
-        None | Some(Kind::Utf8WithMark) => Box::new(source),
-        Some(Kind::Utf16(order)) => Box::new(Utf16::new(source, order)),
-        Some(Kind::Gzip | Kind::Zstd) if is_decompressed => return Err(unsupported("compressed twice", DECOMPRESS)),
-        Some(Kind::Gzip) => {
-            let packed = BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, source);
-            open(Box::new(Decompressor { source: Gzip::new(packed), format: "gzip" }), true)?.0
+fn open<'a>(source: Box<dyn Read + 'a>) -> io::Result<(Box<dyn Read + 'a>, Option<Kind>)> {
+    let Decompressed { mut source, compression, encoding } = Decompressed::open(source)?;
+    match encoding {
+        Some(Kind::Utf8WithMark) => source.read_exact(&mut [0; 3])?,
+        Some(Kind::Utf16(order)) => source = Box::new(Utf16::new(source, order)),
+        _ => {}
+    }
+    Ok((source, compression.or(encoding)))
+}
+
+/// The bytes that an input had before it was compressed, in their own encoding. Other input is passed on unchanged.
+pub(crate) struct Decompressed<'a> {
+    source: Box<dyn Read + 'a>,
+    compression: Option<Kind>,
+    encoding: Option<Kind>,
+}
+
+impl<'a> Decompressed<'a> {
+    /// Reads the first bytes, and detects the format.
+    ///
+    /// # Errors
+    /// The input cannot be read, or has a format that is not supported.
+    pub(crate) fn open(source: impl Read + 'a) -> io::Result<Decompressed<'a>> {
+        let mut source: Box<dyn Read + 'a> = Box::new(source);
+        let mut compression = None;
+        loop {
+            let (kind, start) = detect_format(&mut source)?;
+            let whole = Cursor::new(start).chain(source);
+            let buffered = |whole| BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, whole);
+            source = match kind {
+                None | Some(Kind::Utf8WithMark | Kind::Utf16(_)) => {
+                    return Ok(Decompressed { source: Box::new(whole), compression, encoding: kind });
+                }
+                Some(Kind::Unsupported(what, cure)) => return Err(unsupported(what, cure)),
+                Some(_) if compression.is_some() => return Err(unsupported("compressed twice", DECOMPRESS)),
+                Some(Kind::Gzip) => Box::new(Decompressor { source: Gzip::new(buffered(whole)), format: "gzip" }),
+                Some(Kind::Zstd) => Box::new(Decompressor { source: Zstd::new(buffered(whole)), format: "zstd" }),
+            };
+            compression = kind;
         }
-        Some(Kind::Zstd) => {
-            let packed = BufReader::with_capacity(COMPRESSED_CHUNK_BYTES, source);
-            open(Box::new(Decompressor { source: Zstd::new(packed), format: "zstd" }), true)?.0
-        }
-        Some(Kind::Unsupported(what, cure)) => return Err(unsupported(what, cure)),
-    };
-    Ok((source, kind))
+    }
+}
+
+impl Read for Decompressed<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.source.read(buffer)
+    }
 }
 
 /// Refuses a file that is compressed with Brotli. This format has no signature, so the extension must tell. Text is not

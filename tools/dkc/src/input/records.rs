@@ -35,7 +35,7 @@ mod uniq;
 
 use crate::args::{ColumnArgs, FileFormat, ImportArgs};
 use crate::input::columns::begins_with_total;
-use crate::input::decode::{CONVERT, Decoded};
+use crate::input::decode::{CONVERT, Decoded, Decompressed};
 use crate::input::sink::{InputPosition, Sink, Stopped};
 use crate::output::keys::{escape, excerpt, has_hex_escapes, is_escaped, unescape};
 use anyhow::anyhow;
@@ -173,6 +173,8 @@ enum Note {
 pub(crate) fn read(source: impl Read, reading: ReadOptions<'_>, sink: &mut impl Sink) -> Result<Findings, ReadError> {
     let mut rows = Rows::new(sink, reading);
     if reading.legacy {
+        // The file may have been compressed since that import.
+        let source = Decompressed::open(source).map_err(anyhow::Error::from)?;
         legacy::read(io::BufReader::with_capacity(RECORD_BYTES_MAX, source), reading.format, rows.sink)?;
         return Ok(rows.findings);
     }

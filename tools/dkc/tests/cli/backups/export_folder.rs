@@ -27,13 +27,19 @@ impl Site {
     /// A site in which a command has begun to count 5,000 rows with the count 1, and has stopped after the first
     /// request.
     fn interrupted(line: &str) -> Site {
+        Site::interrupted_with(line, &[])
+    }
+
+    /// The same with further arguments, which may contain spaces.
+    pub(super) fn interrupted_with(line: &str, options: &[&str]) -> Site {
         let (site, code, said) = with_short_timeout(2, |timeout| {
             let site = Site::start();
             fs::write(site.folder.path().join("rows.csv"), "key,1\n".repeat(5_000)).expect("written");
             site.printed("namespace create daily --every 1d --keep 3");
             site.server.fill_memory_after(Some(1));
             // The refused request is retried until the timeout.
-            let (code, _, said) = site.try_run(&format!("--timeout {timeout} {line}"));
+            let output = site.command(&format!("--timeout {timeout} {line}")).args(options).output().expect("dkc runs");
+            let (code, said) = (output.status.code(), String::from_utf8(output.stderr).expect("text"));
             if matches!(code, Some(3 | 5)) { Err(said) } else { Ok((site, code, said)) }
         });
         assert!(code == Some(4) && said.contains("use --at 2020-06-1"), "{line}: {code:?}: {said}");
