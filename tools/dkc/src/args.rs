@@ -356,9 +356,11 @@ pub enum Command {
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
     ///
-    /// The result is a consistent snapshot of each shard. The number of keys goes to standard error.
-    /// Increments may continue meanwhile. With -o json, each line is an object. Only JSON has the deadlines of keys
-    /// that expire, as "expires_at_millis".
+    /// The result is a consistent snapshot of each shard. Increments may continue meanwhile. The period, the number of
+    /// keys, and how many of them are escaped go to standard error.
+    ///
+    /// For a database, use -o json: each line is an object. CSV escapes keys that begin with =, +, - or @, so they no
+    /// longer match. Only JSON has the deadlines of keys that expire, as "expires_at_millis".
     Export(ExportArgs),
     /// Add the counts in a file of keys and counts: an export, a table, or JSON
     ///

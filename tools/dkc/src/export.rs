@@ -14,10 +14,10 @@ mod spool;
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
 use crate::output::backups::counted;
-use crate::output::keys::escape;
-use crate::output::spreadsheet::tsv_key;
+use crate::output::keys::{FORMULA_STARTS, escape};
+use crate::output::spreadsheet::{tsv_key, unquoted_csv_key};
 use crate::output::write_line;
-use crate::requests::periods::in_one_period;
+use crate::requests::periods::{describe_selected, in_one_period};
 use crate::requests::scan::Scan;
 use crate::warn;
 use anyhow::{Context, anyhow};
@@ -58,6 +58,21 @@ impl RowFormat {
         if format == Format::Text && is_table { RowFormat::Tsv } else { RowFormat::Standard(format) }
     }
 
+    /// Whether another program reads this key as another text.
+    fn escapes(self, key: &[u8]) -> bool {
+        // Most keys need not be formatted a second time.
+        let is_plain = key.iter().all(|&byte| matches!(byte, b' '..=b'~') && byte != b'\\');
+        if is_plain && key.first().is_none_or(|start| !FORMULA_STARTS.contains(start)) {
+            return false;
+        }
+        match self {
+            RowFormat::Standard(Format::Json) => false,
+            RowFormat::Standard(Format::Csv) => unquoted_csv_key(key).as_bytes() != key,
+            RowFormat::Standard(Format::Text) => escape(key).as_bytes() != key,
+            RowFormat::Tsv => tsv_key(key).as_bytes() != key,
+        }
+    }
+
     fn write(self, out: &mut impl Write, key: &[u8], state: KeyState) -> io::Result<()> {
         match self {
             RowFormat::Standard(format) => write_line(out, format, key, state),
@@ -71,7 +86,12 @@ impl RowFormat {
 /// # Errors
 /// Those of the cluster and of the output. An incomplete file is removed.
 pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> anyhow::Result<u8> {
-    let written = in_one_period(client, |client| write(client, format, args))?;
+    let written = in_one_period(client, |client| {
+        if let Some(period) = describe_selected(client)? {
+            warn(&format!("exporting {period}"));
+        }
+        write(client, format, args)
+    })?;
     if written.deadlines_left_out > 0 {
         let keys = counted(written.deadlines_left_out, "key");
         warn(&format!(
@@ -117,8 +137,14 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let exported = exported?;
 
     let time = HumanDuration(started.elapsed());
-    let unit = if exported.keys == 1 { "key" } else { "keys" };
-    warn(&format!("{} {unit} exported in {time}", HumanCount(exported.keys)));
+    warn(&format!("{} exported in {time}", counted(exported.keys, "key")));
+    if exported.escaped > 0 {
+        warn(&format!(
+            "{} escaped with backslashes, which only `dkc import` reads back; for a database, export with -o json{}",
+            counted(exported.escaped, "key"),
+            if args.all { " and without --all" } else { "" }
+        ));
+    }
     let has_deadlines = matches!(format, RowFormat::Standard(Format::Json));
     Ok(Written { keys: exported.keys, deadlines_left_out: if has_deadlines { 0 } else { exported.deadlines } })
 }
@@ -159,10 +185,13 @@ struct Export<'a> {
 }
 
 /// What was exported.
+#[derive(Default)]
 struct Exported {
     keys: u64,
     /// How many of them have a deadline.
     deadlines: u64,
+    /// How many of them are written in escaped form.
+    escaped: u64,
 }
 
 impl Export<'_> {
@@ -221,16 +250,17 @@ impl Export<'_> {
 
     /// Scans all shards, and gives each key with its count to `rows`.
     fn scan(&mut self, rows: &mut impl RowSink) -> anyhow::Result<Exported> {
-        let mut exported = Exported { keys: 0, deadlines: 0 };
+        let mut exported = Exported::default();
         while let Some(shard) = self.shards.current() {
             self.progress.set_length(self.progress.position() + self.shards.shards_left() as u64);
             rows.begin_shard()?;
             let mut tally = None;
             match self.scan_shard(exported.keys, &mut tally, rows) {
                 Ok(()) => {
-                    let (keys, deadlines) = tally.unwrap_or_default();
+                    let Exported { keys, deadlines, escaped } = tally.unwrap_or_default();
                     exported.keys += keys;
                     exported.deadlines += deadlines;
+                    exported.escaped += escaped;
                     self.progress.inc(1);
                 }
                 Err(error) if !self.shards.retry(self.client, &error) => return Err(error),
@@ -250,17 +280,14 @@ impl Export<'_> {
     }
 
     /// Scans the current shard. `before` is the number of keys in earlier shards.
-    /// `tally` counts its own keys and their deadlines, from the first piece on.
-    fn scan_shard(
-        &mut self,
-        before: u64,
-        tally: &mut Option<(u64, u64)>,
-        rows: &mut impl RowSink,
-    ) -> anyhow::Result<()> {
+    /// `tally` counts its own keys, from the first piece on.
+    fn scan_shard(&mut self, before: u64, tally: &mut Option<Exported>, rows: &mut impl RowSink) -> anyhow::Result<()> {
         let progress = &self.progress;
+        let format = self.format;
         self.shards.read_shard(self.client, &self.prefix, |_, found| {
             found.iter().try_for_each(|(key, state)| rows.add(key, *state))?;
-            let (keys, deadlines) = tally.get_or_insert_default();
+            let Exported { keys, deadlines, escaped } = tally.get_or_insert_default();
+            *escaped += found.iter().filter(|(key, _)| format.escapes(key)).count() as u64;
             *deadlines += found.iter().filter(|(_, state)| state.deadline.is_some()).count() as u64;
             *keys += found.len() as u64;
             progress.set_message(format!("{} keys", HumanCount(before + *keys)));

@@ -16,7 +16,7 @@ use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, S
 use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
 use crate::output::write_line;
-use crate::requests::periods::{advise_absolute_time, in_scope};
+use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
 use crate::{EXIT_OTHER, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::ClientError;
@@ -102,6 +102,13 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     };
     let choice = if checked.is_some() { PeriodChoice::Absolute } else { PeriodChoice::of_options(client) };
     let name = target::select(client, naming, choice)?;
+    // `import --all` names the period of each file itself.
+    if checked.is_none()
+        && let Some(period) = describe_selected(client)?
+    {
+        warn(&format!("importing into {period}"));
+    }
+
     let files = std::slice::from_ref(&args.file);
     let report = Report { unit: "row", session: Some(&name), files, interrupt: &interrupt };
     let mut input = Input::new(progress(files), &interrupt);

@@ -47,11 +47,16 @@ pub(crate) fn csv_field(text: &str) -> Cow<'_, str> {
 /// A key as the first field of a CSV row. It is escaped only if it is not plain text, or would be read as another key
 /// or run as a formula.
 pub(crate) fn csv_key(key: &[u8]) -> Cow<'_, str> {
+    quote(unquoted_csv_key(key))
+}
+
+/// What a CSV parser reads from [`csv_key`].
+pub(crate) fn unquoted_csv_key(key: &[u8]) -> Cow<'_, str> {
     let is_plain_start = key.first().is_none_or(|start| !FORMULA_STARTS.contains(start) && !start.is_ascii_control());
-    quote(match str::from_utf8(key) {
+    match str::from_utf8(key) {
         Ok(text) if is_plain_start && !text.contains(is_unsafe_in_csv) && !is_escaped(key) => Cow::Borrowed(text),
         _ => Cow::Owned(tsv_key(key)),
-    })
+    }
 }
 
 /// A key as the first field of a row with tabs: its escaped form, which does not begin like a formula.

@@ -1,6 +1,7 @@
 //! Chooses the periods of a namespace. Only the cluster's clock decides: replies to reads name the present period.
 
 use crate::args::{At, UsageError};
+use crate::output::periods;
 use crate::warn;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
@@ -144,6 +145,14 @@ pub(crate) fn selected_namespace(client: &mut Client) -> Result<Option<Namespace
         return Ok(None);
     }
     Ok(client.namespaces()?.into_iter().find(|namespace| namespace.id == id))
+}
+
+/// Names the selected period, for messages. `None` if no period is selected.
+pub(crate) fn describe_selected(client: &mut Client) -> Result<Option<String>, ClientError> {
+    let Some(time) = client.scope().at else { return Ok(None) };
+    let Some(namespace) = selected_namespace(client)? else { return Ok(None) };
+    let Some(retention) = Retention::of(client, &namespace)? else { return Ok(None) };
+    Ok(Some(format!("the period since {}", periods::start(retention.start_of(time), retention.calendar.as_ref()))))
 }
 
 /// Calls `each` with each kept period of the selected namespace, the oldest first; once if it has no periods.

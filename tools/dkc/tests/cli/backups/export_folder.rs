@@ -241,3 +241,38 @@ fn keys_that_exceed_one_request_are_read_and_deleted() {
     }
     assert_eq!(site.printed("list"), "");
 }
+
+#[test]
+fn export_and_import_name_their_period() {
+    let site = Site::start();
+    site.run_all(&["namespace create usage --every month", "namespace create daily --every 1d", "namespace create a"]);
+    fs::write(site.path("fix.csv"), "acme,-40\n").expect("written");
+    for (scope, start) in [
+        ("usage", "2020-06-01 in UTC"),
+        ("usage --at 1m", "2020-06-01 in UTC"),
+        ("usage --at 2020-05", "2020-05-01 in UTC"),
+        ("daily --at 13h", "2020-06-14 00:00:00 UTC"),
+    ] {
+        site.assert_says(0, &format!("-n {scope} import fix.csv"), &format!("importing into the period since {start}"));
+        let (printed, said) = site.run(0, &format!("-n {scope} export -o csv"));
+        assert!(printed == "acme,-40\n" && said.contains(&format!("exporting the period since {start}")), "{said}");
+    }
+    for line in ["import fix.csv", "export", "-n a import fix.csv", "-n a export"] {
+        assert!(!site.run(0, line).1.contains("period"), "{line}");
+    }
+}
+
+#[test]
+fn an_export_says_how_many_keys_it_has_escaped() {
+    let site = Site::start();
+    site.run_all(&["incr a,b", "incr a;=1", "incr café", r"incr C:\temp"]);
+    assert!(!site.run(0, "export a.csv").1.contains("escaped"), "quotes change no key");
+    site.run_all(&["incr -- -Xy7", "incr +49"]);
+    for options in ["a.csv", "-o csv --sorted", "--all folder"] {
+        site.assert_says(0, &format!("export {options}"), "2 keys escaped");
+    }
+    site.assert_says(0, "export a.tsv", "3 keys escaped");
+    site.assert_says(0, "export", "1 key escaped");
+    site.assert_says(0, "export a.csv", "for a database, export with -o json\n");
+    assert!(!site.run(0, "export a.json").1.contains("escaped"));
+}
