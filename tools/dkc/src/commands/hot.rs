@@ -5,7 +5,7 @@ use crate::commands::status::printable;
 use crate::interrupt::{self, Interrupt};
 use crate::output::add_bytes;
 use crate::output::keys::escape;
-use crate::output::spreadsheet::csv_key;
+use crate::output::spreadsheet::csv_key_in_any_column;
 use crate::{EXIT_OTHER, STATUS_TIMEOUT, warn};
 use dkc::client::blocking::{Client, NodeReport, survey_with};
 use dkc::client::{ClientError, HotKey, HotKeyList, Options, SampleKeys};
@@ -123,8 +123,8 @@ fn write(out: &mut impl Write, format: Format, rows: &[Row], left_out: &[LeftOut
     match format {
         Format::Text => write_table(out, rows),
         Format::Csv => rows.iter().try_for_each(|row| {
-            let namespace = csv_key(row.namespace.as_deref().unwrap_or_default().as_bytes());
-            writeln!(out, "{namespace},{},{},{}", csv_key(&row.key), row.shard, rate(row))
+            let namespace = csv_key_in_any_column(row.namespace.as_deref().unwrap_or_default().as_bytes());
+            writeln!(out, "{namespace},{},{},{}", csv_key_in_any_column(&row.key), row.shard, rate(row))
         }),
         Format::Json => {
             let key = |row: &Row| {
@@ -169,6 +169,14 @@ mod tests {
             list.keys.push(hot);
         }
         list
+    }
+
+    #[test]
+    fn no_key_begins_a_formula() {
+        let rows = add_up([list(1, &[(Some("n;=1"), b"x;=1+1;y", 1, 2)])].into_iter());
+        let mut out = Vec::new();
+        write(&mut out, Format::Csv, &rows, &[]).expect("memory");
+        assert_eq!(str::from_utf8(&out), Ok("n;\\x3d1,x;\\x3d1+1;y,1,2\n"));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::args::Format;
 use crate::output::keys::escape;
-use crate::output::spreadsheet::csv_key;
+use crate::output::spreadsheet::csv_key_in_any_column;
 use crate::output::terminal::{self, JsonEscaper};
 use crate::output::{Row, json_of};
 use dkc::types::units::show_micros;
@@ -76,7 +76,7 @@ impl Reading {
     pub(crate) fn write_csv(&self, out: &mut impl Write, time: Timestamp) -> io::Result<()> {
         self.rows().enumerate().try_for_each(|(position, Row { key, count })| {
             let error = self.error(position).map_or_else(String::new, |error| format!(",{error}"));
-            writeln!(out, "{time:.3},{},{}{error}", csv_key(key), count.unwrap_or(0))
+            writeln!(out, "{time:.3},{},{}{error}", csv_key_in_any_column(key), count.unwrap_or(0))
         })
     }
 
@@ -181,6 +181,13 @@ mod tests {
         ];
         assert_eq!(now.table(Some((&before, Duration::from_secs(2))), 3), expected);
         assert_eq!(now.table(Some((&before, Duration::ZERO)), 9).len(), 5, "nothing overflows");
+    }
+
+    #[test]
+    fn no_key_begins_a_formula() {
+        let mut csv = Vec::new();
+        reading(&[("x;=1+1;y", Some(8))]).write_csv(&mut csv, Timestamp::UNIX_EPOCH).expect("memory");
+        assert_eq!(str::from_utf8(&csv), Ok("1970-01-01T00:00:00.000Z,x;\\x3d1+1;y,8\n"));
     }
 
     #[test]

@@ -50,6 +50,13 @@ pub(crate) fn csv_key(key: &[u8]) -> Cow<'_, str> {
     quote(unquoted_csv_key(key))
 }
 
+/// A key as any field of a CSV row. With another separator, quotes protect only the first field. So a formula within
+/// the key is escaped too. Other keys are written as by [`csv_key`].
+pub(crate) fn csv_key_in_any_column(key: &[u8]) -> Cow<'_, str> {
+    let field = unquoted_csv_key(key);
+    if formula_starts(&field).next().is_none() { quote(field) } else { csv_field(&escape(key)).into_owned().into() }
+}
+
 /// What a CSV parser reads from [`csv_key`].
 pub(crate) fn unquoted_csv_key(key: &[u8]) -> Cow<'_, str> {
     let is_plain_start = key.first().is_none_or(|start| !FORMULA_STARTS.contains(start) && !start.is_ascii_control());
@@ -106,7 +113,30 @@ mod tests {
         assert_eq!(csv_key("\u{feff}a".as_bytes()), "\\xef\\xbb\\xbfa");
     }
 
+    #[test]
+    fn harmless_keys_are_the_same_in_all_columns() {
+        for key in [&b"a;b"[..], b"C:\\temp", b"a\nb", b"a,b", b"\xff", b"eu-west"] {
+            assert_eq!(csv_key_in_any_column(key), csv_key(key));
+        }
+    }
+
     proptest! {
+        #[test]
+        fn no_separator_exposes_a_formula(keys in prop::collection::vec("[a=@;,\"\t\r\n]{1,6}", 1..4)) {
+            let first: Vec<_> = keys.iter().map(|key| format!("{},1\n", csv_key(key.as_bytes()))).collect();
+            let any: Vec<_> =
+                keys.iter().map(|key| format!("{0},{0},1\n", csv_key_in_any_column(key.as_bytes()))).collect();
+            for text in [first.concat(), any.concat()] {
+                for separator in *b",;\t" {
+                    let mut reader = csv::ReaderBuilder::new();
+                    reader.has_headers(false).flexible(true).delimiter(separator);
+                    for row in reader.from_reader(text.as_bytes()).records() {
+                        prop_assert!(!row.expect("CSV").iter().any(|cell| cell.starts_with(['=', '@'])), "{:?}", text);
+                    }
+                }
+            }
+        }
+
         #[test]
         fn keys_are_read_back_exactly(
             key in prop::collection::vec(prop_oneof![any::<u8>(), prop::sample::select(&b"\\x3d=;\"\t"[..])], 1..20),
