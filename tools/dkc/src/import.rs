@@ -8,7 +8,7 @@ mod undo;
 
 use crate::args::{FileFormat, Format, ImportArgs};
 use crate::count::named::{Tracked, Untracked, successor};
-use crate::count::report::Report;
+use crate::count::report::{Report, forget_command};
 use crate::count::{Input, SessionKind, call, progress};
 use crate::input::decode::Decompressed;
 use crate::input::records::{Findings, ReadError, ReadOptions, read};
@@ -17,11 +17,12 @@ use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
 use crate::output::write_line;
 use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
-use crate::{EXIT_OTHER, warn};
+use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
 use anyhow::{Context, bail, ensure};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::client::core::{Answer, Named, Op};
+use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
 use dkc::types::operation::KeyState;
 use indicatif::HumanCount;
@@ -35,6 +36,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes per read.
 const CHUNK_BYTES: usize = 256 << 10;
+/// Advice for input with deadlines in a namespace with periods.
+const WITHOUT_DEADLINES: &str =
+    "use a namespace without periods, or remove the deadlines: dkc import --dry-run -o csv FILE > rows.csv";
 
 /// Adds the counts of a file. Returns the exit code.
 ///
@@ -102,6 +106,14 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
     };
     let choice = if checked.is_some() { PeriodChoice::Absolute } else { PeriodChoice::of_options(client) };
     let name = target::select(client, naming, choice)?;
+
+    // The server would refuse the first deadline, and leave a session that can never finish.
+    let has_periods = client.scope().at.is_some();
+    if has_periods && scanned.as_ref().is_some_and(|scanned| scanned.findings.has_deadlines) {
+        warn(&format!("nothing was counted: keys cannot have a TTL in a namespace that resets; {WITHOUT_DEADLINES}"));
+        return Ok(EXIT_REFUSED);
+    }
+
     // `import --all` names the period of each file itself.
     if checked.is_none()
         && let Some(period) = describe_selected(client)?
@@ -131,6 +143,9 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
         None => return Ok(report.write_stopped()),
     };
 
+    // The deadlines in a pipe could not be found before.
+    input.stats.is_refused =
+        has_periods && outcome.error.as_ref().and_then(ClientError::code) == Some(ErrorCode::Unsupported);
     input.finish();
     let undo_advice = undo::explain(client, &mut outcome, &name, naming);
     let code = report.write(&input.stats, &outcome, started.elapsed());
@@ -141,7 +156,10 @@ fn import(client: &mut Client, args: &ImportArgs, checked: Option<Content>) -> a
              can be equal, give each its own --session",
         );
     }
-    if code != 0 && choice != PeriodChoice::Absolute {
+    if input.stats.is_refused {
+        warn(&format!("this import cannot resume, and its counted rows stay; to end it: {}", forget_command(&name)));
+        warn(WITHOUT_DEADLINES);
+    } else if code != 0 && choice != PeriodChoice::Absolute {
         advise_absolute_time(client);
     }
     Ok(code)

@@ -119,6 +119,8 @@ impl ReadOptions<'_> {
 pub(crate) struct Findings {
     /// Notes for the user, at most one of each kind.
     pub(crate) notes: Vec<String>,
+    /// Whether a row has a deadline.
+    pub(crate) has_deadlines: bool,
     noted: Vec<Note>,
     before: LegacyResult,
     /// Identifies the columns that were read; `None` if they need no options.
@@ -369,6 +371,7 @@ impl<'a, S: Sink> Rows<'a, S> {
             self.first.clone_from(&self.last);
         }
 
+        self.findings.has_deadlines |= row.deadline.is_some();
         self.sink.begin_line(InputPosition { file: 0, line });
         Ok(self.sink.add_row(key, row)?)
     }

@@ -145,6 +145,27 @@ fn an_export_of_all_namespaces_and_a_backup_keep_deadlines() {
 }
 
 #[test]
+fn a_namespace_with_periods_refuses_deadlines_and_does_not_advise_to_resume() {
+    let site = Site::start();
+    site.printed("namespace create usage --every month");
+    let last = "{\"key\":\"b\",\"count\":1,\"expires_at_millis\":4000000000000}\n";
+    fs::write(site.path("rows.json"), "{\"key\":\"a\",\"count\":1}\n".repeat(5_000) + last).unwrap();
+    site.assert_says(4, "-n usage import rows.json", "nothing was counted: keys cannot have a TTL");
+    assert_eq!([site.printed("-n usage list"), site.printed("session list")], ["", ""]);
+    site.printed("backup --strict b");
+
+    fs::write(site.path("rows.csv"), site.printed("import --dry-run -o csv rows.json")).unwrap();
+    site.printed("-n usage import rows.csv");
+    assert_eq!(site.printed("-n usage list --sorted"), "a\t5000\nb\t1\n");
+
+    let input = fs::File::open(site.path("rows.json")).unwrap();
+    let output = site.command("-n usage import --session job -").stdin(input).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(4), "{said}");
+    assert!(said.contains("dkc session forget 'job in namespace 1'") && !said.contains("run it again"), "{said}");
+}
+
+#[test]
 fn the_help_of_set_says_once_what_removes_a_ttl() {
     assert_eq!(Site::start().printed("set --help").matches("libraries").count(), 1);
 }
