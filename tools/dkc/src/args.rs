@@ -169,6 +169,7 @@ pub enum Command {
     /// The increment counts exactly once, even if it has to be retried. If there is no answer before the timeout, the
     /// exit code is 5, and a request id is printed. With it, `dkc resolve` finds out whether the increment was applied.
     /// With --id, just run the command again.
+    #[command(visible_alias = "increment")]
     Incr {
         /// The key to count
         key: OsString,
@@ -217,6 +218,7 @@ pub enum Command {
         watch: WatchArgs,
     },
     /// Print the keys with the highest counts, highest first; equal counts are sorted by key
+    #[command(visible_alias = "topk")]
     Top {
         /// Number of keys
         #[arg(short, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
@@ -431,7 +433,7 @@ pub enum Command {
     ///
     /// Each node samples the keys that its clients increment or read, also by the Redis protocol, and also if they are
     /// refused at a bound. Needs an admin. The exit code is 1 if nodes are left out, because they do not answer or are
-    /// older than 0.7.0. CSV output: namespace, key, shard, requests per second.
+    /// older than 0.7.0. --namespace has no effect. CSV output: namespace, key, shard, requests per second.
     Hot(HotArgs),
     /// Show the nodes of the cluster, drain them, or remove them
     #[command(subcommand)]

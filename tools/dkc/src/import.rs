@@ -15,6 +15,7 @@ use crate::input::records::{Findings, ReadError, ReadOptions, read};
 use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
 use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
+use crate::output::backups::counted;
 use crate::output::write_line;
 use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
 use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
@@ -25,7 +26,6 @@ use dkc::client::core::{Answer, Named, Op};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
 use dkc::types::operation::KeyState;
-use indicatif::HumanCount;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
@@ -225,7 +225,7 @@ fn show(reading: ReadOptions<'_>, format: Format, path: &Path) -> anyhow::Result
         Err(ReadError::Stopped) => printer.result?,
     }
     printer.out.flush()?;
-    warn(&format!("{} keys; nothing was counted", HumanCount(printer.rows)));
+    warn(&format!("{}; nothing was counted", counted(printer.rows, "key")));
     Ok(0)
 }
 

@@ -1,6 +1,7 @@
 //! The table of shards in `dkc status`: the leader of each, and how far the other replicas lag.
 
 use super::status::printable;
+use crate::output::backups::counted;
 use dkc::client::blocking::Survey;
 use dkc::client::blocking::health::Leader;
 use dkc::types::ids::{NodeId, ShardId, Term};
@@ -28,14 +29,14 @@ pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io
     };
     let problems = rows.iter().filter(|(shard, leader)| has_problem(shard, leader)).count();
     let shards = rows.len();
-    let keys = HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum());
+    let keys = counted(rows.values().flatten().map(|(_, status)| status.keys).sum(), "key");
     if problems == 0 && unseen > 0 {
         return writeln!(out, "\n{unseen} of {shards} shards cannot be checked from here; --details lists all shards");
     }
     if problems == 0 {
         return writeln!(
             out,
-            "\n{shards} shards with {keys} keys, all with a leader and all replicas; --details lists them"
+            "\n{shards} shards with {keys}, all with a leader and all replicas; --details lists them"
         );
     }
     write_rows(

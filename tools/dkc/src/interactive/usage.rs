@@ -14,12 +14,14 @@ const VARIABLES: [(&str, &str, &str); 3] = [
 ];
 
 /// Commands of other databases and programs, and what to use instead.
-const OTHER_DATABASES: [(&[&str], &str); 5] = [
+const OTHER_DATABASES: [(&[&str], &str); 7] = [
     (&PROGRAMS, "in a shell, `dkc server` and `dkc bench` run other programs; all options follow these words"),
     (&["del", "rm", "remove", "unlink", "clear", "flushall"], "to delete keys: `dkc delete KEY...`"),
     (&["put", "reset"], "to set a count: `dkc set KEY COUNT`"),
-    (&["incrby", "inc", "add", "increment", "decr", "decrby"], "to add to a count: `dkc incr KEY DELTA`"),
+    (&["incrby", "inc", "add", "decr", "decrby"], "to add to a count: `dkc incr KEY DELTA`"),
     (&["keys", "scan", "ls", "dump"], "to see the highest counts: `dkc top`; to see all: `dkc list`"),
+    (&["ping", "info", "health", "stats"], "to see whether the nodes answer, and their state: `dkc status`"),
+    (&["version"], "for the version of this program: `dkc --version`; for that of the nodes: `dkc status`"),
 ];
 
 /// The same for what follows `dkc node` and `dkc cluster`.
@@ -111,6 +113,8 @@ mod tests {
         assert!(said("dkc remove 3").contains("`dkc delete KEY...`"));
         assert!(said("dkc node remove 3").contains("`dkc node decommission NODE`"));
         assert!(said("dkc cluster add db4").contains("`dkc-server invite`"));
+        assert!(said("dkc ping").contains("`dkc status`") && said("dkc INFO").contains("`dkc status`"));
+        assert!(said("dkc version").contains("`dkc --version`"));
         assert!(!said("dkc namespace add views").contains("dkc incr"));
     }
 }

@@ -93,6 +93,16 @@ fn keys_are_incremented_and_read() {
 }
 
 #[test]
+fn increment_and_topk_are_aliases() {
+    let server = Server::start();
+    let endpoint = server.endpoint();
+    assert_eq!(printed(&endpoint, &["increment", "apples", "3"]), "3\n");
+    assert_eq!(printed(&endpoint, &["topk", "1"]), "apples\t3\n");
+    assert_eq!(dkc_with_input(&endpoint, &["-o", "csv"], b"increment apples\ntopk\n").stdout, b"apples,4\napples,4\n");
+    assert_eq!(dkc(&endpoint, &["delete", "--prefix", "a"]).stderr, b"dkc: 1 key deleted\n");
+}
+
+#[test]
 fn a_command_whose_output_fails_says_what_it_has_changed() {
     let server = Server::start();
     let said = |line: &str| {
@@ -684,7 +694,7 @@ fn what_an_import_would_add_is_shown_without_a_server() {
     let closed = ClosedPort::new();
     let output = dkc_with_input(closed.endpoint(), &["import", "--dry-run", "--format", "csv", "-", "-o", "csv"], text);
     assert_eq!(output.stdout, b"\\x3d1+1,5\n");
-    assert_eq!(output.stderr, b"dkc: 1 keys; nothing was counted\n");
+    assert_eq!(output.stderr, b"dkc: 1 key; nothing was counted\n");
 }
 
 #[test]

@@ -24,6 +24,9 @@ pub(super) fn parse(cell: &[u8]) -> anyhow::Result<i64> {
         {
             format!("and {} may have been rounded: write all its digits", excerpt(cell))
         }
+        _ if has_fraction(digits) => {
+            format!("and {} has decimal places: count in a smaller unit, such as cents", excerpt(cell))
+        }
         _ if String::from_utf8_lossy(digits).chars().all(|c| c.is_ascii_digit() || is_separator(c)) => {
             format!(
                 "and in {} a separator of thousands cannot be told from a decimal mark: write digits only",
@@ -49,6 +52,13 @@ pub(super) fn strict(cell: &[u8]) -> Option<i64> {
 fn without_zeros(cell: &[u8]) -> Option<&[u8]> {
     let mark = cell.iter().position(|byte| b".,".contains(byte))?;
     matches!(&cell[mark + 1..], b"0" | b"00").then_some(&cell[..mark])
+}
+
+/// Whether a number has a decimal mark that cannot be a separator of thousands.
+fn has_fraction(digits: &[u8]) -> bool {
+    let whole = digits.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    let [b'.' | b',', places @ ..] = &digits[whole..] else { return false };
+    !matches!(places.len(), 0 | 3) && places.iter().all(u8::is_ascii_digit)
 }
 
 fn is_separator(character: char) -> bool {
@@ -85,7 +95,9 @@ mod tests {
             ("1 200", "a separator"),
             ("1\u{202f}200", "a separator"),
             ("1'200", "a separator"),
-            ("12.5", "a separator"),
+            ("12.5", "has decimal places"),
+            ("-0,0125", "has decimal places"),
+            ("1,200,000", "a separator"),
             ("1.000", "a separator"),
             ("1.2E3", "\"1.2E3\" may have been rounded"),
             ("1.23457e+06", "may have been rounded"),
