@@ -1,4 +1,4 @@
-"""A Redis server with streams, for the recipe `consume.py`."""
+"""A Redis server, and streams in it for the recipe `consume.py`."""
 
 import shutil
 import socket
@@ -47,6 +47,13 @@ def listens(path: Path) -> bool:
 @contextmanager
 def started(pages: Sequence[str]) -> Iterator[Broker]:
     """Runs a broker that has an entry for each page view."""
+    with redis_server() as url:
+        yield Broker(url, pages)
+
+
+@contextmanager
+def redis_server() -> Iterator[str]:
+    """Runs an empty Redis, and yields its URL."""
     # Debian's redis-tools has the server under the second name. Its package redis-server would start a service.
     program = shutil.which("redis-server") or "redis-check-rdb"
     with tempfile.TemporaryDirectory() as folder:
@@ -55,6 +62,6 @@ def started(pages: Sequence[str]) -> Iterator[Broker]:
         with subprocess.Popen(command, executable=program, cwd=folder, stdout=subprocess.DEVNULL) as server:
             try:
                 wait_until(lambda: listens(path))
-                yield Broker(f"unix://{path}", pages)
+                yield f"unix://{path}"
             finally:
                 server.kill()
