@@ -15,6 +15,7 @@ mod machine;
 mod monitoring;
 mod security;
 mod settings;
+mod short_help;
 mod values;
 
 pub use crate::node_file::Shape;

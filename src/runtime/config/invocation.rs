@@ -11,6 +11,7 @@ use super::commands::{Join, Rebuild, SecretCommand, ServerCommand, WithSecret};
 use super::flags::Flags;
 use super::layers::{self, ChosenDefault, Layers};
 use super::settings::{Config, JoinSettings};
+use super::short_help;
 use super::values::parse_segment_size;
 use crate::runtime::os::journal::{self, Priority};
 use crate::types::limits::CLIENT_PORT_DEFAULT;
@@ -96,7 +97,9 @@ impl Config {
         }
 
         // The command line comes first, because it may be a command, ask for help, or name the file.
-        let definition = command();
+        let has_no_command = arguments.get(1).is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"));
+        let wants_short_help = has_no_command && arguments.iter().any(|argument| argument == "-h");
+        let definition = if wants_short_help { short_help::shorten(command()) } else { command() };
         let typed = definition.clone().try_get_matches_from(&arguments)?;
         if let Some((_, given)) = typed.subcommand() {
             let given = given.subcommand().map_or(given, |(_, inner)| inner);
