@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use dkc::types::limits::ADMIN_CONNECTIONS_MAX;
 
-use crate::harness::server::{ReservedAddress, Server, bare_command_of, dkc};
+use crate::harness::server::{ReservedAddress, Server, await_that, bare_command_of, dkc};
 
 /// Sends a request and returns the status code and the body.
 fn ask(address: &str, request: &str) -> (u16, String) {
@@ -90,6 +90,8 @@ fn metrics_health_checks_and_status_are_served() {
     assert_eq!(get(&address, "/readyz"), (200, "ok\n".into()));
     let (code, checks) = get(&address, "/readyz?verbose");
     assert!(code == 200 && checks.contains("[+] log of store 1\n"), "{checks}");
+    await_that("load balancers may use it", || get(&address, "/readyz?balancer") == (200, "ok\n".into()));
+    assert!(get(&address, "/readyz?balancer&verbose").1.ends_with("[+] store 1\n[+] cluster\nok\n"));
     let (code, status) = get(&address, "/status");
     assert!(
         code == 200 && status.contains("\"role\":\"leader\"") && status.starts_with("{\"server_version\""),
@@ -101,6 +103,8 @@ fn metrics_health_checks_and_status_are_served() {
     assert_eq!(ask(&address, "POST /status HTTP/1.1\r\n\r\n").0, 405);
     assert_eq!(ask(&address, "no request\r\n\r\n").0, 400);
     assert_eq!(ask(&address, &format!("GET /{} HTTP/1.1\r\n", "x".repeat(9_000))).0, 431);
+    let (code, text) = ask(&address, &format!("GET /console HTTP/1.1\r\nCookie: {}\r\n\r\n", "x".repeat(9_000)));
+    assert!(code == 431 && text.contains("more than 8 KiB") && text.contains("cookies"), "{text}");
 }
 
 #[test]

@@ -285,7 +285,7 @@ mod tests {
             );
             assert_eq!([check(false, path, ""), check(false, path, &valid)], [Err(403); 2], "{path}");
         }
-        for path in ["/livez", "/readyz"] {
+        for path in ["/livez", "/readyz", "/readyz?balancer"] {
             for (is_encrypted, token) in [(false, ""), (false, &valid[..]), (true, ""), (true, &wrong[..])] {
                 assert_eq!(check(is_encrypted, path, token), Ok(Grant::Probe));
             }

@@ -119,7 +119,7 @@ impl Connection {
         let client = Client { address, is_encrypted: self.tunnel.is_some() };
         let mut response = match request {
             Ok(request) => answer(&request, &client).await.encode(request.is_head),
-            Err(code) => Response::text(code, "expected a GET or HEAD request\n".into()).encode(false),
+            Err(code) => Response::unparsed(code).encode(false),
         };
         if let Some(tunnel) = &mut self.tunnel {
             tunnel.seal_in_place(&mut response, 0).ok()?;

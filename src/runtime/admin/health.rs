@@ -1,5 +1,5 @@
-//! The health checks: whether a server should be left running (`/livez`), and whether it should get requests
-//! (`/readyz`).
+//! The health checks: whether a server should be left running (`/livez`), whether all its replicas are well
+//! (`/readyz`), and whether it should get requests (`/readyz?balancer`).
 
 use super::http::Response;
 use crate::runtime::reactor::lifecycle::Phase;
@@ -57,8 +57,8 @@ pub(super) fn live(phase: Phase, reports: &[Option<StoreReport>]) -> HealthCheck
     findings
 }
 
-/// Readiness: whether the server can serve all requests in time.
-pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChecks {
+/// The check that the server neither starts nor stops.
+fn check_phase(phase: Phase) -> HealthChecks {
     let mut findings = HealthChecks::default();
     let wrong = match phase {
         Phase::CreatingLogs | Phase::Starting => Some("the server is starting"),
@@ -66,7 +66,25 @@ pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChec
         Phase::Draining | Phase::Stopped => Some("the server is stopping"),
     };
     findings.add("phase".into(), wrong.map(str::to_owned));
-    if wrong.is_some() {
+    findings
+}
+
+/// For load balancers: whether clients can use this node. A lost shard does not count, because no other node could
+/// serve it either. Nor does a stalled log or a lagging replica: the node then serves through the other replicas.
+pub(super) fn serving(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChecks {
+    let mut findings = check_phase(phase);
+    if phase == Phase::Serving {
+        stores(reports, &mut findings).for_each(drop);
+        let is_cut_off = !reports.iter().flatten().any(|report| report.reaches_leader);
+        findings.add("cluster".into(), is_cut_off.then(|| "no store reaches a leader".to_owned()));
+    }
+    findings
+}
+
+/// Readiness: whether the server can serve all requests in time.
+pub(super) fn ready(phase: Phase, reports: &[Option<StoreReport>]) -> HealthChecks {
+    let mut findings = check_phase(phase);
+    if phase != Phase::Serving {
         return findings;
     }
 
@@ -138,6 +156,20 @@ mod tests {
             (shard.role, shard.in_step, shard.word_micros) = ("learner".into(), false, 1 << 40);
         };
         assert_eq!(code(Phase::Serving, report(|status| learner(&mut status.shards[0]))), 200, "others have its shard");
+    }
+
+    #[test]
+    fn a_load_balancer_drops_a_node_that_starts_stops_hangs_or_is_cut_off() {
+        let code = |phase, reports: [_; 2]| serving(phase, &reports).response(false).code;
+        let lost_shard = report(|status| (status.shards[0].word_micros, status.shards[0].in_step) = (1 << 40, false));
+        let store = |reaches_leader| lost_shard.clone().map(|report| StoreReport { reaches_leader, ..report });
+        assert_eq!(code(Phase::Serving, [store(true), store(true)]), 200);
+        assert_eq!(code(Phase::Serving, [store(false), store(true)]), 200);
+        assert_eq!(code(Phase::Serving, [store(false), store(false)]), 503);
+        assert_eq!(code(Phase::Serving, [store(true), None]), 503);
+        for phase in [Phase::CreatingLogs, Phase::Starting, Phase::Draining, Phase::Stopped] {
+            assert_eq!(code(phase, [store(true), store(true)]), 503);
+        }
     }
 
     #[test]

@@ -29,6 +29,15 @@ impl HttpRequest {
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
+
+    /// Whether the query has this parameter, with or without a value.
+    pub(super) fn has_flag(&self, name: &str) -> bool {
+        has_flag(&self.query, name)
+    }
+}
+
+fn has_flag(query: &str, name: &str) -> bool {
+    query.split('&').any(|pair| pair.split('=').next() == Some(name))
 }
 
 /// The content of the header `Authorization: Bearer` (RFC 6750).
@@ -71,6 +80,19 @@ pub(super) struct Response {
 impl Response {
     pub(super) fn text(code: u16, body: String) -> Response {
         Response { code, kind: "text/plain; charset=utf-8", headers: "", body }
+    }
+
+    /// The answer to a request that could not be parsed.
+    pub(super) fn unparsed(code: u16) -> Response {
+        let text = match code {
+            431 => format!(
+                "the request has more than {} KiB or {ADMIN_HEADERS_MAX} headers; in a browser, delete the cookies of \
+                 this host, or use a private window\n",
+                REQUEST_BYTES_MAX >> 10
+            ),
+            _ => "expected a GET or HEAD request\n".into(),
+        };
+        Response::text(code, text)
     }
 
     pub(super) fn json(body: String) -> Response {
@@ -182,7 +204,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<HttpRequest>, u16> {
         _ => return Err(405),
     };
     let (path, query) = request.path.map(|path| path.split_once('?').unwrap_or((path, ""))).unwrap_or_default();
-    let is_verbose = query.split('&').any(|word| word == "verbose" || word.starts_with("verbose="));
+    let is_verbose = has_flag(query, "verbose");
     let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
     let host = match hosts.next() {
         Some(host) if hosts.next().is_none() => Some(String::from_utf8_lossy(host.value).into()),
@@ -222,6 +244,7 @@ mod tests {
         };
         let request = parse("");
         assert_eq!(["a", "ab", "c"].map(|name| request.parameter(name)), [Some("2"), Some("1"), None]);
+        assert_eq!(["a", "b", "c"].map(|name| request.has_flag(name)), [true, false, true]);
         let hosts = ["", "HOST: a:1\r\n", "Host: a\r\nHost: b\r\n"].map(|headers| parse(headers).host);
         assert_eq!(hosts, [None, Some("a:1".into()), None]);
     }

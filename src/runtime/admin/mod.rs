@@ -36,7 +36,7 @@ use console::{Console, OwnCluster};
 use health::HealthChecks;
 use http::{HttpRequest, Response};
 
-const PATHS: &str = "/metrics\n/livez\n/readyz?verbose\n/status\n/console\n";
+const PATHS: &str = "/metrics\n/livez\n/readyz?verbose\n/readyz?balancer\n/status\n/console\n";
 
 /// How long after its start a node first logs that it is not ready, and how often it checks again until it is.
 const READY_CHECK_MICROS: u64 = 5_000_000;
@@ -108,6 +108,7 @@ impl Admin {
                 Response { kind: exposition::CONTENT_TYPE, ..Response::text(200, self.metrics(reports.await)) }
             }
             "/livez" => respond(health::live(phase, &reports.await)),
+            "/readyz" if request.has_flag("balancer") => respond(health::serving(phase, &reports.await)),
             "/readyz" => respond(health::ready(phase, &reports.await)),
             "/status" => Response::json(self.status(reports.await)),
             _ => Response::text(404, format!("not found; there are\n{PATHS}")),

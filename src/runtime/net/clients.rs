@@ -174,9 +174,15 @@ impl Clients {
     /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard
     /// its leader.
     pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
-        if self.receiving && self.redis.is_enabled {
+        if self.receiving {
             self.redis.cut_off.check(now, last_contact, gateway);
         }
+    }
+
+    /// Whether the store has reached a leader since its start, and is not cut off now.
+    #[must_use]
+    pub fn reaches_leader(&self) -> bool {
+        self.redis.cut_off.reaches_leader()
     }
 
     /// From now on, only requests that have been received are served.

@@ -1,8 +1,9 @@
-//! Detects that a store reaches no leader at all, so that its Redis clients can be sent to other nodes.
+//! Detects that a store reaches no leader at all, so that Redis clients and load balancers turn to other nodes.
 //!
 //! Contact of any replica with its leader is enough. A store may have no replica, or only some whose shards are down.
-//! So after a while without contact it reads a key through its gateway, each time from a random shard. Checks are
-//! counted instead of time, so a pause of the process does not look like a partition.
+//! So after a while without contact it reads a key through its gateway. It keeps a key that gets answers, and
+//! otherwise tries random shards. Checks are counted instead of time, so a pause of the process does not look like a
+//! partition.
 
 use crate::gateway::{ConnectionId, Gateway, ReplyFrame};
 use crate::types::consistency::ReadConsistency;
@@ -27,11 +28,18 @@ pub(super) struct CutOffDetector {
     check_at: Micros,
     failed_checks: u32,
     probes: u64,
+    probed_key: u64,
+    has_had_contact: bool,
 }
 
 impl CutOffDetector {
     pub(super) fn is_cut_off(&self) -> bool {
         self.failed_checks >= CUT_OFF_AFTER_CHECKS
+    }
+
+    /// Whether the store has reached a leader since its start, and is not cut off now.
+    pub(super) fn reaches_leader(&self) -> bool {
+        self.has_had_contact && !self.is_cut_off()
     }
 
     /// Checks the contact if that is due. `last_contact` says when any replica last heard its leader.
@@ -40,13 +48,15 @@ impl CutOffDetector {
             return;
         }
         self.check_at = now.plus(gateway.leader_wait_micros() / CHECKS_PER_FAILOVER);
-        if last_contact().is_some_and(|at| now <= at.plus(CONTACT_MICROS_MAX)) {
+        if let Some(at) = last_contact().filter(|at| now <= at.plus(CONTACT_MICROS_MAX)) {
+            // A replica that has never heard a leader names the start of the process.
+            self.has_had_contact |= at > Micros(0);
             return self.note_contact();
         }
         self.failed_checks = self.failed_checks.saturating_add(1);
         if self.failed_checks == CUT_OFF_AFTER_CHECKS {
             tracing::warn!(
-                "this store reaches no leader: its Redis clients are refused and disconnected until it does"
+                "this store reaches no leader: any Redis clients are refused and disconnected until it does"
             );
         }
         if self.failed_checks >= PROBE_AFTER_CHECKS {
@@ -57,13 +67,14 @@ impl CutOffDetector {
     /// Handles the gateway's answer to a probe.
     pub(super) fn answered(&mut self, frame: &ReplyFrame) {
         if frame.asked.kind == FrameKind::Get as u8 && frame.refused.is_none() {
+            self.has_had_contact = true;
             self.note_contact();
         }
     }
 
     fn note_contact(&mut self) {
         if self.is_cut_off() {
-            tracing::info!("this store reaches a leader again, and serves Redis clients");
+            tracing::info!("this store reaches a leader again");
         }
         self.failed_checks = 0;
     }
@@ -77,7 +88,10 @@ impl CutOffDetector {
             encoder.hello(&mut bytes, 0, &Hello { protocol_min, protocol_max, cluster_id: None, client_name: "probe" });
         }
         self.probes += 1;
-        keys.push(&self.probes.to_le_bytes());
+        if self.failed_checks > PROBE_AFTER_CHECKS {
+            self.probed_key += 1;
+        }
+        keys.push(&self.probed_key.to_le_bytes());
         encoder.get(&mut bytes, self.probes, &keys, ReadConsistency::Linearizable);
         let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
         decoder.space(bytes.len())[..bytes.len()].copy_from_slice(&bytes);

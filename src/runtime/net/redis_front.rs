@@ -81,6 +81,7 @@ fn add(count: &AtomicU64, more: u64) {
 pub(super) struct RedisFront {
     /// Whether they are served. Otherwise they get an error in frames, like any other protocol.
     pub(super) is_enabled: bool,
+    /// It also runs if they are not served, for the health check of load balancers.
     pub(super) cut_off: CutOffDetector,
     scratch: Scratch,
     progress: Progress,

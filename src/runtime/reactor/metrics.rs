@@ -112,6 +112,8 @@ pub struct StoreReport {
     pub scrub: ScrubStatus,
     /// The epoch of its gateway's map.
     pub map_epoch: u64,
+    /// Whether it reaches the leader of any shard.
+    pub reaches_leader: bool,
 }
 
 /// What a store has counted since the server was started.

@@ -1,5 +1,6 @@
 //! Processes that die, disks that fail, networks that split, and clients that break the rules.
 
+pub(crate) mod balancer_check;
 pub(crate) mod catch_up;
 pub(crate) mod chaos;
 pub(crate) mod degraded;

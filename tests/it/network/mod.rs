@@ -6,6 +6,7 @@
 
 mod bulk;
 mod catch_up;
+mod haproxy;
 mod light_clients;
 mod links;
 mod load;
@@ -77,5 +78,7 @@ cases! {
     sick_none_hot_key: load::hot_key,
     client_lost_connections: short_timeouts::lost_connections,
     client_lost_node: short_timeouts::lost_node,
+    haproxy_plain: |report| haproxy::failover(report, Transport::Plain),
+    haproxy_tls: |report| haproxy::failover(report, Transport::Tls),
     failover: outages::failover,
 }

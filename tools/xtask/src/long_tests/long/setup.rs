@@ -8,9 +8,10 @@ use anyhow::{Error, Result};
 use std::collections::BTreeMap;
 
 /// Programs that tests call, and the Debian packages that have them.
-const DEBIAN: [(&str, &str); 9] = [
+const DEBIAN: [(&str, &str); 10] = [
     ("curl", "curl"),
     ("faketime", "faketime"),
+    ("haproxy", "haproxy"),
     ("mkfs.ext4", "e2fsprogs"),
     ("nft", "nftables"),
     ("strace", "strace"),
