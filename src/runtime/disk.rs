@@ -40,7 +40,7 @@ pub(crate) mod advice;
 pub mod back_end;
 pub mod checkpoint_dir;
 mod checkpoint_ops;
-mod fill_pace;
+pub mod fill_pace;
 mod freeing;
 mod log_ops;
 mod merge_memory;
@@ -192,13 +192,13 @@ impl Disk {
     ///
     /// # Errors
     /// If the process cannot open another file.
-    pub fn open(directory: &LogDirectory, mut back_end: BackEnd) -> io::Result<Disk> {
+    pub fn open(directory: &LogDirectory, mut back_end: BackEnd, pace: FillPace) -> io::Result<Disk> {
         back_end.place_workers();
         let site = LogDirHandle {
             directory: Rc::new(back_end.adopt(directory.handle().try_clone()?, FileStatus::default())),
             direct_flag: directory.direct_flag(),
             zeros: Rc::new(AlignedBuffer::zeroed(fill_pace::PIECE_BYTES_MAX)),
-            pace: FillPace::default(),
+            pace,
         };
         Ok(Disk {
             back_end,
@@ -358,7 +358,10 @@ impl Disk {
 
                 // Writing zeros and freeing space hold back while the log is in use, so both learn of the append.
                 let since = Instant::now();
-                self.site.pace.note_append(since, buffer.len());
+                if offset == 0 {
+                    self.site.pace.begin_segment(since, self.files.len() - 1);
+                }
+                self.site.pace.begin_append(since, buffer.len());
                 self.freeing.note_append(since, buffer.len());
 
                 let method = if buffer.len() <= APPEND_SYNCED_BYTES_MAX {
@@ -398,6 +401,7 @@ impl Disk {
             // Removal of an unfinished segment, and of a published one.
             DiskAction::Discard { epoch } => {
                 self.files.remove(&epoch);
+                self.site.pace.note_failure();
                 LogStep::discard(epoch)
             }
             DiskAction::Remove { epoch } => {
@@ -458,6 +462,7 @@ impl Disk {
             Operation::Append(append) => match append.outcome() {
                 Some(outcome) => {
                     let time = append.since.elapsed();
+                    self.site.pace.end_append(append.since + time);
                     let micros = time.as_micros() as u64;
                     self.append_times.record(micros);
                     self.longest_append_micros = self.longest_append_micros.max(micros);

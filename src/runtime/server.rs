@@ -51,6 +51,7 @@ use crate::runtime::data_dir::node::{
     AdoptedLevel, Node, NodeError, OpenedNode, check_node_file, refuse_foreign_directory,
 };
 use crate::runtime::data_dir::{nodes_file, permissions};
+use crate::runtime::disk::fill_pace::NodeFillPace;
 use crate::runtime::disk::scrubber::Scrubber;
 use crate::runtime::links::starts_file::{self, PeersFile};
 use crate::runtime::links::{PeerAddresses, PeerIdentities};
@@ -466,6 +467,7 @@ impl Server {
         let secret = HashSecret([getrandom::u64()?, getrandom::u64()?]);
         let reply_memory =
             ReplyMemory::new(memory::process_limit(), config.memory_bytes_for(shape.stores), shape.stores);
+        let fill_pace = NodeFillPace::new(shape.stores);
 
         let back_ends = std::mem::take(&mut self.back_ends.of_stores);
         let listeners = ports.clients.into_iter().zip(ports.peers);
@@ -497,6 +499,7 @@ impl Server {
                 clients: config.clients,
                 places: self.client_share.places.clone(),
                 reply_memory: reply_memory.clone(),
+                fill_pace: fill_pace.clone(),
                 mailboxes: self.mailboxes.clone(),
                 redis_shared: self.redis_shared.clone(),
                 user_load: self.user_load.clone(),

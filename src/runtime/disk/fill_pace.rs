@@ -1,60 +1,196 @@
-//! The rate limit for filling a new log segment with zeros.
+//! The rate limit for filling new log segments with zeros.
 //!
-//! The fsync of a log write flushes the disk's cache, with all zeros that are in it. At full speed these are megabytes,
-//! and increments wait for milliseconds. So while the log is in use, zeros are written in small pieces, with pauses,
-//! and at least twice as fast as the log grows. Then the next segment is ready when half of the present one is used.
+//! A log write waits for all zeros that are in the disk's queue or cache. The stores of a node share that disk, and
+//! hashing makes them need new segments at the same time. So they share one pace. The first rule that applies decides:
 //!
-//! A saturated disk takes one piece for each log write. So after a large log write, a piece is larger than usual.
+//! | when | a store writes |
+//! |---|---|
+//! | its log waits for the segment, or soon may | large pieces, without a pause |
+//! | no log of the node is in use | its share of one large piece, without a pause |
+//! | zeros are *due*: two for each byte of its log, and for each spare segment that it lacks | those, at once |
+//! | otherwise | a small piece when it is its turn. The node has one turn for each [`PAUSE`] |
+//!
+//! Due zeros alone complete the spare segments when half of the present one is used. A saturated disk takes one piece
+//! for each log write. So after a large log write, a piece is larger than usual.
+//!
+//! A store holds no lock, and all that it claims expires. So it delays others only briefly if it hangs.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
-use crate::types::limits::{WAL_BLOCK_BYTES, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
+use crate::types::ids::StoreId;
+use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SEGMENTS_AHEAD, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
 
-/// The pause between two small pieces.
+/// The time between two turns. A store that waits checks as often whether it may write.
 pub(super) const PAUSE: Duration = Duration::from_millis(4);
 /// Size of a small piece.
 const PIECE_BYTES_MIN: usize = 64 << 10;
 /// Size of the piece after the largest log write.
 pub(super) const PIECE_BYTES_MAX: usize = ZEROS_PER_LOG_BYTE * WAL_WRITE_BYTES_MAX;
-/// Zeros to write for each byte of log.
+/// Zeros to write for each byte of log, if one spare segment is missing.
 const ZEROS_PER_LOG_BYTE: usize = 2;
-/// After this time without a log write, other work of the disk delays nobody. The log may even be waiting for it.
+/// After this time without a log write, other work of the disk delays nobody.
 pub(super) const IDLE_AFTER: Duration = Duration::from_millis(20);
+/// After a piece of a store's first segment, the node counts as in use for this long, or until all stores have a log.
+const FIRST_SEGMENT_LEASE: Duration = Duration::from_secs(1);
 
-/// How many zeros are due.
-#[derive(Debug, Default)]
-pub(super) struct FillPace {
-    due_bytes: usize,
-    last_append: Option<Instant>,
+/// What the stores of a node share. Times are milliseconds since `origin`.
+#[derive(Debug)]
+pub struct NodeFillPace {
+    origin: Instant,
+    stores: usize,
+    /// The stores that have not completed a log write since the start.
+    starting_stores: AtomicUsize,
+    first_segments_until: AtomicU64,
+    appends_until: AtomicU64,
+    /// The latest turn that a store has taken.
+    last_turn: AtomicU64,
+}
+
+impl NodeFillPace {
+    /// For a starting node with this many stores.
+    #[must_use]
+    pub fn new(stores: u16) -> Arc<NodeFillPace> {
+        Arc::new(NodeFillPace {
+            origin: Instant::now(),
+            stores: stores.into(),
+            starting_stores: AtomicUsize::new(stores.into()),
+            first_segments_until: AtomicU64::new(0),
+            appends_until: AtomicU64::new(0),
+            last_turn: AtomicU64::new(0),
+        })
+    }
+
+    fn millis(&self, time: Instant) -> u64 {
+        time.saturating_duration_since(self.origin).as_millis() as u64
+    }
+
+    fn note_append(&self, now: Instant) {
+        // Most calls only read, so the cache line does not move between the cores with each log write.
+        let until = self.millis(now + IDLE_AFTER);
+        if self.appends_until.load(Relaxed) < until {
+            self.appends_until.fetch_max(until, Relaxed);
+        }
+    }
+
+    fn note_first_segment(&self, now: Instant) {
+        self.first_segments_until.fetch_max(self.millis(now + FIRST_SEGMENT_LEASE), Relaxed);
+    }
+
+    fn is_idle(&self, now: Instant) -> bool {
+        let now = self.millis(now);
+        let is_starting = self.starting_stores.load(Relaxed) > 0 && now < self.first_segments_until.load(Relaxed);
+        !is_starting && self.appends_until.load(Relaxed) <= now
+    }
+
+    /// The time of the next free turn. A store takes one turn at a time, so it waits one pause for each store at most.
+    fn take_turn(&self, now: Instant) -> Instant {
+        self.last_turn.fetch_max(self.millis(now), Relaxed);
+        let before = self.last_turn.fetch_add(PAUSE.as_millis() as u64, Relaxed);
+        self.origin + Duration::from_millis(before) + PAUSE
+    }
+}
+
+/// When one store writes zeros, and how many.
+#[derive(Debug)]
+pub struct FillPace {
+    node: Arc<NodeFillPace>,
+    store: StoreId,
+    /// Whether a log write has ended since the start.
+    has_log: bool,
+    is_appending: bool,
     last_append_bytes: usize,
-    has_paused: bool,
+    /// How much of its present segment the log has used.
+    used_bytes: u64,
+    /// The spare segments that were missing when the log began that segment.
+    missing_segments: usize,
+    /// Whether a spare segment has failed since then. The log may be read-only until the next attempt succeeds.
+    has_failed: bool,
+    due_bytes: usize,
+    turn: Option<Instant>,
 }
 
 impl FillPace {
-    /// A new segment begins to be filled.
-    pub(super) fn begin(&mut self) {
-        self.due_bytes = 0;
+    /// For a store of this node.
+    #[must_use]
+    pub fn new(node: Arc<NodeFillPace>, store: StoreId) -> FillPace {
+        FillPace {
+            node,
+            store,
+            has_log: false,
+            is_appending: false,
+            last_append_bytes: 0,
+            used_bytes: 0,
+            missing_segments: 0,
+            has_failed: false,
+            due_bytes: 0,
+            turn: None,
+        }
+    }
+
+    /// The log begins a segment, and has this many spare ones left.
+    pub(super) fn begin_segment(&mut self, now: Instant, spare_segments: usize) {
+        self.used_bytes = 0;
+        self.missing_segments = WAL_SEGMENTS_AHEAD.saturating_sub(spare_segments);
+        self.has_failed = false;
+
+        // Logs grow in step. With equal head starts, or turns left from the last fill, all stores would write at once.
+        self.turn.take_if(|turn| *turn <= now);
+        self.due_bytes = PIECE_BYTES_MIN * usize::from(self.store.0) / self.node.stores;
+    }
+
+    /// A segment could not be prepared.
+    pub(super) fn note_failure(&mut self) {
+        self.has_failed = true;
     }
 
     /// A log write begins.
-    pub(super) fn note_append(&mut self, now: Instant, bytes: usize) {
-        self.due_bytes = self.due_bytes.saturating_add(ZEROS_PER_LOG_BYTE * bytes);
-        self.last_append = Some(now);
+    pub(super) fn begin_append(&mut self, now: Instant, bytes: usize) {
+        self.is_appending = true;
         self.last_append_bytes = bytes;
+        self.used_bytes += bytes as u64;
+        self.due_bytes = self.due_bytes.saturating_add(self.missing_segments * ZEROS_PER_LOG_BYTE * bytes);
+        self.node.note_append(now);
     }
 
-    /// Size of the next piece, in whole blocks. `None` if a [`PAUSE`] comes first; never twice in a row.
-    pub(super) fn next_piece(&mut self, now: Instant) -> Option<usize> {
-        let is_idle = self.last_append.is_none_or(|at| now.saturating_duration_since(at) >= IDLE_AFTER);
-        self.has_paused = !is_idle && !self.has_paused && self.due_bytes < PIECE_BYTES_MIN;
-        if self.has_paused {
-            return None;
+    /// The log write has ended.
+    pub(super) fn end_append(&mut self, now: Instant) {
+        self.is_appending = false;
+        self.node.note_append(now);
+        if !std::mem::replace(&mut self.has_log, true) {
+            self.node.starting_stores.fetch_sub(1, Relaxed);
         }
-        let least = if is_idle { WAL_ZERO_BYTES_MAX } else { PIECE_BYTES_MIN };
+    }
+
+    /// Size of the next piece of a segment, in whole blocks. `None` if a [`PAUSE`] comes first.
+    pub(super) fn next_piece(&mut self, now: Instant, segment_bytes: u64) -> Option<usize> {
+        let is_first_segment = self.used_bytes == 0;
+        if is_first_segment {
+            self.node.note_first_segment(now);
+        }
+
+        let least = if is_first_segment || self.has_failed || self.used_bytes > segment_bytes / 2 {
+            WAL_ZERO_BYTES_MAX
+        } else if !self.is_appending && self.node.is_idle(now) {
+            // The next log write may come at any time, and finds a piece of each store before it.
+            PIECE_BYTES_MIN.max(WAL_ZERO_BYTES_MAX / self.node.stores)
+        } else if self.due_bytes >= PIECE_BYTES_MIN || self.use_turn(now) {
+            PIECE_BYTES_MIN
+        } else {
+            return None;
+        };
         let most = WAL_ZERO_BYTES_MAX.max(ZEROS_PER_LOG_BYTE * self.last_append_bytes);
         let bytes = self.due_bytes.clamp(least, most).next_multiple_of(WAL_BLOCK_BYTES);
         self.due_bytes = self.due_bytes.saturating_sub(bytes);
         Some(bytes)
+    }
+
+    /// Whether the store's turn has come. It queues for one if it has none.
+    fn use_turn(&mut self, now: Instant) -> bool {
+        self.turn.get_or_insert_with(|| self.node.take_turn(now));
+        self.turn.take_if(|turn| *turn <= now).is_some()
     }
 }
 
@@ -62,33 +198,135 @@ impl FillPace {
 mod tests {
     use crate::runtime::disk::fill_pace::*;
 
+    const SEGMENT_BYTES: u64 = 64 << 20;
+
+    fn starting(stores: u16) -> (Vec<FillPace>, Instant) {
+        let node = NodeFillPace::new(stores);
+        ((0..stores).map(|store| FillPace::new(node.clone(), StoreId(store))).collect(), node.origin)
+    }
+
+    /// Stores that have just begun a segment, and have one spare segment left.
+    fn serving(stores: u16) -> (Vec<FillPace>, Instant) {
+        let (mut paces, now) = starting(stores);
+        for pace in &mut paces {
+            rotate(pace, now, 1);
+        }
+        (paces, now)
+    }
+
+    fn rotate(pace: &mut FillPace, now: Instant, spare_segments: usize) {
+        pace.begin_segment(now, spare_segments);
+        append(pace, now, WAL_BLOCK_BYTES);
+    }
+
+    fn append(pace: &mut FillPace, now: Instant, bytes: usize) {
+        pace.begin_append(now, bytes);
+        pace.end_append(now);
+    }
+
+    /// The zeros that a store writes before its next pause.
+    fn burst(pace: &mut FillPace, now: Instant) -> usize {
+        let pieces: Vec<usize> = std::iter::from_fn(|| pace.next_piece(now, SEGMENT_BYTES)).take(100).collect();
+        assert!(pieces.len() < 100, "it never pauses");
+        pieces.iter().sum()
+    }
+
     #[test]
-    fn zeros_come_in_small_pieces_only_while_the_log_is_in_use() {
-        let (mut pace, now) = (FillPace::default(), Instant::now());
-        assert_eq!(pace.next_piece(now), Some(WAL_ZERO_BYTES_MAX));
-        pace.note_append(now, WAL_BLOCK_BYTES);
-        let pieces = [(); 4].map(|()| pace.next_piece(now));
-        assert_eq!(pieces, [None, Some(PIECE_BYTES_MIN), None, Some(PIECE_BYTES_MIN)]);
-        assert_eq!([(); 2].map(|()| pace.next_piece(now + IDLE_AFTER)), [Some(WAL_ZERO_BYTES_MAX); 2]);
+    fn while_any_log_is_in_use_the_stores_that_fill_share_one_rate_equally() {
+        for filling in [1, 2, 16] {
+            let (mut paces, start) = serving(32);
+            let mut zeros = vec![0; filling];
+            for now in (0..=160).map(|pauses| start + pauses * PAUSE) {
+                append(&mut paces[31], now, WAL_BLOCK_BYTES);
+                zeros.iter_mut().zip(&mut paces).for_each(|(zeros, pace)| *zeros += burst(pace, now));
+            }
+            assert_eq!(zeros, vec![160 * PIECE_BYTES_MIN / filling; filling]);
+        }
+    }
+
+    #[test]
+    fn the_stores_of_an_idle_node_share_one_large_piece_and_never_pause() {
+        for (stores, bytes) in [(1, WAL_ZERO_BYTES_MAX), (4, WAL_ZERO_BYTES_MAX / 4), (64, PIECE_BYTES_MIN)] {
+            let (mut paces, now) = serving(stores);
+            assert_eq!([(); 3].map(|()| paces[0].next_piece(now + IDLE_AFTER, SEGMENT_BYTES)), [Some(bytes); 3]);
+        }
+    }
+
+    #[test]
+    fn the_pieces_of_logs_that_grow_in_step_are_due_at_different_times() {
+        let (mut paces, now) = serving(32);
+        for _ in 0..100 {
+            let zeros = paces.iter_mut().map(|pace| {
+                let before = burst(pace, now);
+                append(pace, now, WAL_BLOCK_BYTES);
+                before
+            });
+            assert!(zeros.sum::<usize>() <= 5 * PIECE_BYTES_MIN);
+        }
+    }
+
+    #[test]
+    fn a_log_write_that_hangs_holds_back_other_stores_only_briefly() {
+        let (mut paces, now) = serving(2);
+        paces[0].begin_append(now, WAL_BLOCK_BYTES);
+        let later = now + IDLE_AFTER;
+        assert_eq!(burst(&mut paces[0], later), 0, "a log whose write waits is not idle");
+        assert_eq!(paces[1].next_piece(later, SEGMENT_BYTES), Some(WAL_ZERO_BYTES_MAX / 2));
+        paces[0].end_append(later);
+        assert_eq!(burst(&mut paces[1], later), 0);
+        assert_eq!(burst(&mut paces[1], later + 2 * PAUSE), PIECE_BYTES_MIN, "the turn before it was not used");
+    }
+
+    #[test]
+    fn first_segments_come_before_spare_ones_while_they_make_progress() {
+        let (mut paces, mut now) = starting(2);
+        let unpaced = Some(WAL_ZERO_BYTES_MAX / 2);
+        rotate(&mut paces[0], now, 0);
+        now += IDLE_AFTER;
+        assert_eq!(paces[0].next_piece(now, SEGMENT_BYTES), unpaced, "the other store still recovers");
+
+        assert_eq!(paces[1].next_piece(now, SEGMENT_BYTES), Some(WAL_ZERO_BYTES_MAX));
+        assert_eq!(burst(&mut paces[0], now + FIRST_SEGMENT_LEASE / 2), 0);
+        now += FIRST_SEGMENT_LEASE;
+        assert_eq!(paces[0].next_piece(now, SEGMENT_BYTES), unpaced, "the other store hangs");
+
+        append(&mut paces[0], now, WAL_BLOCK_BYTES);
+        assert_eq!(paces[1].next_piece(now, SEGMENT_BYTES), Some(WAL_ZERO_BYTES_MAX), "also beside a log in use");
+        rotate(&mut paces[1], now, 0);
+        assert_eq!(paces[0].next_piece(now + IDLE_AFTER, SEGMENT_BYTES), unpaced, "all stores have a log");
+    }
+
+    #[test]
+    fn a_log_that_may_wait_for_its_segment_gets_it_at_full_speed() {
+        let use_half: fn(&mut FillPace) = |pace| pace.used_bytes += SEGMENT_BYTES / 2;
+        for cause in [FillPace::note_failure, use_half] {
+            let (mut paces, now) = serving(32);
+            cause(&mut paces[0]);
+            assert_eq!([(); 3].map(|()| paces[0].next_piece(now, SEGMENT_BYTES)), [Some(WAL_ZERO_BYTES_MAX); 3]);
+            rotate(&mut paces[0], now, 1);
+            assert_eq!(burst(&mut paces[0], now), 0);
+        }
     }
 
     #[test]
     fn one_piece_for_each_log_write_keeps_ahead_of_the_log() {
         for write_time in [Duration::ZERO, 5 * IDLE_AFTER] {
-            let (mut pace, now) = (FillPace::default(), Instant::now());
-            pace.note_append(now, WAL_WRITE_BYTES_MAX);
-            assert_eq!(pace.next_piece(now + write_time), Some(2 * WAL_WRITE_BYTES_MAX));
+            let (mut paces, now) = serving(32);
+            append(&mut paces[0], now, WAL_WRITE_BYTES_MAX);
+            assert_eq!(paces[0].next_piece(now + write_time, SEGMENT_BYTES), Some(2 * WAL_WRITE_BYTES_MAX));
         }
     }
 
     #[test]
     fn there_is_no_pause_while_zeros_are_behind_the_log() {
-        for blocks in [1, 7, 8, 9, 100, 512] {
-            let (mut pace, now, mut zeros) = (FillPace::default(), Instant::now(), 0);
-            for appends in 1..100 {
-                pace.note_append(now, blocks * WAL_BLOCK_BYTES);
-                zeros += std::iter::from_fn(|| pace.next_piece(now)).sum::<usize>();
-                assert!(zeros + PIECE_BYTES_MIN > 2 * appends * blocks * WAL_BLOCK_BYTES, "{blocks} blocks");
+        for (blocks, missing) in [1, 7, 8, 9, 100, 512].into_iter().flat_map(|blocks| [(blocks, 1), (blocks, 2)]) {
+            let ((mut paces, now), mut zeros) = (serving(32), 0);
+            paces[0].begin_segment(now, WAL_SEGMENTS_AHEAD - missing);
+            let bytes = blocks * WAL_BLOCK_BYTES;
+            for appends in 1..=SEGMENT_BYTES as usize / 2 / bytes {
+                append(&mut paces[0], now, bytes);
+                zeros += burst(&mut paces[0], now);
+                assert!(zeros.abs_diff(2 * missing * appends * bytes) < PIECE_BYTES_MIN, "{blocks} blocks");
             }
         }
     }

@@ -14,7 +14,7 @@
 //! Discard             Discard ──► done
 //! ```
 //!
-//! While the log is in use, a `Pause` may come before each `Fill` (`fill_pace`).
+//! While a log of the node is in use, `Pause` steps may come before each `Fill` (`fill_pace`).
 
 use std::ffi::CString;
 use std::io;
@@ -173,7 +173,7 @@ impl LogStep {
 
     /// The step that continues to fill a file at an offset.
     fn fill(file: Rc<OpenFile>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
-        match site.pace.next_piece(Instant::now()) {
+        match site.pace.next_piece(Instant::now(), blank.bytes) {
             Some(piece) => {
                 let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
                 LogStep::Fill { file, offset, bytes, zeros: site.zeros.clone(), blank }
@@ -231,7 +231,6 @@ impl LogStep {
                 if create && !file.status.has_room(blank.bytes) {
                     return LogProgress::Done(Err(DiskError::Full));
                 }
-                site.pace.begin();
                 LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
             }
 

@@ -31,7 +31,9 @@ impl Bench {
         let wants_threads = std::env::var("DKC_IO").is_ok_and(|io| io == "threads");
         let ring = BackEnd::new(DiskIo::Uring, &[]).ok().filter(|_| !wants_threads);
         let back_end = ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads, &[]).expect("threads start"));
-        let (disk, epoll) = (Disk::open(directory, back_end).expect("a handle"), Epoll::new().expect("a descriptor"));
+        let pace = FillPace::new(fill_pace::NodeFillPace::new(1), StoreId(0));
+        let disk = Disk::open(directory, back_end, pace).expect("a handle");
+        let epoll = Epoll::new().expect("a descriptor");
         disk.register(&epoll).expect("room");
         Bench { disk, epoll, ended: Vec::new(), next_id: 0 }
     }

@@ -14,6 +14,7 @@ use crate::runtime::disk::Disk;
 use crate::runtime::disk::advice;
 use crate::runtime::disk::back_end::BackEnd;
 use crate::runtime::disk::checkpoint_dir::StoreDirectory;
+use crate::runtime::disk::fill_pace::{FillPace, NodeFillPace};
 use crate::runtime::disk::recovery_progress::{self, RecoveryProgress};
 use crate::runtime::driver::{Driver, LoopState};
 use crate::runtime::links::starts_file;
@@ -51,6 +52,7 @@ pub(super) struct StoreSetup {
     pub(super) log_format: LogFormat,
     pub(super) disk_watch: DiskWatch,
     pub(super) back_end: BackEnd,
+    pub(super) fill_pace: Arc<NodeFillPace>,
     pub(super) slow_request_micros: u64,
     pub(super) huge_pages: bool,
     pub(super) clients: ClientLimits,
@@ -122,7 +124,8 @@ impl StoreSetup {
 
         let disk_io = self.back_end.disk_io();
         let no_handle = |error| format!("cannot duplicate the descriptor of a directory: {error}");
-        let mut disk = Disk::open(&directory.log, self.back_end).map_err(no_handle)?;
+        let mut disk =
+            Disk::open(&directory.log, self.back_end, FillPace::new(self.fill_pace, id)).map_err(no_handle)?;
         disk.attach(&directory.checkpoints).map_err(no_handle)?;
         // Closes the files that recovery read last. While they are open, deleting them frees no disk space.
         drop(directory);

@@ -6,6 +6,7 @@
 
 mod bulk;
 mod catch_up;
+mod fills;
 mod haproxy;
 mod light_clients;
 mod links;
@@ -59,6 +60,8 @@ cases! {
     disk_one_slow: load::one_slow_disk,
     disk_stalls: outages::disk_stalls,
     disk_slow_election: outages::election_on_slow_disks,
+    disk_fills_16_stores: |report| fills::slow_disk(report, 16),
+    disk_fills_32_stores: |report| fills::slow_disk(report, 32),
     pauses: outages::pauses,
     hang_during_splits: outages::hang_during_splits,
     splits_hang_on_loopback: splits::hang_on_loopback,
