@@ -23,8 +23,10 @@ use std::time::{Duration, Instant};
 use crate::types::ids::StoreId;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SEGMENTS_AHEAD, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
 
-/// The time between two turns. A store that waits checks as often whether it may write.
-pub(super) const PAUSE: Duration = Duration::from_millis(4);
+/// The time between two turns, and the shortest pause of a store.
+const PAUSE: Duration = Duration::from_millis(4);
+/// The longest pause. After each pause, a store checks whether it may write.
+const PAUSE_MAX: Duration = Duration::from_millis(32);
 /// Size of a small piece.
 const PIECE_BYTES_MIN: usize = 64 << 10;
 /// Size of the piece after the largest log write.
@@ -110,6 +112,8 @@ pub struct FillPace {
     has_failed: bool,
     due_bytes: usize,
     turn: Option<Instant>,
+    /// The last pause since the last piece.
+    last_pause: Duration,
 }
 
 impl FillPace {
@@ -127,6 +131,7 @@ impl FillPace {
             has_failed: false,
             due_bytes: 0,
             turn: None,
+            last_pause: Duration::ZERO,
         }
     }
 
@@ -164,7 +169,7 @@ impl FillPace {
         }
     }
 
-    /// Size of the next piece of a segment, in whole blocks. `None` if a [`PAUSE`] comes first.
+    /// Size of the next piece of a segment, in whole blocks. `None` if a [pause](FillPace::next_pause) comes first.
     pub(super) fn next_piece(&mut self, now: Instant, segment_bytes: u64) -> Option<usize> {
         let is_first_segment = self.used_bytes == 0;
         if is_first_segment {
@@ -184,7 +189,15 @@ impl FillPace {
         let most = WAL_ZERO_BYTES_MAX.max(ZEROS_PER_LOG_BYTE * self.last_append_bytes);
         let bytes = self.due_bytes.clamp(least, most).next_multiple_of(WAL_BLOCK_BYTES);
         self.due_bytes = self.due_bytes.saturating_sub(bytes);
+        self.last_pause = Duration::ZERO;
         Some(bytes)
+    }
+
+    /// Pauses in a row double, so a store with a quiet log seldom wakes up before its turn.
+    pub(super) fn next_pause(&mut self, now: Instant) -> Duration {
+        let until_turn = self.turn.unwrap_or(now).saturating_duration_since(now);
+        self.last_pause = (2 * self.last_pause).min(until_turn).clamp(PAUSE, PAUSE_MAX);
+        self.last_pause
     }
 
     /// Whether the store's turn has come. It queues for one if it has none.
@@ -242,6 +255,21 @@ mod tests {
             }
             assert_eq!(zeros, vec![160 * PIECE_BYTES_MIN / filling; filling]);
         }
+    }
+
+    #[test]
+    fn pauses_grow_until_the_turn_and_begin_short_after_a_piece() {
+        let (mut paces, mut now) = serving(32);
+        assert!(paces[..24].iter_mut().all(|pace| burst(pace, now) == 0));
+        let mut pauses = Vec::new();
+        while burst(&mut paces[24], now) == 0 {
+            let pause = paces[24].next_pause(now);
+            pauses.push(pause.as_millis());
+            now += pause;
+            append(&mut paces[0], now, WAL_BLOCK_BYTES);
+        }
+        assert_eq!(pauses, [4, 8, 16, 32, 32, 8]);
+        assert_eq!(paces[24].next_pause(now), PAUSE);
     }
 
     #[test]

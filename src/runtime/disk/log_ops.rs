@@ -20,12 +20,12 @@ use std::ffi::CString;
 use std::io;
 use std::os::fd::AsFd;
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, RenameFlags};
 use rustix::io::ReadWriteFlags;
 
-use super::fill_pace::{FillPace, PAUSE};
+use super::fill_pace::FillPace;
 use super::open_file::OpenFile;
 use super::sync_method::SyncMethod;
 use super::syscall::{Submission, Syscall};
@@ -131,7 +131,7 @@ pub(super) enum LogStep {
     /// Write zeros at an offset.
     Fill { file: Rc<OpenFile>, offset: u64, bytes: u32, zeros: Rc<AlignedBuffer>, blank: NewSegment },
     /// Wait before zeros are written at an offset.
-    Pause { file: Rc<OpenFile>, offset: u64, blank: NewSegment },
+    Pause { file: Rc<OpenFile>, offset: u64, time: Duration, blank: NewSegment },
     /// Sync a file or the directory, data and metadata.
     Sync { file: Rc<OpenFile>, name: String },
     /// Rename the unfinished file to its final name.
@@ -173,12 +173,13 @@ impl LogStep {
 
     /// The step that continues to fill a file at an offset.
     fn fill(file: Rc<OpenFile>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
-        match site.pace.next_piece(Instant::now(), blank.bytes) {
+        let now = Instant::now();
+        match site.pace.next_piece(now, blank.bytes) {
             Some(piece) => {
                 let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
                 LogStep::Fill { file, offset, bytes, zeros: site.zeros.clone(), blank }
             }
-            None => LogStep::Pause { file, offset, blank },
+            None => LogStep::Pause { file, offset, time: site.pace.next_pause(now), blank },
         }
     }
 
@@ -193,7 +194,7 @@ impl LogStep {
                 let flags = OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | site.direct_flag | creation;
                 Syscall::Open { directory, name, flags }
             }
-            LogStep::Pause { .. } => Syscall::Sleep(PAUSE),
+            LogStep::Pause { time, .. } => Syscall::Sleep(*time),
             LogStep::Fill { file, offset, bytes, zeros, .. } => {
                 let bytes = &zeros[..*bytes as usize];
                 Syscall::Write { file: file.as_fd(), offset: *offset, bytes, flags: ReadWriteFlags::empty() }
