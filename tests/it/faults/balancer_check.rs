@@ -71,9 +71,9 @@ fn a_node_without_replicas_passes_until_it_is_cut_off() {
 #[test]
 #[ignore = "it watches for 10 seconds: cargo xtask long"]
 fn a_node_whose_replicas_all_belong_to_lost_shards_passes() {
-    let mut cluster = start(Setup { nodes: 7, shards: 3, flags: WITHOUT_REDIS, ..Setup::default() });
-    let (survivor, lost) = (6, ShardId(3));
-    for node in [4, 5] {
+    let mut cluster = start(Setup { nodes: 9, shards: 3, flags: WITHOUT_REDIS, ..Setup::default() });
+    let (survivor, lost) = (8, ShardId(3));
+    for node in [6, 7] {
         assert!(shards_on(&cluster, node).contains(&lost));
         cluster.kill(node);
     }
