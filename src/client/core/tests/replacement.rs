@@ -294,17 +294,21 @@ fn one_late_copy_makes_no_client_connect_to_a_seed() {
 
 #[test]
 fn a_slow_request_ends_while_fast_ones_replace_its_connections() {
-    fn ends() {
+    fn ends(may_count_as_waiting: bool) {
         let mut site = Site::warm("s0", 1);
         let slow = site.script.submit(SLOW_KEY, 10 * SECOND).expect("room");
+        if !may_count_as_waiting {
+            // As in a named session. Then each of its attempts stalls a link.
+            site.script.client.operations.get_mut(&slow).expect("in flight").lane_kind = None;
+        }
         while site.script.done.iter().all(|(id, _)| *id != slow) {
             (0..800 * MILLI / STEP).for_each(|_| site.step());
             site.script.submit("fast", SECOND).expect("room");
         }
         assert!(site.script.done.iter().all(|(_, result)| result.is_ok()));
     }
-    ends();
-    mutant::assert_caught("slow-requests-moved-again", ends);
+    [true, false].into_iter().for_each(ends);
+    mutant::assert_caught("slow-requests-moved-again", || ends(false));
 }
 
 #[test]

@@ -66,6 +66,7 @@ mod tests {
     use super::*;
     use crate::request::Parameters;
     use dkc::client::Options;
+    use dkc::client::core::Config;
     use dkc::sim::host::Server;
     use dkc::types::limits::{CLIENT_LAST_CHANCE_MICROS, CLIENT_REQUESTS_DEFAULT};
     use std::time::Duration;
@@ -76,8 +77,8 @@ mod tests {
 
     /// A client with one write that waits for memory.
     fn with_waiting_write(server: &Server, requests_max: Option<usize>) -> Client {
-        let mut client =
-            Client::new(&Options::new(&[server.endpoint()]).timeout(Duration::from_secs(60)), requests_max);
+        let config = Config { requests_max: usize::MAX, ..Config::new(&[server.endpoint()]) };
+        let mut client = Client::new(&Options::from(config).timeout(Duration::from_secs(60)), requests_max);
         server.fill_memory_after(Some(0));
         assert_eq!(submit(&mut client, yielding().increment(&KEY), 0), Status::Ok);
         while client.waiting().requests == 0 {
