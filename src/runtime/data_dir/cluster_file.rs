@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::node_file::Shape;
-use crate::node_file::checksum::{hex, strip_checksum};
+use crate::node_file::checksum::{hex, strip_checksum_of_copy};
 use crate::node_file::members::ClusterMember;
 use crate::runtime::data_dir::checksummed_file::create;
 use crate::runtime::data_dir::node::{Node, NodeError, RandomCluster, random_cluster, random_id, random_incarnation};
@@ -155,8 +155,8 @@ impl ClusterFile {
     pub fn read(path: &Path) -> Result<ClusterFile, NodeError> {
         let bytes = fs::read(path).map_err(|error| NodeError::Io { action: "read", path: path.into(), error })?;
         let damaged = |what: &str| NodeError::BadClusterFile { path: path.into(), what: what.into() };
-        let content: ClusterContent =
-            toml::from_str(strip_checksum(&bytes).map_err(damaged)?).map_err(|error| damaged(error.message()))?;
+        let text = strip_checksum_of_copy(&bytes).map_err(damaged)?;
+        let content: ClusterContent = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
         ClusterFile::of(content).map_err(|what| damaged(&what))
     }
 
@@ -216,6 +216,7 @@ impl ClusterFile {
 
 #[cfg(test)]
 mod tests {
+    use crate::node_file::checksum::copies_of;
     use crate::runtime::data_dir::cluster_file::*;
 
     fn addresses(count: u16) -> Vec<(String, String)> {
@@ -236,6 +237,10 @@ mod tests {
         assert!(one.node != two.node && one.incarnation != node(1).expect("there").incarnation);
         assert!(node(0).is_err() && node(4).is_err());
         assert_eq!((one.level, one.founding_level), (FormatLevel::NEWEST, FormatLevel::NEWEST));
+        for copy in copies_of(&fs::read_to_string(&path).expect("there")) {
+            fs::write(&path, copy).expect("written");
+            assert_eq!(ClusterFile::read(&path).expect("only its line ends differ"), file);
+        }
         let mut edited = fs::read(&path).expect("there");
         edited[200] ^= 1;
         fs::write(&path, edited).expect("written");

@@ -15,7 +15,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::node_file::Shape;
-use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
+use crate::node_file::checksum::{hex, strip_checksum_of_copy, with_checksum};
 use crate::node_file::members::{ClusterMember, JoinRecord, PendingAdmission};
 use crate::runtime::data_dir::cluster_file::ClusterContent;
 use crate::runtime::data_dir::node::{Node, NodeError, random_id};
@@ -129,7 +129,7 @@ impl InvitationFile {
     }
 
     fn parse(bytes: &[u8]) -> Result<InvitationFile, String> {
-        let text = strip_checksum(bytes)?;
+        let text = &strip_checksum_of_copy(bytes)?;
         let invalid = |error: toml::de::Error| error.message().to_owned();
         let AnyContent { format } = toml::from_str(text).map_err(invalid)?;
         if !(FORMAT..=FORMAT + FormatLevel::NEWEST.0).contains(&format) {
@@ -251,6 +251,7 @@ fn sealing_secret<'a>(
 
 #[cfg(test)]
 mod tests {
+    use crate::node_file::checksum::copies_of;
     use crate::runtime::data_dir::cluster_file::ClusterFile;
     use crate::runtime::data_dir::invitation_file::*;
     use crate::types::ids::NodeId;
@@ -287,6 +288,9 @@ mod tests {
                 let file = InvitationFile::new(&inviting, contacts, Some(NodeNumber(3)), None).expect("random numbers");
                 let read = InvitationFile::parse(file.to_text().as_bytes()).expect("whole");
                 assert!(read == file && !file.is_expired());
+                for copy in copies_of(&file.to_text()) {
+                    assert!(InvitationFile::parse(copy.as_bytes()).expect("only its line ends differ") == file);
+                }
                 let node = invited(&read);
                 assert_eq!(node.cluster_map().digest(), inviting.cluster_map().digest());
                 assert_eq!((node.shape.stores, node.shape.shards, node.awaits_admission()), (5, 8, true));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node_file::checksum::{hex, strip_checksum, with_checksum};
+use crate::node_file::checksum::{hex, strip_checksum_of_copy, with_checksum};
 use crate::runtime::data_dir::node::NodeError;
 use crate::sessions::token::SessionSecret;
 
@@ -31,7 +31,7 @@ pub(crate) fn to_text(secret: &SessionSecret) -> String {
 pub(crate) fn read(path: &Path) -> Result<SessionSecret, NodeError> {
     let bytes = fs::read(path).map_err(|error| NodeError::Io { action: "read", path: path.into(), error })?;
     // The parser's message is left out: it could quote the secret.
-    let content = strip_checksum(&bytes).ok().and_then(|text| toml::from_str::<Content>(text).ok());
+    let content = strip_checksum_of_copy(&bytes).ok().and_then(|text| toml::from_str::<Content>(&text).ok());
     match content {
         Some(Content { format: FORMAT, secret }) if secret != 0 => Ok(SessionSecret(secret.to_be_bytes())),
         _ => Err(NodeError::Impossible(format!(
@@ -43,6 +43,7 @@ pub(crate) fn read(path: &Path) -> Result<SessionSecret, NodeError> {
 
 #[cfg(test)]
 mod tests {
+    use crate::node_file::checksum::copies_of;
     use crate::runtime::data_dir::secret_file::*;
 
     const NEW: SessionSecret = SessionSecret([9; 16]);
@@ -52,9 +53,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("new.secret");
         let text = to_text(&NEW);
-        fs::write(&path, &text).expect("written");
-        assert_eq!(read(&path).expect("intact"), NEW);
-        for bad in [text.replace("0909\"", "0908\""), text[..text.len() - 1].into(), to_text(&SessionSecret([0; 16]))] {
+        for copy in copies_of(&text).iter().chain([&text]) {
+            fs::write(&path, copy).expect("written");
+            assert_eq!(read(&path).expect("intact"), NEW);
+        }
+        for bad in [text.replace("0909\"", "0908\""), text[..text.len() - 2].into(), to_text(&SessionSecret([0; 16]))] {
             fs::write(&path, bad).expect("written");
             let error = read(&path).expect_err("damaged").to_string();
             assert!(error.contains("secret new") && !error.contains("0909"), "{error}");
