@@ -11,9 +11,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::login::Identity;
 use crate::cluster::namespaces::Namespaces;
-use crate::types::cluster::host_of;
+use crate::types::cluster::{ClusterChange, ClusterSettings, host_of};
 use crate::types::ids::{Micros, NamespaceId, Revision};
-use crate::types::user::Right;
+use crate::types::namespace::NamespaceChange;
+use crate::types::user::{Right, Rights};
 use crate::wire::calls::AnyControl;
 use crate::wire::client::{NamespacesRequest, Request};
 use crate::wire::spec::{Access, Spec};
@@ -154,11 +155,7 @@ pub(crate) fn is_audited(spec: &Spec<'_>) -> bool {
 
 /// Names a request and its subject. Texts of clients are escaped.
 pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String {
-    let namespace = |id: NamespaceId| match namespaces.find(id) {
-        Some(namespace) => format!("namespace {:?}", namespace.name),
-        None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
-        None => format!("namespace {id}"),
-    };
+    let namespace = |id| describe_namespace(namespaces, id);
     let counters = namespace(request.scope().namespace);
 
     match request {
@@ -175,7 +172,7 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
             format!("drop {}", namespace(*id))
         }
         Request::Namespaces(NamespacesRequest::Set { id, change, .. }) => {
-            format!("set {} to {change:?}", namespace(*id))
+            format!("set {} to {}", namespace(*id), describe_settings(change))
         }
 
         Request::OpenSession { .. }
@@ -187,11 +184,11 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
 
         Request::Status | Request::ClusterStatus | Request::PlanCluster { .. } => "read the status".into(),
         Request::Finalize { .. } => "finalize the upgrade".into(),
-        Request::ChangeCluster { change, .. } => format!("change the cluster: {change:?}"),
+        Request::ChangeCluster { change, .. } => format!("change the cluster: {}", describe_change(namespaces, change)),
         Request::JoinCluster { description, .. } => format!("join as {:?}", description.clients),
 
         Request::Call(AnyControl::CreateUser(call)) => {
-            format!("create user {} with {:?}", call.user.name, call.user.rights)
+            format!("create user {} with {}", call.user.name, describe_rights(&call.user.rights))
         }
         Request::Call(AnyControl::CreateCalendar(call)) => format!("create namespace {:?}", call.name),
         Request::Call(AnyControl::SetZone(call)) => {
@@ -207,9 +204,91 @@ pub(super) fn describe(namespaces: &Namespaces, request: &Request<'_>) -> String
     }
 }
 
+fn describe_namespace(namespaces: &Namespaces, id: NamespaceId) -> String {
+    match namespaces.find(id) {
+        Some(namespace) => format!("namespace {:?}", namespace.name),
+        None if id == NamespaceId::DEFAULT => "the default namespace".to_owned(),
+        None => format!("namespace {id}"),
+    }
+}
+
+fn describe_settings(NamespaceChange { minimum, maximum, kept }: &NamespaceChange) -> String {
+    let bound = |name: &str, value: i64, none: i64| {
+        if value == none { format!("no {name}") } else { format!("{name} {value}") }
+    };
+    let settings = [
+        minimum.map(|value| bound("minimum", value, i64::MIN)),
+        maximum.map(|value| bound("maximum", value, i64::MAX)),
+        kept.map(|periods| format!("retention {periods}")),
+    ];
+    list(settings.into_iter().flatten(), "the same settings")
+}
+
+fn describe_rights(Rights { may, namespaces }: &Rights) -> String {
+    let places = namespaces.as_ref().map(|filter| {
+        let patterns = filter.patterns.iter().map(|pattern| format!("{pattern:?}"));
+        list(patterns.chain(filter.has_default.then(|| "the default namespace".into())), "no namespace")
+    });
+    let rights = list(may.iter().map(|right| right.name().into()), "no right");
+    format!("{rights} in {}", places.as_deref().unwrap_or("all namespaces"))
+}
+
+fn describe_change(namespaces: &Namespaces, change: &ClusterChange) -> String {
+    let namespace = |id: &NamespaceId| describe_namespace(namespaces, *id);
+    let seconds = |micros: &u64| *micros as f64 / 1e6;
+    match change {
+        ClusterChange::Join { description, .. } => format!("join as {:?}", description.clients),
+        ClusterChange::Drain { node, micros: 0 } => format!("end the drain of node {node}"),
+        ClusterChange::Drain { node, micros } => format!("drain node {node} for {}s", seconds(micros)),
+        ClusterChange::Decommission(node) => format!("decommission node {node}"),
+        ClusterChange::Recommission(node) => format!("cancel the decommission of node {node}"),
+        ClusterChange::Configure(ClusterSettings { copies, dead_after_micros, balance }) => {
+            let balance = if *balance { "on" } else { "off" };
+            format!("set replication-factor {copies}, dead-after {}s, balance {balance}", seconds(dead_after_micros))
+        }
+        ClusterChange::SetMinShards(shards) => format!("set min-shards {shards}"),
+
+        ClusterChange::CreateNamespace(new) => format!("create namespace {:?}", new.name),
+        ClusterChange::ClearNamespace { id, .. } => format!("clear {}", namespace(id)),
+        ClusterChange::DropNamespace(id) | ClusterChange::DropPlainNamespace(id) => format!("drop {}", namespace(id)),
+        ClusterChange::SetNamespace { id, change, .. } => {
+            format!("set {} to {}", namespace(id), describe_settings(change))
+        }
+        ClusterChange::SettleNamespaces(_) => "complete clears and drops".into(),
+    }
+}
+
+fn list(items: impl Iterator<Item = String>, if_empty: &str) -> String {
+    items.reduce(|all, next| all + ", " + &next).unwrap_or_else(|| if_empty.into())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::ids::NodeNumber;
+    use crate::types::user::NamespaceFilter;
+
+    #[test]
+    fn changes_are_described_in_words() {
+        let change = NamespaceChange { minimum: Some(i64::MIN), maximum: Some(500), kept: None };
+        assert_eq!(describe_settings(&change), "no minimum, maximum 500");
+
+        let filter = NamespaceFilter { patterns: vec!["a\n*".into()], has_default: true };
+        let rights = Rights { namespaces: Some(filter), ..Rights::of(Right::Manage) };
+        assert_eq!(describe_rights(&rights), r#"manage in "a\n*", the default namespace"#);
+        assert_eq!(describe_rights(&Rights::of(Right::Admin)), "admin in all namespaces");
+
+        for (change, text) in [
+            (ClusterChange::Drain { node: NodeNumber(2), micros: 90_000_000 }, "drain node 2 for 90s"),
+            (ClusterChange::Drain { node: NodeNumber(2), micros: 0 }, "end the drain of node 2"),
+            (
+                ClusterChange::Configure(ClusterSettings::default()),
+                "set replication-factor 1, dead-after 600s, balance on",
+            ),
+        ] {
+            assert_eq!(describe_change(&Namespaces::default(), &change), text);
+        }
+    }
 
     /// The number of logins that the line says were left out, if there is a line.
     fn log_in(trail: &mut AuditTrail, micros: u64, revision: u64, address: &str) -> Option<u64> {
