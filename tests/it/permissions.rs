@@ -61,6 +61,12 @@ fn count(server: &mut Command, delta: &str) -> String {
     count
 }
 
+/// What `doctor` says about the data directory.
+fn doctor(command: &mut Command) -> String {
+    let report = String::from_utf8(command.output().unwrap().stdout).unwrap();
+    report.lines().find(|line| line.contains("data directory")).expect(&report).to_owned()
+}
+
 fn assert_all_belong_to_the_owner(directory: &Path) {
     for file in files(directory) {
         let owners = [&*file, file.parent().unwrap()].map(|path| path.metadata().unwrap().uid());
@@ -75,6 +81,25 @@ fn the_owner_serves_after_a_start_as_root() {
     assert_eq!(count(&mut service.server(), "100"), "105\n");
     assert_all_belong_to_the_owner(&service.path("data"));
     assert_eq!(count(&mut service.as_owner(&service.server()), "1"), "106\n");
+}
+
+#[test]
+fn a_directory_of_root_with_the_group_of_the_service_gets_no_files_of_root() {
+    let Some(service) = Service::new() else { return };
+    let data = service.path("data");
+    fs::create_dir(&data).unwrap();
+    chown(&data, Some(0), Some(OWNER)).unwrap();
+    fs::set_permissions(&data, Permissions::from_mode(0o2770)).unwrap();
+    count(&mut service.as_owner(&service.server()), "5");
+    count(&mut service.server(), "100");
+    assert!(files(&data).iter().all(|file| file.metadata().unwrap().uid() == OWNER));
+    assert_eq!(count(&mut service.as_owner(&service.server()), "1"), "106\n");
+    assert!(doctor(&mut service.tool(&["doctor"])).starts_with("ok"));
+
+    chown(data.join("store-000"), Some(0), None).unwrap();
+    let finding = doctor(&mut service.tool(&["doctor"]));
+    let advice = format!("--reference={}", data.join("node.toml").display());
+    assert!(finding.starts_with("WARN") && finding.contains(&advice), "{finding}");
 }
 
 #[test]
@@ -101,10 +126,6 @@ fn a_denied_permission_is_named_and_is_no_damage() {
     let (data, salvaged) = (service.path("data"), service.path("salvaged.dkc"));
     let run = |command: &Command| service.as_owner(command).output().unwrap();
     let salvage = service.tool(&["salvage", salvaged.to_str().unwrap()]);
-    let doctor = |command: &mut Command| {
-        let report = String::from_utf8(command.output().unwrap().stdout).unwrap();
-        report.lines().find(|line| line.contains("data directory")).expect(&report).to_owned()
-    };
 
     // As an older release leaves the directory after a start as root.
     let log = data.join("store-001/wal");

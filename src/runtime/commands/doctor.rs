@@ -12,6 +12,7 @@ use crate::runtime::config::Config;
 use crate::runtime::data_dir::node::{Node, NodeError};
 use crate::runtime::data_dir::{nodes_file, permissions};
 use crate::runtime::os::disk_space::existing_directory;
+use crate::runtime::os::owner::owner_reference;
 use crate::runtime::server::descriptors::ClusterShape;
 use crate::runtime::server::first_start::has_never_served;
 use crate::runtime::server::serve_error::ServeError;
@@ -79,11 +80,17 @@ fn data_directory(config: &Config, opened: Result<Node, NodeError>) -> Finding {
     let path = directory.display();
     match opened {
         Ok(node) if node.removed => Finding::failed(NodeError::Removed { directory: config.data_dir.clone() }),
-        Ok(_) if let Some(file) = permissions::file_of_root(directory) => Finding::Warning(format!(
-            "{} belongs to root, so the owner of {path} may get a denied permission; run `sudo chown -R \
-             --reference={path} {path}`",
-            file.display()
-        )),
+        Ok(_)
+            if let Some(((reference, _), file)) =
+                owner_reference(directory).zip(permissions::file_of_root(directory)) =>
+        {
+            Finding::Warning(format!(
+                "{} belongs to root, so the owner of {reference} may get a denied permission; run `sudo chown -R \
+                 --reference={reference} {path}`",
+                file.display(),
+                reference = reference.display()
+            ))
+        }
         Ok(node) => Finding::Passed(format!("{path} is formatted; stores: {}", node.shape.stores)),
         Err(NodeError::NoDataDirectory { directory }) if config.is_for_member() => {
             Finding::failed(ServeError::NoMember(directory))

@@ -46,10 +46,9 @@ pub(crate) fn check_writable(directory: &Path) -> Result<(), PermissionDenied> {
     check(directory, files_of_stores(directory), true)
 }
 
-/// A file of root in the directory of another user. Root gets no error for it, but a server of that user would.
+/// A file of root in the directory. Root gets no error for it, but a server of another user would.
 pub(crate) fn file_of_root(directory: &Path) -> Option<PathBuf> {
-    owner_of(directory).filter(|owner| *owner != 0)?;
-    all_files(directory).into_iter().find(|path| owner_of(path) == Some(0))
+    all_files(directory).into_iter().find(|path| path != directory && owner_of(path) == Some(0))
 }
 
 fn owner_of(path: &Path) -> Option<u32> {

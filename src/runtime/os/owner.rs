@@ -3,7 +3,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
@@ -13,7 +13,17 @@ use rustix::process::{
 };
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
 
+use crate::node_file;
 use crate::runtime::os::journal::{self, Priority};
+
+/// What shows that a data directory is not root's: the directory itself, or else a node file. A service may write to a
+/// directory of root through its group.
+pub(crate) fn owner_reference(directory: &Path) -> Option<(PathBuf, fs::Metadata)> {
+    let paths = [directory.to_path_buf(), directory.join(node_file::FILE), directory.join(node_file::COPY_FILE)];
+    paths
+        .into_iter()
+        .find_map(|path| fs::metadata(&path).ok().filter(|found| found.uid() != 0).map(|found| (path, found)))
+}
 
 /// If this is root, and the directory belongs to another user: makes that user the owner of all files that this thread
 /// creates, and the threads that it starts later. They keep root's capabilities.
@@ -21,9 +31,8 @@ use crate::runtime::os::journal::{self, Priority};
 /// A change of owner afterwards would miss the files of a command that is killed.
 pub(crate) fn create_files_for_owner_of(directory: &Path) {
     // The command itself creates a missing directory, or reports why it cannot be read.
-    let Ok(found) = fs::metadata(directory) else { return };
+    let Some((_, found)) = owner_reference(directory) else { return };
     if geteuid().is_root()
-        && found.uid() != 0
         && let Err(error) = act_as_owner(&found)
     {
         // A container may forbid it. The command works all the same, and the log may not have been started yet.
