@@ -598,6 +598,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },
     Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
     Mutant { name: "fast-stores-get-more", what: "re-replication fills the stores of a node unevenly" },
+    Mutant { name: "successors-ignored", what: "the replicas of a rebuilt node go to other nodes first" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
     Mutant { name: "hosts-ignored", what: "two replicas of a shard are placed on one host without need" },
     Mutant { name: "leaving-nodes-awaited", what: "a move waits for a silent node although that is leaving" },

@@ -20,6 +20,9 @@
 //! A new replica goes to a host without another one if possible, and balancing never raises their number on a host. But
 //! hosts are not zones: no replica moves only because it shares a host, and a lost host does not pause repair.
 //!
+//! The replicas of a leaving node go to its *successor*, the active node at the same address, unless memory, disk space,
+//! zones or hosts favour another node. They wait a minute for it to start, except in shards that miss another replica.
+//!
 //! The stores of a returning node start one after another, and each replica counts as dead until its own leader has
 //! reached it. So these replicas get a minute to answer. They move to another store of their own node only when that
 //! has been running for `dead-after`.
@@ -35,6 +38,7 @@ mod leaders;
 mod problems;
 mod repair;
 mod splits;
+mod successors;
 
 pub use splits::{shards_max, splits_pending};
 
@@ -58,6 +62,8 @@ pub(crate) const ANSWER_MICROS_MAX: u64 = DEAD_AFTER_MICROS_MIN;
 const TARGET_UNREACHABLE_MICROS_MAX: u64 = 60_000_000;
 /// After a node has returned, its replicas have this long to answer before they are re-replicated to other nodes.
 const RETURN_MICROS_MAX: u64 = 60_000_000;
+/// After its admission, a successor has this long to report before the replicas of the old node go to other nodes.
+const SUCCESSOR_MICROS_MAX: u64 = 60_000_000;
 /// A move is reported as slow if it takes this much longer than its bytes need at the lowest rate of transfers.
 const SLOW_MOVE_MICROS: u64 = 120_000_000;
 /// A store is full when it uses this much of its memory limit.
@@ -93,6 +99,8 @@ pub struct Observed {
     /// How long ago each node came back from a long outage, or first reported to this controller, microseconds. A node
     /// that is missing here has been running for long, or is unseen.
     pub returned_micros: BTreeMap<NodeId, u64>,
+    /// How long ago this controller has admitted each new node, microseconds.
+    pub admitted_micros: BTreeMap<NodeId, u64>,
     /// The nodes that have no disk space for replicas.
     pub disk_full: BTreeSet<NodeId>,
     /// For how long each shard that is moving has had its placement, microseconds.

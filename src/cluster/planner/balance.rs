@@ -35,7 +35,10 @@ impl Layout {
             return;
         }
 
+        // A successor only looks empty. It needs its room for the replicas of the old node.
         let mut is_done = vec![false; self.nodes.len()];
+        self.unfilled_successors().for_each(|node| is_done[node] = true);
+
         let mut is_busy = vec![false; self.stores.len()];
         // Whether an emptier store has to finish receiving. Until then only what would go there in the end moves.
         let mut is_waiting = false;

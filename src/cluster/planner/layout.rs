@@ -37,7 +37,11 @@ pub(super) struct NodeEntry {
     /// Whether it has no disk space for replicas. It then gets only replicas that must move and have no other place.
     pub(super) is_disk_full: bool,
     /// Its address for other nodes, or nothing. Replicas need one also to move between the node's own stores.
-    peer_address: String,
+    pub(super) peer_address: String,
+    /// If it is leaving: the active node at its address.
+    pub(super) successor: Option<usize>,
+    /// Whether it is a successor that does not answer yet, and still has time to start.
+    pub(super) is_awaited: bool,
     /// The weight of the leaders that should be here.
     pub(super) leader_weight: u64,
     /// Whether a shard has, had or should have a replica here.
@@ -166,6 +170,8 @@ struct Candidate {
     in_zone: usize,
     /// Number of other replicas on its host.
     on_host: usize,
+    /// False for the successor of the node that the replica leaves.
+    is_elsewhere: bool,
     /// Its share of memory in use, rounded.
     level: u64,
     /// Nodes of other replicas with which its node has no shard in common yet.
@@ -199,6 +205,7 @@ impl Layout {
             is_forecast,
         };
         layout.add_nodes(state, observed);
+        layout.find_successors(observed);
 
         layout.meta_replication_factor = layout.meta_size(state.locations_of(map, ShardId::META).len());
 
@@ -212,10 +219,11 @@ impl Layout {
     }
 
     /// How many replicas the meta shard should have, if it has `placed` now. That depends on the nodes that are present.
-    /// A drained node counts even if it is silent.
+    /// A drained or awaited node counts even if it is silent.
     fn meta_size(&self, placed: usize) -> usize {
         let is_present = |node: &&NodeEntry| {
-            node.state == NodeState::Active && (node.is_drained || node.silent_micros <= self.dead_after_micros)
+            let is_expected = node.is_drained || node.is_awaited;
+            node.state == NodeState::Active && (is_expected || node.silent_micros <= self.dead_after_micros)
         };
         let size_by = |domain: fn(&NodeEntry) -> usize| {
             let domains = self.nodes.iter().filter(is_present).map(domain).collect();
@@ -288,6 +296,8 @@ impl Layout {
                 is_usable: record.state == NodeState::Active && !is_drained && is_seen,
                 is_disk_full: observed.disk_full.contains(&described.node),
                 peer_address: described.peers.clone(),
+                successor: None,
+                is_awaited: false,
                 leader_weight: 0,
                 has_replicas: false,
             });
@@ -603,7 +613,7 @@ impl Layout {
         !self.is_forecast && (is_receiving || store.receives_next && !mutant!("stores-receive-all-at-once"))
     }
 
-    /// Whether a store may have a replica of the shard, and works.
+    /// Whether a store may have a replica of the shard, and works or is awaited.
     pub(super) fn may_receive(&self, store: usize, shard: usize) -> bool {
         let StoreEntry { node, is_suspect, .. } = self.stores[store];
         if self.shards[shard].returning.contains(&node) && !mutant!("returning-nodes-copy-their-replicas") {
@@ -613,7 +623,7 @@ impl Layout {
         // The nodes that a dry run imagines have no addresses.
         let has_links = !node.peer_address.is_empty() || self.nodes.len() > 1;
         // The meta shard is in the first store of each node.
-        node.is_usable && has_links && !is_suspect && (shard != 0 || store == node.stores.start)
+        (node.is_usable || node.is_awaited) && has_links && !is_suspect && (shard != 0 || store == node.stores.start)
     }
 
     /// How many of these stores are in the same zone as the node.
@@ -647,15 +657,18 @@ impl Layout {
     pub(super) fn target(&self, shard: usize, others: &[usize], is_urgent: bool) -> Result<usize, Obstacle> {
         let bytes = self.shards[shard].bytes;
         let step = self.step();
+        let successor = self.successor_for(shard, others);
+        let is_eligible = |node: usize| self.nodes[node].is_usable || successor == Some(node);
 
         // Find the best of all stores, and the best of those that are not busy. A node has only one replica of a shard.
         let mut best: Option<Candidate> = None;
         let mut best_free: Option<Candidate> = None;
         let is_other = |node: usize| others.iter().any(|other| self.stores[*other].node == node);
         let mut obstacle = self.drained_without(shard).map_or(Obstacle::Nodes, Obstacle::Drained);
-        for (at, node) in self.nodes.iter().enumerate().filter(|(at, node)| node.is_usable && !is_other(*at)) {
+        for (at, node) in self.nodes.iter().enumerate().filter(|(at, _)| is_eligible(*at) && !is_other(*at)) {
             let in_zone = self.in_zone(at, others.iter().copied());
             let on_host = self.on_host(at, others.iter().copied());
+            let is_elsewhere = successor != Some(at);
             let strangers = self.strangers(at, others.iter().copied());
             for store in node.stores.clone().filter(|store| self.may_receive(*store, shard)) {
                 if self.shards[shard].replicas.iter().any(|replica| replica.store == store) {
@@ -671,19 +684,26 @@ impl Layout {
                 let level = (share / step) as u64;
                 let is_disk_full = node.is_disk_full;
                 let share_bits = share.to_bits();
-                let candidate = Candidate { is_disk_full, in_zone, on_host, level, strangers, share_bits, store };
+                let candidate =
+                    Candidate { is_disk_full, in_zone, on_host, is_elsewhere, level, strangers, share_bits, store };
                 if best.is_none_or(|best| candidate < best) {
                     best = Some(candidate);
                 }
-                if best_free.is_none_or(|best| candidate < best) && !self.is_busy(store) {
+                let is_free = !self.is_busy(store) && (node.is_usable || self.is_forecast);
+                if is_free && best_free.is_none_or(|best| candidate < best) {
                     best_free = Some(candidate);
                 }
             }
         }
 
+        // A forecast takes it that the successor starts.
+        let best = best.ok_or(obstacle)?;
+        if self.node_of(best.store).is_awaited && !self.is_forecast {
+            return Err(Obstacle::Successor(self.node_of(best.store).number));
+        }
+
         // Even an urgent replica waits for a busy store, rather than go to a node without disk space, or to the host of
         // another replica: nothing would move it away from there.
-        let best = best.ok_or(obstacle)?;
         let is_as_safe = |free: &Candidate| free.is_disk_full == best.is_disk_full && free.on_host <= best.on_host;
         let free = best_free.filter(is_as_safe).ok_or(Obstacle::Busy)?;
         let excess = f64::from_bits(free.share_bits) - f64::from_bits(best.share_bits);
@@ -693,6 +713,13 @@ impl Layout {
         let emptiest = &self.stores[best.store];
         let is_uneven = emptiest.node == self.stores[free.store].node && excess > self.step();
         if is_uneven && !emptiest.is_silent && !mutant!("fast-stores-get-more") {
+            return Err(Obstacle::Busy);
+        }
+
+        // A replica that may wait for a successor also waits while that is busy, or while a better zone is. From another
+        // node, it would have to move again.
+        let is_detour = (free.in_zone, free.is_elsewhere) > (best.in_zone, best.is_elsewhere);
+        if successor.is_some() && is_detour && !emptiest.is_silent {
             return Err(Obstacle::Busy);
         }
 

@@ -18,6 +18,8 @@ pub(super) enum Obstacle {
     Nodes,
     /// Only drained nodes could take it, such as this node.
     Drained(NodeNumber),
+    /// It should go to this successor of its node, which has not started yet.
+    Successor(NodeNumber),
     /// No store has enough memory.
     Memory,
     /// Too few of its other replicas are reachable.
@@ -180,6 +182,7 @@ impl fmt::Display for Obstacle {
             Obstacle::Drained(node) => {
                 write!(f, "only drained nodes can take replicas; wait, or run `dkc node drain {node} --end`")
             }
+            Obstacle::Successor(node) => write!(f, "they wait up to a minute for its successor; start node {node}"),
             Obstacle::Memory => f.write_str("no other store has enough memory; add a node, or raise --memory-max"),
             Obstacle::Members => f.write_str("too few of the other replicas are reachable; start their nodes"),
         }

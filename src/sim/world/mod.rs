@@ -248,6 +248,7 @@ impl World {
                 opened: false,
                 process: None,
                 zone: if prng.chance(1, 2) { String::new() } else { format!("zone {}", prng.below(3)) },
+                machine: id,
                 moves: 0,
                 saved_cluster: Arc::default(),
                 is_removed: false,

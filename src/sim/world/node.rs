@@ -59,6 +59,8 @@ pub(super) struct SimNode {
     pub(super) opened: bool,
     pub(super) process: Option<Process>,
     pub(super) zone: String,
+    /// The number in its address for other nodes. A rebuild keeps it.
+    pub(super) machine: u64,
     /// How often it was restarted with a new address.
     pub(super) moves: u32,
     /// The nodes of the cluster, as it has saved them.

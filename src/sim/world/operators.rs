@@ -25,13 +25,13 @@ impl World {
 
     /// What a node says about itself.
     pub(super) fn description(&self, node: usize) -> NodeDescription {
-        let id = self.nodes[node].id;
+        let SimNode { id, machine, .. } = self.nodes[node];
         let port = 8400 + u64::from(self.nodes[node].moves);
         // In a quarter of the worlds, the nodes share three hosts. A slow world demands that a new node gets a replica.
         // Balancing must give it none if it shares its host with one node, and its zone with another.
         let peers = match self.config.founding_map.routing_seed % 4 {
-            0 if !self.is_slow() => format!("host{}:{}", id.0 % 3, port + 200 * id.0),
-            _ => format!("node{id}:{port}"),
+            0 if !self.is_slow() => format!("host{}:{}", machine % 3, port + 200 * machine),
+            _ => format!("node{machine}:{port}"),
         };
         NodeDescription {
             node: id,

@@ -173,6 +173,7 @@ impl Controller {
             observed.unseen.extend(self.heard(node).is_none().then_some(node));
         }
         observed.returned_micros.extend(self.returned.iter().map(|(node, at)| (*node, since(now, *at))));
+        observed.admitted_micros.extend(self.admitted.iter().map(|(node, at)| (*node, since(now, *at))));
 
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));

@@ -9,7 +9,7 @@ fn on_host(node: u64, host: &str, shape: Shape) -> NodeDescription {
 }
 
 /// A new cluster with a node on each of these hosts. Its replicas were placed without regard to them.
-fn founded_on(hosts: &[&str]) -> World {
+pub(super) fn founded_on(hosts: &[&str]) -> World {
     let mut world = World::new(1, hosts.len() as u64, PLAIN, 24, 3, 1 << 20);
     for (node, host) in (1..).zip(hosts) {
         world.state.apply(&ClusterCommand::Describe(on_host(node, host, PLAIN))).expect("the same node");
@@ -18,7 +18,7 @@ fn founded_on(hosts: &[&str]) -> World {
 }
 
 impl World {
-    fn join_on(&mut self, node: u64, host: &str, shape: Shape) {
+    pub(super) fn join_on(&mut self, node: u64, host: &str, shape: Shape) {
         let description = on_host(node, host, shape);
         assert!(self.change(ClusterChange::Join { invitation: node, replaces: None, description }));
         self.silent_micros.insert(NodeId(node), 0);
@@ -35,7 +35,7 @@ impl World {
     }
 
     /// Settles, and checks after each step that no host has a majority.
-    fn settle_on_different_hosts(&mut self, is_slow: bool) {
+    pub(super) fn settle_on_different_hosts(&mut self, is_slow: bool) {
         for _ in 0..200 {
             self.step(is_slow);
             assert_eq!(self.host_majorities(), 0);

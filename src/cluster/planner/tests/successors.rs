@@ -1,4 +1,4 @@
-//! Tests of a node that is replaced at its own address, by a successor with another number of stores.
+//! Tests of a node that is replaced at its own address, by a successor that may have another number of stores.
 
 use super::*;
 use crate::types::ids::StoreId;
@@ -15,8 +15,14 @@ fn shape(stores: u16) -> Shape {
 impl World {
     /// Stops a node, and admits its successor.
     fn rebuild(&mut self, old: u64, stores: u16) -> NodeId {
+        self.replace(old, description(old, shape(stores)))
+    }
+
+    /// The same, for a successor that is like this except for its id and addresses.
+    fn replace(&mut self, old: u64, like: NodeDescription) -> NodeId {
         let number = self.state.nodes().count() as u64 + 1;
-        let description = NodeDescription { node: NodeId(number), ..description(old, shape(stores)) };
+        let NodeDescription { clients, peers, .. } = self.state.find(NodeId(old)).expect("known").1.description.clone();
+        let description = NodeDescription { node: NodeId(number), clients, peers, ..like };
         let replaces = Some(NodeNumber(old as u32));
         assert!(self.change(ClusterChange::Join { invitation: number, replaces, description }));
         self.silent_micros.extend([(NodeId(old), STEP_MICROS), (NodeId(number), 0)]);
@@ -26,6 +32,25 @@ impl World {
 
     fn replicas_of(&self, node: NodeId) -> BTreeMap<StoreLocation, usize> {
         self.replicas().into_iter().filter(|(at, _)| at.node == node).collect()
+    }
+
+    fn shards_of(&self, node: NodeId) -> BTreeSet<ShardId> {
+        let held = self.groups.iter().filter(|(_, group)| group.voters.iter().any(|at| at.node == node));
+        held.map(|(shard, _)| *shard).collect()
+    }
+
+    /// The shards whose replicas the next plan takes from a node.
+    fn taken_from(&self, node: NodeId, observed: &Observed) -> BTreeSet<ShardId> {
+        let mut placements = plan(&self.state, &self.map, observed).placements;
+        placements.retain(|(_, stores)| stores.iter().all(|at| at.node != node));
+        &placements.into_iter().map(|(shard, _)| shard).collect() & &self.shards_of(node)
+    }
+
+    /// Plans twice before a node starts.
+    fn start_late(&mut self, node: NodeId) {
+        self.silent_micros.insert(node, STEP_MICROS);
+        (0..2).for_each(|_| _ = self.step(false));
+        self.silent_micros.insert(node, 0);
     }
 
     fn is_removed(&self, node: u64) -> bool {
@@ -100,4 +125,89 @@ fn re_replication_waits_for_the_emptiest_store_only_while_that_answers() {
     }
     assert_eq!(world.replicas()[&open], 2);
     assert!(placements(&world, ANSWER_MICROS_MAX + 1).iter().any(|(_, stores)| stores.contains(&open)));
+}
+
+#[test]
+fn a_successor_gets_the_replicas_of_the_old_node_and_nothing_else_moves() {
+    for seed in 0..24 {
+        let (nodes, stores) = (4 + seed % 3, 1 + seed as u16 % 4);
+        let mut world = World::new(seed, nodes, shape(stores), 4 * nodes as u32 * u32::from(stores), 3, SHARD_BYTES);
+        world.settle(false);
+        let before = world.shards_of(NodeId(2));
+        let successor = world.rebuild(2, stores);
+        world.start_late(successor);
+        assert!(world.problems[0].contains(&format!("successor; start node {}", nodes + 1)), "{:?}", world.problems);
+        world.settle(true);
+        assert_eq!((world.copied.len(), world.shards_of(successor)), (before.len(), before), "seed {seed}");
+        assert!(world.is_removed(2));
+    }
+}
+
+#[test]
+fn a_rebuild_of_one_of_four_nodes_on_three_hosts_gives_no_host_a_majority() {
+    let mut world = hosts::founded_on(&["a", "b", "c"]);
+    world.join_on(4, "a", PLAIN);
+    world.settle(false);
+    for old in 1..=4 {
+        let successor = world.replace(old, description(old, PLAIN));
+        world.start_late(successor);
+        world.settle_on_different_hosts(true);
+        assert!(world.is_removed(old));
+    }
+}
+
+#[test]
+fn an_ignored_successor_is_noticed() {
+    assert_caught("successors-ignored", a_rebuild_of_one_of_four_nodes_on_three_hosts_gives_no_host_a_majority);
+}
+
+#[test]
+fn replicas_wait_a_minute_for_a_successor_also_across_controllers() {
+    let mut world = World::new(1, 4, shape(1), 12, 3, SHARD_BYTES);
+    let successor = world.rebuild(1, 1);
+    for (admitted_seconds, silent_seconds, waits) in
+        [(Some(59), 100, true), (Some(60), 100, false), (None, 59, true), (None, 60, false)]
+    {
+        world.silent_micros.insert(NodeId(1), silent_seconds * 1_000_000);
+        let mut observed = world.observe();
+        observed.unseen.insert(successor);
+        observed.admitted_micros.extend(admitted_seconds.map(|seconds: u64| (successor, seconds * 1_000_000)));
+        assert_eq!(world.taken_from(NodeId(1), &observed).is_empty(), waits, "{admitted_seconds:?} {silent_seconds}");
+    }
+
+    world.silent_micros.insert(successor, STEP_MICROS);
+    world.settle(true);
+    assert!(world.is_removed(1) && world.shards_of(successor).is_empty(), "it never starts");
+}
+
+#[test]
+fn a_shard_that_misses_another_replica_does_not_wait_for_a_successor() {
+    let mut world = World::new(1, 7, shape(4), 28, 5, SHARD_BYTES);
+    let successor = world.rebuild(1, 4);
+    world.silent_micros.extend([(successor, STEP_MICROS), (NodeId(4), STEP_MICROS)]);
+    let taken = world.taken_from(NodeId(1), &world.observe());
+    assert!(!taken.is_empty() && taken.is_subset(&world.shards_of(NodeId(4))), "{taken:?}");
+}
+
+#[test]
+fn memory_disk_space_zones_and_drains_count_for_a_successor_too() {
+    let zoned = Shape { zones: 3, ..shape(1) };
+    for obstacle in ["memory", "disk", "zone", "drain"] {
+        let mut world = World::new(1, 6, zoned, 24, 3, SHARD_BYTES);
+        world.settle(false);
+        world.change(ClusterChange::Configure(ClusterSettings { balance: false, ..*world.state.settings() }));
+        let like = match obstacle {
+            "memory" => description(1, Shape { memory_bytes_max: SHARD_BYTES, ..zoned }),
+            "zone" => description(2, zoned),
+            _ => description(1, zoned),
+        };
+        let successor = world.replace(1, like);
+        world.disk_full.extend((obstacle == "disk").then_some(successor));
+        world.change(ClusterChange::Drain { node: NodeNumber(7), micros: (obstacle == "drain").into() });
+        world.start_late(successor);
+        assert!(!world.copied.is_empty(), "{obstacle}: they do not wait");
+        world.settle(true);
+        assert!(world.is_removed(1), "{obstacle}");
+        assert!(world.copied.iter().all(|(shard, at)| *shard == ShardId::META || at.node != successor), "{obstacle}");
+    }
 }

@@ -4,7 +4,8 @@
 //! - With a majority it finishes, and nothing is lost.
 //! - No shard has a replica on the old node when its files are deleted.
 //!
-//! The successor is a further node of the world, which stays away until it has the data directory.
+//! The successor is a further node of the world, at the old node's address. It stays away until it has the data
+//! directory.
 
 use std::sync::Arc;
 
@@ -99,7 +100,8 @@ impl World {
             opened: false,
             process: None,
             zone: self.nodes[old].zone.clone(),
-            moves: 0,
+            machine: self.nodes[old].machine,
+            moves: self.nodes[old].moves,
             saved_cluster: Arc::default(),
             is_removed: false,
             levels: NodeLevels::new(self.levels.last),
@@ -190,6 +192,7 @@ mod tests {
     use crate::mutant::assert_caught;
     use crate::sim::sabotage::Sabotage;
     use crate::sim::world::damage::rebuilds::*;
+    use crate::types::cluster::ClusterSettings;
 
     /// Rebuilds a node in the first worlds that can, after a short time of faults.
     fn rebuild_nodes(worlds: usize, is_majority_lost: bool) {
@@ -223,5 +226,53 @@ mod tests {
     fn a_rebuild_without_a_majority_leaves_the_node_as_it_was() {
         rebuild_nodes(2, true);
         assert_caught("files-moved-before-admission", || rebuild_nodes(1, true));
+    }
+
+    /// Rebuilds a node beside an empty spare node. The successor starts after the old replicas count as dead.
+    fn rebuild_with_a_late_start(mut world: World) -> Result<(), String> {
+        (world.mistakes_disks, world.move_odds) = (false, u64::MAX);
+        world.nodes.iter_mut().for_each(|node| (node.zone, node.memory_bytes_max) = (String::new(), None));
+        world.open_all()?;
+        world.begin_with_namespaces()?;
+        world.heal()?;
+        world.away.clear();
+        world.repair_clocks();
+        world.fast_forward("there is no controller", |world| !world.roster.is_empty())?;
+        for change in [
+            ClusterChange::Configure(ClusterSettings { balance: false, ..*world.roster.settings() }),
+            ClusterChange::Join { invitation: world.invitation(3), replaces: None, description: world.description(3) },
+        ] {
+            world.ask_for(change);
+            world.fast_forward("the operator gets no reply", |world| world.asked_change.is_none())?;
+        }
+        world.settle()?;
+
+        world.stop_nodes(&[1])?;
+        let mut rebuild = Rebuild::begin(world.nodes[1].id, world.add_successor(1));
+        assert!(world.request_admission(1, world.position_of(rebuild.successor), ADMISSION_MICROS_MAX)?);
+        let start = world.now.plus(6_000_000);
+        world.fast_forward("time does not pass", |world| world.now >= start)?;
+        assert!(world.run_rebuild(&mut rebuild, 1, ADMISSION_MICROS_MAX)?);
+        world.fast_forward("the old node is not removed", |world| rebuild.may_delete_old_files(&world.roster))?;
+
+        world.settle()?;
+        let state = world.cluster_state().ok_or("there is no controller")?;
+        for shard in world.shards() {
+            let stores = state.locations_of(&world.config.founding_map, shard);
+            assert!(stores.iter().any(|at| at.node == rebuild.successor), "shard {shard} went elsewhere");
+        }
+        world.check_at_end()
+    }
+
+    #[test]
+    fn the_replicas_of_a_rebuilt_node_wait_for_its_successor() {
+        let check = || {
+            let mut all = (0..).map(|seed| World::new(seed, Sabotage::None, None)).filter(|world| !world.is_slow());
+            let has_spare = |world: &World| world.config.founders.len() == 3 && world.nodes.len() > 3;
+            let world = all.find(|world| world.has_controller() && !world.levels.is_upgrading() && has_spare(world));
+            assert_eq!(world.map(rebuild_with_a_late_start), Some(Ok(())));
+        };
+        check();
+        assert_caught("successors-ignored", check);
     }
 }

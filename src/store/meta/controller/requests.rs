@@ -30,8 +30,11 @@ impl Controller {
         change: &ClusterChange,
         is_changing: bool,
     ) -> Option<PartResult> {
-        // The request counts as contact with the new node, until that reports.
-        if let ClusterChange::Join { description, .. } = change {
+        // The request counts as contact with the new node, until that reports. But replicas wait for a successor from
+        // this time on, and its retries must not prolong that.
+        if let ClusterChange::Join { description, replaces, .. } = change
+            && (replaces.is_none() || state.find(description.node).is_none())
+        {
             self.admitted.insert(description.node, now);
         }
 

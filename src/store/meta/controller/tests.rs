@@ -386,3 +386,18 @@ fn the_status_counts_a_parent_or_its_children_and_misses_no_leader() {
     let check = controller.check_drain(NOW, &state, &map, NodeNumber(2));
     assert_eq!(check, DrainCheck::Pending);
 }
+
+#[test]
+fn the_retries_of_an_admitted_successor_do_not_prolong_the_wait_for_it() {
+    let (mut state, mut controller) = begin(report([0, 0, 0, 500]));
+    let (clients, peers) = ("db4:7400".into(), "db4:8400".into());
+    let description =
+        NodeDescription { node: NodeId(5), incarnation: 5, stores: 1, clients, peers, ..Default::default() };
+    let join = ClusterChange::Join { invitation: 5, replaces: Some(NodeNumber(4)), description };
+    for waited in [0, 50 * SECOND] {
+        let now = NOW.plus(waited);
+        controller.refusal(now, &state, &map(3), &join, false);
+        state.apply(&ClusterCommand::Change(join.clone())).expect("admitted");
+        assert_eq!(controller.observed(now, &state, &map(3)).admitted_micros[&NodeId(5)], waited);
+    }
+}
