@@ -157,7 +157,7 @@ pub(super) fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterSta
         Err(NodeError::Removed { directory: data_dir.into() })
     } else if node.awaits_admission() {
         impossible("this node was not admitted to the cluster yet, so it has no data to rebuild; start it")
-    } else if node.member().is_none() || nodes_file::contacts(node, state).len() < 2 {
+    } else if is_single_server(node, state) {
         impossible(
             "this server knows no other node to get its data from. `dkc-server salvage` saves what is left of it, and \
              `dkc restore` loads that into a new server",
@@ -171,6 +171,11 @@ pub(super) fn check_rebuildable(data_dir: &Path, node: &Node, state: &ClusterSta
     } else {
         Ok(())
     }
+}
+
+/// Whether the node is the only one of its cluster, as far as it knows.
+pub(super) fn is_single_server(node: &Node, state: &ClusterState) -> bool {
+    !node.awaits_admission() && (node.member().is_none() || nodes_file::contacts(node, state).len() < 2)
 }
 
 /// Does the remaining steps, and saves the progress after each. Returns false if `pause` has ended the wait.

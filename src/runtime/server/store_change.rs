@@ -3,17 +3,18 @@
 //! Once the successor is admitted, the old node cannot return, and each of its shards lacks a replica. So all that could
 //! keep the successor from starting, or from taking these replicas, is refused before.
 
+mod capacity;
+
 use std::time::Duration;
 
 use super::checks;
 use super::descriptors::{ClusterShape, DescriptorBudget};
 use super::join_request::{RETRY_MICROS_MAX, RETRY_MICROS_MIN};
 use super::ports::{Ports, advertised_addresses, bind_admin, bound_addresses};
-use super::rebuild::{check_rebuildable, successor};
+use super::rebuild::{check_rebuildable, is_single_server, successor};
 use super::serve_error::ServeError;
-use crate::client::blocking::Client;
-use crate::client::{ClientError, Credentials, Options, QuotaUse, ReadQuotaUse};
-use crate::cluster::planner::{FULL_PERCENT, shards_max};
+use crate::client::blocking::{Client, Surveyor};
+use crate::client::{ClientError, Credentials, Options};
 use crate::cluster::rebuild::Step;
 use crate::cluster::state::ClusterState;
 use crate::gateway::login::operator_token;
@@ -25,12 +26,13 @@ use crate::runtime::data_dir::rebuild_file::RebuildFile;
 use crate::runtime::os::clock::{Clock, unix_seconds};
 use crate::runtime::os::disk_space::free_bytes_for;
 use crate::runtime::os::memory;
-use crate::types::cluster::{ClusterStatus, NodeState, NodeStatus};
+use crate::types::cluster::ClusterStatus;
 use crate::types::ids::{FormatLevel, Micros, NodeId};
 use crate::types::user::OPERATOR;
+use capacity::{Replies, Shards, Stores};
 
-/// A quota with a higher use counts as this. Otherwise a quota that is reached would demand endless splits.
-const QUOTA_PERCENT_MAX: u64 = 80;
+/// How long a node has to tell its sizes. A hung node must not use up the command's timeout.
+const SURVEY_MICROS_MAX: u64 = 10_000_000;
 
 /// A node that should get a number of stores.
 pub(crate) struct StoreChange<'a> {
@@ -72,22 +74,42 @@ impl StoreChange<'_> {
         if is_admitted || self.old.shape == self.new.shape {
             return Ok(false);
         }
+        if is_single_server(&self.old, &self.state) {
+            return Err(refused(
+                "a single server has no other node to get its data from. Add a node with `dkc-server join --stores \
+                 N`, and decommission this server; see docs/operating/change-stores.md"
+                    .into(),
+            ));
+        }
         check_rebuildable(&self.config.data_dir, &self.old, &self.state)?;
         if self.old.level < FormatLevel::CALLS {
             return Err(refused("the cluster's format level is too low; run `dkc cluster finalize` first".into()));
         }
 
         // If the reply to an earlier attempt was lost, a refusal would come too late.
-        let (status, quotas) = self.ask_cluster(timeout_micros)?;
+        let (status, shards) = self.ask_cluster(timeout_micros)?;
         let is_listed = |id: NodeId| status.nodes.iter().any(|node| node.description.node == id);
         if self.begun.as_ref().is_some_and(|file| is_listed(file.rebuild.successor)) {
             return Ok(false);
         }
 
         self.check_settings()?;
-        let shards = Shards::of(&status, &quotas, &self.old, self.memory_bytes());
-        shards.check(self.new.shape.stores).map_err(refused)?;
+        if status.settings.copies < 3 {
+            return Err(refused(
+                "with fewer than three replicas, its shards have no majority without it; add a node with \
+                 `dkc-server join --stores N`, and decommission this node"
+                    .into(),
+            ));
+        }
+
+        // The machine comes first: the next check may advise a split, which cannot be undone.
         self.check_machine(shards.bytes_held())?;
+        let stores = Stores {
+            count: self.new.shape.stores,
+            memory_bytes: self.memory_bytes(),
+            old_memory_bytes: self.old_memory_bytes().unwrap_or(0),
+        };
+        shards.check(stores).map_err(refused)?;
         Ok(true)
     }
 
@@ -128,12 +150,20 @@ impl StoreChange<'_> {
     }
 
     /// The memory for the successor's counters. If no setting gives it, the server may have one that this command lacks,
-    /// so the memory of its last start is the limit.
+    /// so the memory of its last start is the limit, unless that was the default.
     fn memory_bytes(&self) -> u64 {
-        let last = self.state.find(self.old.node).map(|(_, record)| &record.description);
-        let last = last.map(|last| last.memory_bytes_max.saturating_mul(last.stores.into()));
-        let limit = last.filter(|bytes| *bytes > 0 && self.config.memory_bytes_max.is_none());
+        let old_stores = self.old.shape.stores;
+        // The division among the stores rounds down.
+        let is_default = |bytes: u64| self.config.memory_bytes_for(old_stores).abs_diff(bytes) < old_stores.into();
+        let limit =
+            self.old_memory_bytes().filter(|bytes| self.config.memory_bytes_max.is_none() && !is_default(*bytes));
         self.config.memory_bytes_for(self.new.shape.stores).min(limit.unwrap_or(u64::MAX))
+    }
+
+    /// The memory for counters at the old node's last start.
+    fn old_memory_bytes(&self) -> Option<u64> {
+        let last = &self.state.find(self.old.node)?.1.description;
+        Some(last.memory_bytes_max.saturating_mul(last.stores.into())).filter(|bytes| *bytes > 0)
     }
 
     /// Checks descriptors, memory and disk space. The replicas take `data_bytes` of memory, and their checkpoints about
@@ -163,9 +193,8 @@ impl StoreChange<'_> {
         }
     }
 
-    /// Asks the cluster as the built-in user, until the leaders of all shards have reported their sizes. Also returns
-    /// the use of the quotas on one node.
-    fn ask_cluster(&self, timeout_micros: u64) -> Result<(ClusterStatus, Vec<QuotaUse>), ServeError> {
+    /// Asks the cluster as the built-in user, until each shard has a leader and a known size.
+    fn ask_cluster(&self, timeout_micros: u64) -> Result<(ClusterStatus, Shards), ServeError> {
         let token = operator_token(self.old.secrets()?.signing(), &self.state);
         let credentials = Credentials::new(self.old.ca_pem()?).with_login(OPERATOR, token);
         // This node is probably stopped, so it comes last.
@@ -173,21 +202,28 @@ impl StoreChange<'_> {
         contacts.rotate_left(1);
         let options = Options::new(&contacts).timeout(Duration::from_micros(timeout_micros));
         let options = options.client_name("dkc-server rebuild").cluster(self.old.cluster).credentials(&credentials);
-        let mut client = Client::with_options(&options.map_err(|error| refused(error.to_string()))?);
+        let options = options.map_err(|error| refused(error.to_string()))?;
 
-        // Older servers do not know the call for quotas.
-        let has_quotas = self.old.level >= FormatLevel::QUOTAS;
+        let mut client = Client::with_options(&options);
+        let mut surveyor = Surveyor::new(options.timeout(Duration::from_micros(timeout_micros.min(SURVEY_MICROS_MAX))));
         let mut ask = || -> Result<_, ClientError> {
             let status = client.cluster_status()?;
-            Ok((status, if has_quotas { client.control(ReadQuotaUse)?.quotas } else { Vec::new() }))
+            let nodes = surveyor.survey()?.nodes;
+            Ok(Replies { status, nodes, quotas: surveyor.quotas().to_vec() })
         };
+        let map = self.old.cluster_map();
 
         let clock = Clock::start();
         let mut pause_micros = RETRY_MICROS_MIN;
         loop {
             let why = match ask() {
-                Ok((status, quotas)) if status.shards_without_leader == 0 => return Ok((status, quotas)),
-                Ok((status, _)) => format!("{} shards have no leader", status.shards_without_leader),
+                Ok(Replies { status, .. }) if status.shards_without_leader > 0 => {
+                    format!("{} shards have no leader", status.shards_without_leader)
+                }
+                Ok(replies) => match Shards::of(&replies, &map, self.old.node) {
+                    Ok(shards) => return Ok((replies.status, shards)),
+                    Err(why) => why,
+                },
                 Err(ClientError::Refused { code, text }) if !code.is_transient() => {
                     return Err(refused(format!(
                         "the cluster does not tell its status ({text}); start this node, so that it learns the present \
@@ -207,211 +243,4 @@ impl StoreChange<'_> {
 
 fn refused(why: String) -> ServeError {
     ServeError::StoresNotChanged(why)
-}
-
-/// The shards of a cluster, and the part of them that the successor would hold.
-#[derive(Clone, Copy, Debug)]
-struct Shards {
-    /// How many there are. During a round of splits, the number before it: the largest shards decide.
-    count: u64,
-    /// The highest number that splits can give.
-    count_max: u64,
-    copies: u64,
-    /// The memory of one replica of all shards.
-    bytes: u64,
-    /// The memory of the successor.
-    own_memory: u64,
-    /// It would hold this many of `shards`, which include the meta shard.
-    own_replicas: u64,
-    shards: u64,
-    /// The highest use of a quota.
-    quota_percent: u64,
-}
-
-impl Shards {
-    fn of(status: &ClusterStatus, quotas: &[QuotaUse], old: &Node, own_memory: u64) -> Shards {
-        let sum = |numbers: &mut dyn Iterator<Item = u64>| numbers.fold(0, u64::saturating_add);
-        let (shards, copies) = (u64::from(status.shards.max(1)), u64::from(status.settings.copies));
-
-        // The old node's replicas show what zones and memory give this machine. If it has lost them, it gets an equal
-        // share. In any case it gets all that has no other node.
-        let is_old = |node: &&NodeStatus| node.description.node == old.node;
-        let others = status.nodes.iter().filter(|node| node.state == NodeState::Active && !is_old(node)).count() as u64;
-        let held = status.nodes.iter().find(is_old).map(|node| u64::from(node.replicas)).filter(|held| *held > 0);
-        let own_replicas = held.unwrap_or(shards * copies / (others + 1)).max(shards * copies.saturating_sub(others));
-
-        // A node that leads a shard has reported its memory. Its replicas include its share of the meta shard's.
-        let reporting = status.nodes.iter().filter(|node| node.leaders > 0);
-        let used = sum(&mut reporting.clone().map(|node| node.memory_bytes));
-        let replicas = sum(&mut reporting.map(|node| node.replicas.into()));
-
-        let founding = u64::from(old.shape.shards);
-        let count_max = shards_max(&old.cluster_map()) as u64;
-        Shards {
-            count: (founding << (u64::from(status.splits) / founding + 1).ilog2()).min(count_max),
-            count_max,
-            copies,
-            bytes: (used / replicas.max(1)).saturating_mul(shards),
-            own_memory,
-            own_replicas: own_replicas.min(shards),
-            shards,
-            quota_percent: quotas.iter().map(QuotaUse::percent).max().unwrap_or(0),
-        }
-    }
-
-    /// How many of `count` shards the successor would hold.
-    fn held(&self, count: u64) -> u64 {
-        count * self.own_replicas / self.shards
-    }
-
-    fn bytes_held(&self) -> u64 {
-        self.bytes / self.count * self.held(self.count)
-    }
-
-    /// Checks that each store gets a shard, and that the store with the most has room for them, also in each quota.
-    fn check(&self, stores: u16) -> Result<(), String> {
-        if self.copies < 3 {
-            return Err("with fewer than three replicas, its shards have no majority without it; add a node with \
-                        `dkc-server join --stores N`, and decommission this node"
-                .into());
-        }
-        let stores = u64::from(stores);
-        let room = self.own_memory / stores / 100 * FULL_PERCENT;
-        let quota_percent = self.quota_percent.min(QUOTA_PERCENT_MAX);
-        let most = |count: u64| self.held(count).div_ceil(stores);
-        let fits_memory = |count: u64| most(count).saturating_mul(self.bytes / count) < room;
-        let fits_quotas = |count: u64| most(count) * stores * quota_percent < self.held(count) * 100;
-        let mut counts = (0..).map(|splits| self.count << splits).take_while(|count| *count <= self.count_max);
-
-        match counts.find(|count| self.held(*count) >= stores && fits_memory(*count) && fits_quotas(*count)) {
-            Some(count) if count == self.count => Ok(()),
-            Some(count) => Err(format!(
-                "the shards are too large for {stores} stores. The node would hold {} of them, each store gets \
-                 1/{stores} of the memory and of a quota, and no shard splits while a replica is missing. Split them \
-                 first, while all nodes run: `dkc cluster set --min-shards {count}`. Then wait until `dkc node list` \
-                 no longer says `splitting`",
-                self.held(self.count)
-            )),
-            None if self.held(self.count_max) < stores => Err(format!(
-                "the node would hold at most {} shards, so choose fewer --stores",
-                self.held(self.count_max)
-            )),
-            None if fits_memory(self.count_max) => Err(format!(
-                "a memory quota is {} % used, and each store gets 1/{stores} of it. That is too little for a store with \
-                 {} of the node's {} shards, and they cannot split further; raise the quota, or choose fewer --stores",
-                self.quota_percent,
-                most(self.count_max),
-                self.held(self.count_max)
-            )),
-            None => Err(format!(
-                "its shards need {} MiB, and {stores} stores take replicas only up to {FULL_PERCENT} % of their {} MiB; \
-                 raise --memory-max, or delete keys",
-                self.bytes_held() >> 20,
-                self.own_memory >> 20
-            )),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::runtime::data_dir::cluster_file::ClusterFile;
-    use crate::types::cluster::{ClusterSettings, NodeDescription};
-
-    const GIB: u64 = 1 << 30;
-    /// Three nodes of 100 GiB, which are half full.
-    const THREE: Shards = Shards {
-        count: 12,
-        count_max: 3_072,
-        copies: 3,
-        bytes: 50 * GIB,
-        own_memory: 100 * GIB,
-        own_replicas: 13,
-        shards: 13,
-        quota_percent: 0,
-    };
-
-    #[test]
-    fn the_named_split_is_the_smallest_that_passes() {
-        let six = Shards { own_replicas: 7, bytes: 100 * GIB, ..THREE };
-        for (shards, stores, needed) in [
-            (THREE, 1, 12),
-            (THREE, 12, 12),
-            (THREE, 13, 24),
-            (THREE, 32, 48),
-            // Each store gets a shard, but one with two would be too full.
-            (THREE, 11, 24),
-            (Shards { bytes: 70 * GIB, ..THREE }, 32, 96),
-            // A store with two of twelve shards would be over its tenth of a quota.
-            (Shards { quota_percent: 85, bytes: GIB, ..THREE }, 6, 12),
-            (Shards { quota_percent: 80, bytes: GIB, ..THREE }, 10, 48),
-            (Shards { quota_percent: 50, bytes: GIB, ..THREE }, 10, 12),
-            (Shards { quota_percent: 900, bytes: GIB, ..THREE }, 10, 48),
-            (six, 6, 12),
-            (six, 8, 24),
-        ] {
-            assert_eq!(Shards { count: needed, ..shards }.check(stores), Ok(()), "{shards:?} {stores}");
-            if needed > shards.count {
-                let refusal = shards.check(stores).expect_err("too large");
-                assert!(refusal.contains(&format!("`dkc cluster set --min-shards {needed}`")), "{refusal}");
-            }
-        }
-    }
-
-    #[test]
-    fn no_split_is_named_if_none_helps() {
-        for (shards, advice) in [
-            (Shards { bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
-            (Shards { count_max: 24, ..THREE }, "at most 24 shards, so choose fewer --stores"),
-            (Shards { count_max: 48, quota_percent: 80, ..THREE }, "raise the quota"),
-            (Shards { count_max: 48, quota_percent: 80, bytes: 90 * GIB, ..THREE }, "raise --memory-max"),
-            (Shards { copies: 1, ..THREE }, "join --stores"),
-            (Shards { bytes: u64::MAX, own_memory: 0, ..THREE }, "raise --memory-max"),
-        ] {
-            assert!(shards.check(32).is_err_and(|refusal| refusal.contains(advice)), "{shards:?}");
-        }
-    }
-
-    #[test]
-    fn the_successor_holds_what_the_old_node_holds_and_all_that_has_no_other_node() {
-        let addresses = [("db1:7400".to_owned(), "db1:8400".to_owned())];
-        let old = ClusterFile::new(&addresses, 1, 24, 1).expect("possible").node(1, 64 << 20).expect("there");
-        // The replicas of the old node depend on its zone. It has none if they were re-replicated.
-        for (others, replicas, held) in [(5, 25, 24), (5, 7, 6), (5, 0, 11), (2, 7, 24)] {
-            let description = NodeDescription { node: old.node, ..NodeDescription::default() };
-            let mut nodes = vec![NodeStatus::default(); others];
-            nodes.push(NodeStatus { description, replicas, ..NodeStatus::default() });
-            let settings = ClusterSettings { copies: 3, ..ClusterSettings::default() };
-            let status = ClusterStatus { nodes, settings, shards: 25, ..ClusterStatus::default() };
-            assert_eq!(Shards::of(&status, &[], &old, GIB).held(24), held, "{others} {replicas}");
-        }
-    }
-
-    #[test]
-    fn a_round_of_splits_counts_when_it_is_complete() {
-        let addresses = ["db1", "db2", "db3"].map(|host| (format!("{host}:7400"), format!("{host}:8400")));
-        let file = ClusterFile::new(&addresses, 1, 12, 3).expect("possible");
-        let old = file.node(1, 64 << 20).expect("there");
-        for (splits, count) in [(0, 12), (11, 12), (12, 24), (35, 24), (36, 48)] {
-            let shards = 13 + splits;
-            let node = |node: NodeId| NodeStatus {
-                description: NodeDescription { node, stores: 1, memory_bytes_max: GIB, ..NodeDescription::default() },
-                replicas: shards,
-                // The stopped node has not reported to this controller.
-                leaders: u32::from(node != old.node),
-                memory_bytes: if node == old.node { 0 } else { u64::from(shards) << 20 },
-                ..NodeStatus::default()
-            };
-            let status = ClusterStatus {
-                nodes: file.nodes.iter().map(|member| node(member.node)).collect(),
-                settings: ClusterSettings { copies: 3, ..ClusterSettings::default() },
-                shards,
-                splits,
-                ..ClusterStatus::default()
-            };
-            let found = Shards::of(&status, &[], &old, GIB);
-            assert_eq!((found.count, found.held(count), found.bytes), (count, count, u64::from(shards) << 20));
-        }
-    }
 }

@@ -30,7 +30,7 @@ pub(crate) fn warning(node: &Node, state: &ClusterState, single_server_stores: u
         };
         format!(
             "this node has {}, and a store uses one core; a single server would choose {single_server_stores} here. To \
-             use the cores, {remedy}; see docs/operating/sizing.md",
+             use the cores, {remedy}; see docs/operating/change-stores.md",
             show_stores(own.stores)
         )
     })

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use dkc::client::Credentials;
 use dkc::client::blocking::{Client, Connection};
+use dkc::client::{Credentials, EventBatch, EventOptions};
 use dkc::node_file::checksum::with_checksum;
 use dkc::runtime::data_dir::node::Node;
 use dkc::types::cluster::{NodeState, NodeStatus};
@@ -15,7 +15,7 @@ use dkc::types::prng::Prng;
 
 use crate::harness::hosts::{HOSTS, Hosts, script_after};
 use crate::harness::operator::{copy_directory, failure, files, killed_at_rename, options};
-use crate::harness::server::{await_that, stdout};
+use crate::harness::server::{Server, await_that, bare_command, command, stdout};
 
 /// The cluster replaces a node after `dead-after`, if that is less than 10 seconds.
 fn deployed(stores_max: u16, settings: &str) -> Hosts {
@@ -101,7 +101,8 @@ fn a_node_gets_more_stores_in_place_unless_its_successor_would_be_stranded() {
 
     // These work while the node runs.
     assert!(stdout(&run(&mut rebuild(&hosts, 2, "--stores 1"))).contains("nothing was rebuilt"));
-    let inner = rebuild(&hosts, 2, "--stores 12");
+    // It also needs a split, but that would not help on this machine.
+    let inner = rebuild(&hosts, 2, "--stores 13");
     for (command, why) in [
         (&mut rebuild(&hosts, 2, "--stores 13"), "`dkc cluster set --min-shards 24`"),
         (rebuild(&hosts, 2, "--stores 2").env("DKC_STORES", "1"), "DKC_STORES=1 in the environment would keep"),
@@ -148,11 +149,44 @@ fn a_node_gets_more_stores_in_place_unless_its_successor_would_be_stranded() {
 }
 
 #[test]
+fn the_event_ids_of_one_key_must_fit_into_one_store_and_its_part_of_a_quota() {
+    let mut hosts = deployed(1, "memory_max = '64MiB'");
+    let mut client = admin(&hosts);
+    for batch in 0..60 {
+        let mut events = EventBatch::new(EventOptions::default()).unwrap();
+        (0..1_000).for_each(|id| events.push(b"total", 1, format!("{batch}-{id}").as_bytes()).unwrap());
+        client.increment_events(events).unwrap();
+    }
+    let check = |hosts: &Hosts, flags, expected| {
+        let said = failure(&rebuild(hosts, 2, flags).output().unwrap());
+        assert!(said.contains(expected), "{flags}: {said}");
+    };
+
+    // The ids take about 2.3 MiB.
+    check(&hosts, "--stores 12 --memory-max 16MiB", "the event ids of one key");
+    check(&hosts, "--stores 4 --memory-max 16MiB", "have passed");
+    stdout(&hosts.run("dkc cluster set --memory-quota =10%; until dkc status | grep -q quota; do sleep 1; done"));
+    check(&hosts, "--stores 4", "Raise the quota");
+    check(&hosts, "--stores 2", "have passed");
+    check(&hosts, "--stores 2 --memory-max 32MiB", "shrink from 64 to 32 MiB");
+}
+
+#[test]
+fn a_single_server_is_told_how_to_get_more_stores() {
+    let folder = tempfile::tempdir().unwrap();
+    let _server = Server::await_ready(command(folder.path()).arg("--stores=1"));
+    let said =
+        failure(&bare_command().args(["rebuild", "--stores=2", "--data-dir"]).arg(folder.path()).output().unwrap());
+    assert!(said.contains("join --stores") && !said.contains("salvage"), "{said}");
+}
+
+#[test]
 #[ignore = "takes about two minutes"]
 fn the_loop_of_the_manual_goes_to_four_stores_and_back_to_two_at_full_size() {
     let mut hosts = deployed(4, "");
     let ledger = Ledger::start(&hosts);
-    let script = script_after(include_str!("../../../docs/operating/sizing.md"), "### Change the number of stores");
+    let script =
+        script_after(include_str!("../../../docs/operating/change-stores.md"), "# Change the number of stores");
     for (stores, last_node) in [(4, 6), (2, 9), (2, 9)] {
         stdout(&hosts.run(&script.replace("--stores 8", &format!("--stores {stores}"))));
         (0..HOSTS.len()).for_each(|host| await_replicas(&hosts, host, stores));
