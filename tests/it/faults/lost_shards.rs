@@ -5,16 +5,30 @@ use std::collections::BTreeSet;
 use dkc::client::Options;
 use dkc::client::core::Config;
 use dkc::client::tokio::Client;
+use dkc::types::ids::ShardId;
 use tokio::task::JoinSet;
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
-use crate::harness::server::TEST_TIMEOUT;
+use crate::harness::server::{TEST_TIMEOUT, await_that};
 
 /// More than a client's places.
 const WAITING: i64 = 1_500;
 /// With those, more than a session's window.
 const HEALTHY: i64 = 3_000;
+
+/// The meta shard begins with three replicas. It must have its five to survive the fault.
+fn await_meta_shard(cluster: &Cluster) {
+    let mut client = cluster.client(TEST_TIMEOUT);
+    await_that("the meta shard has five voters", || {
+        let statuses = (0..cluster.len()).map(|node| cluster.connect(node).status().expect("it runs"));
+        let mut replicas = statuses.flat_map(|status| status.stores).flat_map(|store| store.shards);
+        replicas.any(|one| one.shard == ShardId::META && one.peers.iter().filter(|peer| peer.is_voter).count() == 4)
+            && client.cluster_status().expect("all nodes run").nodes.iter().all(|node| node.pending_replicas == 0)
+    });
+    // A new session is a later entry of the meta shard, so the change is committed by then.
+    client.increment("first", 1).expect("all nodes run");
+}
 
 /// Two nodes, a key whose shard needs one of them, and a key whose shard does not.
 fn choose_fault(cluster: &Cluster) -> ([usize; 2], String, String) {
@@ -48,6 +62,7 @@ fn start(client: &Client, key: &str, calls: i64) -> JoinSet<i64> {
 #[test]
 fn calls_for_a_lost_shard_let_others_pass_and_count_once_when_it_returns() {
     let mut cluster = Cluster::with_login(Setup { nodes: 5, stores: 2, shards: 10, flags: SECURE, ..Setup::default() });
+    await_meta_shard(&cluster);
     let (nodes, lost, healthy) = choose_fault(&cluster);
     let with_limit = Options::from(Config { requests_max: 2_000, ..Config::new(&cluster.endpoints()) });
     let with_limit = with_limit.timeout(TEST_TIMEOUT).credentials(&cluster.credentials("admin.pem")).expect("valid");

@@ -17,6 +17,7 @@ const PAGES: [&str; 7] = [
     "benches/README.md",
 ];
 const MANIFEST: &str = include_str!("../../../Cargo.toml");
+const MOVE_SCRIPT: &str = include_str!("../../clients/python/move_from_redis.py");
 
 /// The text of all [`PAGES`].
 fn pages() -> String {
@@ -48,7 +49,9 @@ fn the_commands_in_the_documents_exist() {
     let lines = pages.lines().filter_map(|line| line.strip_prefix("$ ").or(is_bare(line).then_some(line)));
     for command in lines.flat_map(|line| line.split("  #").next().unwrap_or_default().trim().split(" && ")) {
         let command = command.split(" > ").next().unwrap_or_default().replace("\"$event_time\"", "2026-12-24T18:30");
-        let is_prefix = |word: &&str| *word == "sudo" || word.starts_with("REDISCLI_AUTH=");
+        let is_prefix = |word: &&str| {
+            ["sudo", "AWS_LC_SYS_NO_JITTER_ENTROPY=1"].contains(word) || word.starts_with("REDISCLI_AUTH=")
+        };
         // The shell removes the quotes around a pattern.
         let words: Vec<&str> = command.split(' ').skip_while(is_prefix).map(|word| word.trim_matches('\'')).collect();
         match words[..] {
@@ -99,7 +102,8 @@ fn may_have_flag(code: &str, flag: &str) -> bool {
     let mut words = code.split_whitespace();
     let (first, programs) = (words.next().unwrap_or_default(), programs());
     let Some(mut command) = programs.iter().find(|program| program.get_name() == first) else {
-        return programs.iter().any(|program| has_flag(program, flag));
+        return programs.iter().any(|program| has_flag(program, flag))
+            || MOVE_SCRIPT.contains(&format!("add_argument(\"--{flag}\""));
     };
     for word in words {
         let Some(below) = command.find_subcommand(word) else { break };
