@@ -8,7 +8,7 @@
 //! | its log waits for the segment, or soon may | large pieces, without a pause |
 //! | no log of the node is in use | its share of one large piece, without a pause |
 //! | zeros are *due*: two for each byte of its log, and for each spare segment that it lacks | those, at once |
-//! | otherwise | a small piece when it is its turn. The node has one turn for each [`PAUSE`] |
+//! | otherwise | a small piece when it is its turn. The node has one turn for each `PAUSE` |
 //!
 //! Due zeros alone complete the spare segments when half of the present one is used. A saturated disk takes one piece
 //! for each log write. So after a large log write, a piece is larger than usual.
