@@ -21,7 +21,7 @@ pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
 pub use network::{NETWORK, SICK_NODES};
-pub use partial_failures::{FULL_WINDOWS, PARTIAL_FAILURES};
+pub use partial_failures::PARTIAL_FAILURES;
 pub use quotas::QUOTAS;
 pub use splits::SPLITS;
 pub use turn::{BUDGET, TURN};
@@ -86,6 +86,10 @@ pub const NODE: &[Mutant] = &[
     Mutant {
         name: "loss-taken-for-never-sent",
         what: "a client reports requests as never sent although they were on a connection that broke",
+    },
+    Mutant {
+        name: "full-windows-move-their-writes",
+        what: "a write that holds up a window is sent again in the next session",
     },
     Mutant { name: "numbers-after-close", what: "a client sends requests in a session that it is closing" },
     Mutant {
@@ -795,7 +799,6 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         COMPRESSION,
         ID_BACKUPS,
         QUOTAS,
-        FULL_WINDOWS,
         PARTIAL_FAILURES,
         CAUGHT_BY_TESTS,
     ]
@@ -805,7 +808,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
 
 /// The bugs that the simulator of whole nodes must find.
 pub fn simulated() -> impl Iterator<Item = &'static Mutant> {
-    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS, BUCKETS, FULL_WINDOWS].into_iter().flatten()
+    [NODE, CLUSTER, TURN, NETWORK, SICK_NODES, EVENTS, BUCKETS].into_iter().flatten()
 }
 
 /// The result of a search for an injected bug.

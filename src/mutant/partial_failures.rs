@@ -2,14 +2,9 @@
 
 use super::Mutant;
 
-/// The simulator must find them with applications whose windows are small.
-pub const FULL_WINDOWS: &[Mutant] = &[Mutant {
-    name: "writes-in-doubt-renumbered",
-    what: "a waiting write gets a new number although it may be applied",
-}];
-
 /// Each is named in the test that finds it.
 pub const PARTIAL_FAILURES: &[Mutant] = &[
+    Mutant { name: "writes-in-doubt-renumbered", what: "a waiting write gets a new number although it may be applied" },
     Mutant { name: "waiting-writes-fill-the-window", what: "one write that waits stops all writes of its client" },
     Mutant { name: "full-sessions-retired-first", what: "a client gives up its session although it can open no other" },
     Mutant { name: "waiting-retries-unlimited", what: "thousands of waiting requests are retried twice a second" },

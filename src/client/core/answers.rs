@@ -264,7 +264,7 @@ impl Client {
     }
 
     /// A request was not applied, and its session has ended: it gets a new number in the next session.
-    fn renumber(&mut self, id: OpId) {
+    pub(super) fn renumber(&mut self, id: OpId) {
         let Some(pending) = self.operations.get_mut(&id) else { return };
         if let Some(SessionNumber { key, sequence }) = pending.number.take()
             && let Some(numbers) = self.sessions.get_mut(&key)

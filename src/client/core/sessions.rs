@@ -53,6 +53,9 @@ impl Client {
 
             // Answers make room in a full window, unless its first number is unresolved or waits for a fault.
             if !numbers.has_room(bytes) {
+                if let Some(first) = numbers.first_operation().filter(|_| mutant!("full-windows-move-their-writes")) {
+                    return self.renumber(first);
+                }
                 let is_held_up = self.is_held_up(now, numbers);
                 if numbers.is_stuck() || (is_held_up && mutant!("full-sessions-retired-first")) {
                     self.retire(key);

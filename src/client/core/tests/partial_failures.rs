@@ -211,6 +211,26 @@ fn sessions_are_limited_and_refused_writes_do_not_use_them_up() {
 }
 
 #[test]
+fn a_write_keeps_its_number_while_any_attempt_may_be_applied() {
+    fn check() {
+        for (first_answer, is_kept) in [(ErrorCode::Unknown, true), (ErrorCode::Overloaded, false)] {
+            let (mut script, link) = Script::warm();
+            script.client.session_sizes.sessions_max = 2;
+            script.submit("a", LONG).expect("room");
+            for code in [first_answer, ErrorCode::Unavailable] {
+                let (id, stamp) = script.increment(link);
+                assert_eq!(stamp.sequence, Sequence(2));
+                script.write(link, |encoder, out| encoder.error(out, id, code, ""));
+                script.wait(2 * STEP);
+            }
+            assert_eq!(script.increment(link).1.sequence == Sequence(2), is_kept);
+        }
+    }
+    check();
+    mutant::assert_caught("writes-in-doubt-renumbered", check);
+}
+
+#[test]
 fn an_overloaded_shard_gets_backpressure_and_no_further_session() {
     let refusing = Fault { code: Some(ErrorCode::Overloaded), after_micros: 0 };
     for fault in [refusing, Fault { code: None, after_micros: SECOND / 2 }] {
