@@ -120,12 +120,7 @@ pub fn host_of(address: &str) -> &str {
 #[must_use]
 pub fn is_loopback(address: &str) -> bool {
     let host = host_of(address).trim_matches(['[', ']']);
-    // The engine may not use the networking modules of the standard library.
-    // A resolver reads a number with a leading zero as octal, so 0127.0.0.1 is another machine.
-    let octets: Result<Vec<u8>, _> = host.split('.').map(str::parse).collect();
-    let is_ipv4_loopback = host.starts_with("127.") && octets.is_ok_and(|octets| octets.len() == 4);
-    let is_ipv6_loopback = host.contains(':') && host.trim_start_matches(['0', ':']) == "1";
-    host == "localhost" || is_ipv4_loopback || is_ipv6_loopback
+    host == "localhost" || host.parse().is_ok_and(|ip: core::net::IpAddr| ip.is_loopback())
 }
 
 /// A change that an operator asks for, or a new node.

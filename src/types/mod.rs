@@ -25,4 +25,4 @@ pub mod warning;
 pub(crate) mod window;
 
 pub use counting::{calendar, consistency, event, keys, namespace, operation, throttle, totals, update};
-pub use text::{escape, units};
+pub use text::{escape, plural, units};

@@ -25,6 +25,7 @@ use crate::runtime::server::serve_error::ServeError;
 use crate::store::checkpoint::StoreDir;
 use crate::store::salvage::{Salvage, SalvageConfig, SalvagedReplica, SalvagedStore};
 use crate::types::ids::{ShardId, StoreId};
+use crate::types::plural::counted;
 use crate::wal::{WalConfig, WalIdentity};
 
 const DIVERGED: &str = "which a replica check has found to be WRONG; a restore prefers any other file";
@@ -149,14 +150,8 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let notes = [
         (log.unreadable_bytes > 0, format!("{} bytes of the log cannot be read", log.unreadable_bytes)),
         (log.is_start_damaged, "the start of the log is damaged or missing".to_owned()),
-        (
-            log.gaps > 0,
-            format!("{} bytes are missing in the log, in {}", log.gap_bytes, counted(log.gaps, "gap", "gaps")),
-        ),
-        (
-            log.lost_headers > 0,
-            format!("the log lacks {}", counted(log.lost_headers, "segment header", "segment headers")),
-        ),
+        (log.gaps > 0, format!("{} bytes are missing in the log, in {}", log.gap_bytes, counted(log.gaps, "gap"))),
+        (log.lost_headers > 0, format!("the log lacks {}", counted(log.lost_headers, "segment header"))),
         (log.is_end_damaged, "the end of the log is damaged or missing".to_owned()),
     ];
     let notes = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note));
@@ -164,7 +159,7 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
     let mut text: String = notes.map(|note| format!("store {store}: {note}\n")).collect();
 
     for SalvagedReplica { shard, freshness, has_diverged, keys, pieces, .. } in &found.replicas {
-        let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key", "keys") };
+        let content = if *shard == ShardId::META { "session names".to_owned() } else { counted(*keys, "key") };
         let is_damaged = pieces.iter().any(|piece| piece.is_damaged);
         let complete_before = if is_damaged { None } else { freshness.complete_before };
         let freshness = Freshness { complete_before, ..*freshness };
@@ -180,7 +175,7 @@ fn describe_store(store: StoreId, found: &SalvagedStore) -> String {
 
 fn describe_freshness(freshness: &Freshness) -> String {
     let mut text = format!("up to entry {} of term {}", freshness.last.index, freshness.last.term);
-    let lost = counted(freshness.entries_lost, "entry", "entries");
+    let lost = counted(freshness.entries_lost, "entry");
     match (freshness.entries_lost, freshness.may_lack_more) {
         (0, false) => {}
         (0, true) => text += "; entries MAY BE LOST",
@@ -203,13 +198,13 @@ fn summary(node: &Node, replicas: &[SalvagedReplica], totals: Totals, file: &Pat
     // Each split that the replicas show has added a shard.
     let map = node.cluster_map();
     let splits: BTreeSet<ShardId> = shards.iter().flat_map(|shard| map.ancestors_of(*shard)).collect();
-    let keys = counted(totals.keys, "key", "keys");
+    let keys = counted(totals.keys, "key");
     let found = shards.len();
     let all = map.shards.len() + splits.len();
 
     let mut text = format!("salvaged {keys} from {found} of {all} shards\n");
     if totals.ids > 0 {
-        text += &format!("salvaged {}\n", counted(totals.ids, "event id", "event ids"));
+        text += &format!("salvaged {}\n", counted(totals.ids, "event id"));
     }
     text += &describe_losses(replicas, totals.ids > 0);
     text += "Requests that were never answered may be included.\n";
@@ -247,10 +242,6 @@ fn describe_losses(replicas: &[SalvagedReplica], has_ids: bool) -> String {
         text += "The damage may have taken refusals, too. An event that was refused may now be stored as counted.\n";
     }
     text
-}
-
-fn counted(count: u64, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
 }
 
 fn create_output(path: &Path, data_dir: &Path) -> Result<OutputFile, SalvageError> {

@@ -71,13 +71,6 @@ impl Outbox {
         debug_assert!(self.is_empty(), "the effects of the last turn were carried out");
     }
 
-    /// Runs the rest of a turn, after the core has got its input.
-    pub fn finish_turn(&mut self, now: Micros, core: &mut Core) {
-        core.tick(now);
-        core.run(now, self);
-        core.run_background_work(now, self);
-    }
-
     /// Whether no effect has left the core.
     #[must_use]
     pub fn is_empty(&self) -> bool {

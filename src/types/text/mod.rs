@@ -1,4 +1,6 @@
-//! The text forms of keys, times and sizes.
+//! The text forms of keys, counts, times and sizes.
 
 pub mod escape;
+#[doc(hidden)]
+pub mod plural;
 pub mod units;

@@ -313,6 +313,9 @@ fn the_speed_up_by_stores_is_measured_and_drawn() {
     let saved: Value = serde_json::from_slice(&fs::read(folder.path().join("c.json")).unwrap()).expect("JSON");
     for routed in [7, 8].map(|position| &saved["clusters"][1]["loads"][position]) {
         assert!(routed["connected_stores"] == 2 && routed["speed_up"].as_f64() > Some(0.0), "{routed}");
+        for figure in ["stores_busy_percent", "log_writing_percent", "log_bytes_per_second"] {
+            assert!(routed[figure].as_f64() > Some(0.0), "{figure}: {routed}");
+        }
     }
     bench_in(folder.path(), "report c.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("Speed-up by stores"));

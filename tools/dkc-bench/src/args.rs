@@ -66,7 +66,8 @@ pub(crate) enum Command {
     ///
     /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards. With --stores, it
     /// also gets routed batches and events, with a connection for each store. Their rates show the speed-up by cores, as
-    /// long as each store and each thread of the generator has a core.
+    /// long as each store and each thread of the generator has a physical core. For each cluster, it reports how busy
+    /// the stores were, what their logs wrote, and what has probably limited the rate.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
     /// Start servers, load keys, and measure the memory of a counter, beside Valkey if it is installed
@@ -317,7 +318,7 @@ pub(crate) struct ClustersArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64))]
     pub(crate) nodes: u8,
 
-    /// Numbers of shards; a cluster is started for each [default: 3,64,256,1024; with --stores, the server's default]
+    /// Numbers of shards; a cluster is started for each [default: 3,64,256,1024; with --stores, one for each store]
     #[arg(
         long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64)

@@ -57,6 +57,7 @@ mod validate;
 use args::{Args, Command, RunArgs};
 use clap::{CommandFactory, FromArgMatches, builder::Resettable, error::ErrorKind};
 use dkc::client::ClientError;
+use dkc::types::plural::counted;
 use plan::Plan;
 use results::environment::Environment;
 use results::output::Output;
@@ -64,7 +65,6 @@ use results::report::Report;
 use run::Outcome;
 use std::io::{self, Write};
 use std::process::ExitCode;
-use topology::counted;
 
 /// The validation failed, a connection broke, or any other failure without an exit code of its own.
 const EXIT_OTHER: u8 = 1;

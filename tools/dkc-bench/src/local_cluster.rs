@@ -1,7 +1,10 @@
 //! A `dkc-server local` that the benchmark starts.
 
 use crate::process::Folder;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use dkc::types::limits::WAL_SEGMENTS_MIN;
+use dkc::wal::parse_segment_file_name;
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -10,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const START_MAX: Duration = Duration::from_secs(600);
+const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How long the nodes may take to end after their parent process was killed.
 const END_MAX: Duration = Duration::from_secs(5);
 
@@ -26,7 +30,7 @@ pub(crate) struct LocalCluster {
 
 impl LocalCluster {
     /// Starts a cluster in `folder`. The nodes inherit the environment of `server`, which has no arguments yet. `flags`
-    /// are further flags of `dkc-server local`.
+    /// are further flags of `dkc-server local`. Returns when the start no longer uses the disk.
     ///
     /// # Errors
     /// The program cannot be run, ends, or does not get ready in time.
@@ -62,8 +66,36 @@ impl LocalCluster {
             }
             cluster.endpoint = line.strip_prefix("ready ").unwrap_or_default().to_owned();
         }
+
+        // A new store fills its spare log segments with zeros. Log writes would wait behind those.
+        while !has_spare_segments(&cluster.folder.0, nodes)? {
+            ensure!(
+                Instant::now() < deadline,
+                "the stores lack log segments after {} s; choose a faster disk with more space by --dir",
+                START_MAX.as_secs()
+            );
+            thread::sleep(POLL_PAUSE);
+        }
         Ok(cluster)
     }
+}
+
+/// Whether each store of the new cluster in `folder` has all its log segments. A segment gets its name when it is
+/// filled and synced. The files tell that also of older servers.
+fn has_spare_segments(folder: &Path, nodes: u8) -> anyhow::Result<bool> {
+    let names = |folder: &Path| {
+        let files = fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
+        anyhow::Ok(files.flatten().filter_map(|file| file.file_name().into_string().ok()))
+    };
+    for node in (1..=nodes).map(|node| folder.join(format!("node-{node}"))) {
+        for store in names(&node)?.filter(|name| name.starts_with("store-")) {
+            let segments = names(&node.join(store).join("wal"))?.filter_map(|name| parse_segment_file_name(&name));
+            if (segments.count() as u64) < WAL_SEGMENTS_MIN {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 impl Drop for LocalCluster {
@@ -73,7 +105,31 @@ impl Drop for LocalCluster {
         let since = Instant::now();
         let is_running = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         while self.nodes.iter().any(is_running) && since.elapsed() < END_MAX {
-            thread::sleep(Duration::from_millis(10));
+            thread::sleep(POLL_PAUSE);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dkc::types::ids::SegmentEpoch;
+    use dkc::wal::{segment_file_name, unfinished_file_name};
+
+    #[test]
+    fn a_cluster_has_its_spare_segments_when_the_last_store_has_finished_its_last_one() {
+        let folder = Folder::create(&std::env::temp_dir()).expect("a folder");
+        let create = |store: &str, name: String| {
+            let log = folder.0.join(store).join("wal");
+            fs::create_dir_all(&log).and_then(|()| fs::write(log.join(name), "")).expect("written");
+        };
+        let (slowest, last) = ("node-2/store-001", SegmentEpoch(WAL_SEGMENTS_MIN));
+        for store in ["node-1/store-000", "node-2/store-000", slowest] {
+            (1..last.0).for_each(|epoch| create(store, segment_file_name(SegmentEpoch(epoch))));
+            create(store, if store == slowest { unfinished_file_name(last) } else { segment_file_name(last) });
+        }
+        assert_eq!([1, 2].map(|nodes| has_spare_segments(&folder.0, nodes).ok()), [Some(true), Some(false)]);
+        create(slowest, segment_file_name(last));
+        assert_eq!([2, 3].map(|nodes| has_spare_segments(&folder.0, nodes).ok()), [Some(true), None]);
     }
 }

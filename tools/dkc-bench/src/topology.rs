@@ -3,6 +3,7 @@
 use crate::plan::Plan;
 use dkc::client::blocking::Survey;
 use dkc::types::ids::NodeNumber;
+use dkc::types::plural::counted;
 use dkc::wire::client::Welcome;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,11 +91,6 @@ impl Topology {
             "loaded_shards": self.loaded_shards,
         })
     }
-}
-
-/// A number with its noun: `1 node`, `3 nodes`.
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// The number of the node at each store's address, as `dkc status` shows it.

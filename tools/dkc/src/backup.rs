@@ -5,7 +5,7 @@
 
 use crate::args::BackupArgs;
 use crate::input::source::shown;
-use crate::output::backups::{self, counted};
+use crate::output::backups;
 use crate::requests::periods::{Retention, in_scope};
 use crate::requests::{quotas, ranges, users};
 use crate::warn;
@@ -21,6 +21,7 @@ use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::SESSION_NAMES_MAX;
 use dkc::types::namespace::{PartScope, TableKey};
+use dkc::types::plural::counted;
 use dkc::wire::calls::backups::{CatalogReply, ReadCatalog, ReadFullCatalog};
 use dkc::wire::calls::users::ListUsers;
 use indicatif::{HumanBytes, HumanCount, HumanDuration, ProgressBar};
@@ -40,9 +41,14 @@ pub(crate) fn run(client: &mut Client, args: &BackupArgs) -> anyhow::Result<u8> 
     let started = Instant::now();
     let totals = write_file(client, args).map_err(|error| explain(error, args));
     let Totals { keys, ids, bytes, .. } = totals.context("the backup has failed")?;
-    warn(&format!("{} backed up in {}: {}", counted(keys, "key"), HumanDuration(started.elapsed()), HumanBytes(bytes)));
+    warn(&format!(
+        "{} backed up in {}: {}",
+        counted(HumanCount(keys), "key"),
+        HumanDuration(started.elapsed()),
+        HumanBytes(bytes)
+    ));
     if ids > 0 {
-        warn(&format!("{} backed up", counted(ids, "event id")));
+        warn(&format!("{} backed up", counted(HumanCount(ids), "event id")));
     }
     Ok(0)
 }

@@ -13,7 +13,6 @@ mod spool;
 
 use crate::args::{ExportArgs, Format};
 use crate::commands::namespace;
-use crate::output::backups::counted;
 use crate::output::keys::{FORMULA_STARTS, escape};
 use crate::output::spreadsheet::{tsv_key, unquoted_csv_key};
 use crate::output::write_line;
@@ -25,6 +24,7 @@ use dkc::client::Scope;
 use dkc::client::blocking::Client;
 use dkc::output_file::{AtomicFile, is_standard_output};
 use dkc::types::operation::KeyState;
+use dkc::types::plural::counted;
 use indicatif::{HumanCount, HumanDuration, ProgressBar, ProgressStyle};
 use sort::Sorter;
 use spool::Spool;
@@ -93,7 +93,7 @@ pub(crate) fn run(client: &mut Client, format: Format, args: &ExportArgs) -> any
         write(client, format, args)
     })?;
     if written.deadlines_left_out > 0 {
-        let keys = counted(written.deadlines_left_out, "key");
+        let keys = counted(HumanCount(written.deadlines_left_out), "key");
         warn(&format!(
             "the deadlines of {keys} are left out, so they would not expire after an import; -o json, --all and \
              `dkc backup` keep them"
@@ -137,11 +137,11 @@ pub(crate) fn write(client: &mut Client, format: Format, args: &ExportArgs) -> a
     let exported = exported?;
 
     let time = HumanDuration(started.elapsed());
-    warn(&format!("{} exported in {time}", counted(exported.keys, "key")));
+    warn(&format!("{} exported in {time}", counted(HumanCount(exported.keys), "key")));
     if exported.escaped > 0 {
         warn(&format!(
             "{} escaped with backslashes, which only `dkc import` reads back; for a database, export with -o json{}",
-            counted(exported.escaped, "key"),
+            counted(HumanCount(exported.escaped), "key"),
             if args.all { " and without --all" } else { "" }
         ));
     }

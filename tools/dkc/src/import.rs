@@ -15,7 +15,6 @@ use crate::input::records::{Findings, ReadError, ReadOptions, read};
 use crate::input::sink::{ClusterSink, EndReason, InputPosition, Outcome, Sink, Stopped};
 use crate::input::source::{PausableReader, Source, shown};
 use crate::interrupt::Interrupt;
-use crate::output::backups::counted;
 use crate::output::write_line;
 use crate::requests::periods::{advise_absolute_time, describe_selected, in_scope};
 use crate::{EXIT_OTHER, EXIT_REFUSED, warn};
@@ -26,6 +25,8 @@ use dkc::client::core::{Answer, Named, Op};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::Sequence;
 use dkc::types::operation::KeyState;
+use dkc::types::plural::counted;
+use indicatif::HumanCount;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Read, Seek, Write};
@@ -225,7 +226,7 @@ fn show(reading: ReadOptions<'_>, format: Format, path: &Path) -> anyhow::Result
         Err(ReadError::Stopped) => printer.result?,
     }
     printer.out.flush()?;
-    warn(&format!("{}; nothing was counted", counted(printer.rows, "key")));
+    warn(&format!("{}; nothing was counted", counted(HumanCount(printer.rows), "key")));
     Ok(0)
 }
 

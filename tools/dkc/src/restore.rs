@@ -34,7 +34,7 @@ use crate::commands::change::failed_after;
 use crate::commands::expiry::check_level_of_deadlines;
 use crate::input::backups as input;
 use crate::interrupt::{self, Interrupt};
-use crate::output::backups::{self, counted};
+use crate::output::backups;
 use crate::requests::periods::in_scope;
 use crate::{report_result, warn};
 use anyhow::{Context, ensure};
@@ -45,10 +45,12 @@ use dkc::client::{ClientError, Scope};
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::SessionId;
 use dkc::types::limits::SESSIONS_LISTED_MAX;
+use dkc::types::plural::counted;
 use dkc::types::session::NamedState;
 use dkc::wire::calls::backups::{ResetWindows, RestoreNames};
 use earlier::Earlier;
 use event_ids::IdSender;
+use indicatif::HumanCount;
 use indicatif::HumanDuration;
 use part::Part;
 use sender::Sender;
@@ -288,8 +290,8 @@ impl Restore<'_> {
 
         sender.target.report_left_out();
         backups::warn_of_names_in_doubt(&names);
-        let keys = counted(sender.tally.restored, "key");
-        let names = counted(names.len() as u64, "session name");
+        let keys = counted(HumanCount(sender.tally.restored), "key");
+        let names = counted(HumanCount(names.len() as u64), "session name");
         warn(&format!("{keys} and {names} restored in {}", HumanDuration(started.elapsed())));
         if let Some(ids) = &sender.ids {
             ids.report();

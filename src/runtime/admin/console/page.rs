@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sha2::{Digest as _, Sha256};
 
 use crate::runtime::admin::http::Response;
@@ -24,7 +25,7 @@ pub(super) fn response() -> Response {
 /// cannot turn text into HTML. Other sites can embed neither the page nor its data.
 pub(super) fn security_headers() -> &'static str {
     static HEADERS: LazyLock<String> = LazyLock::new(|| {
-        let [script, style] = [SCRIPT, STYLE].map(|text| base64(&Sha256::digest(text)));
+        let [script, style] = [SCRIPT, STYLE].map(|text| BASE64_STANDARD.encode(Sha256::digest(text)));
         format!(
             "Content-Security-Policy: default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
              connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
@@ -35,30 +36,19 @@ pub(super) fn security_headers() -> &'static str {
     &HEADERS
 }
 
-/// RFC 4648, section 4.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let encode = |group: &[u8]| {
-        let bits = (0..3).fold(0, |bits, at| bits << 8 | usize::from(group.get(at).copied().unwrap_or(0)));
-        [0, 1, 2, 3].map(|at| if at <= group.len() { char::from(DIGITS[bits >> (18 - 6 * at) & 63]) } else { '=' })
-    };
-    bytes.chunks(3).flat_map(encode).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use crate::runtime::admin::console::page::*;
 
     #[test]
     fn the_policy_has_the_hashes_of_the_script_and_the_style_in_the_page() {
-        assert_eq!([&b"fo"[..], b"foo", b"foob", b"\xff\xfe"].map(base64), ["Zm8=", "Zm9v", "Zm9vYg==", "//4="]);
         let page = response().body;
         for tag in ["script", "style"] {
             let (_, element) = page.split_once(&format!("<{tag}")).expect("it begins");
             let (element, rest) = element.split_once(&format!("</{tag}")).expect("it ends");
             let (_, content) = element.split_once('>').expect("its start tag ends");
             assert!(content.len() > 1_000 && !rest.contains(&format!("<{tag}")), "{tag}");
-            let source = format!("{tag}-src 'sha256-{}';", base64(&Sha256::digest(content)));
+            let source = format!("{tag}-src 'sha256-{}';", BASE64_STANDARD.encode(Sha256::digest(content)));
             assert!(security_headers().contains(&source), "{source}");
         }
     }

@@ -4,9 +4,10 @@ use super::redis::RedisSettings;
 use super::replicas::REPLICAS;
 use super::{Contestant, Load};
 use crate::results::environment::Environment;
-use crate::results::report::{describe_steal, grouped, micros};
+use crate::results::report::{describe_steal, micros};
 use crate::results::steal::Steal;
 use hdrhistogram::Histogram;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
@@ -232,7 +233,7 @@ impl Report<'_> {
             let (connections, depth, batch) = table.shape;
             let title = match table.load {
                 Load::Top => format!("connections {connections}, top ten by ZREVRANGE"),
-                _ => format!("connections {connections}, depth {depth}, batch {}", grouped(batch as u64)),
+                _ => format!("connections {connections}, depth {depth}, batch {}", HumanCount(batch as u64)),
             };
             writeln!(
                 out,
@@ -240,7 +241,7 @@ impl Report<'_> {
                 "per second", "p50 µs", "p99 µs", "p99.9 µs", "CPU µs"
             )?;
             for &(who, _) in &table.rows {
-                let rate = grouped(table.median(who, |sample| sample.per_second).round() as u64);
+                let rate = HumanCount(table.median(who, |sample| sample.per_second).round() as u64).to_string();
                 let (p50, p99) = (table.median(who, |sample| sample.p50), table.median(who, |sample| sample.p99));
                 let p999 = table.median(who, |sample| sample.p999);
                 let processor = table.processor(who).map_or_else(String::new, |micros| format!(" {micros:>10.1}"));

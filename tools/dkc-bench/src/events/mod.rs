@@ -7,12 +7,12 @@ mod server;
 use crate::process::redis_server;
 use crate::results::environment::Environment;
 use crate::results::output::Output;
-use crate::results::report::grouped;
 use anyhow::Context;
 use clap::value_parser;
 use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
 use dkc::types::prng::mix;
 use dkc::wire::client::Status;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use server::{Contestant, Server};
 use std::io::{self, Write};
@@ -182,11 +182,11 @@ fn events(numbers: Range<u64>, keys: u64) -> Vec<Event> {
 }
 
 fn text(out: &mut impl Write, events: u64, case: &Case) -> io::Result<()> {
-    let (events, keys, batch) = (grouped(events), grouped(case.keys), grouped(BATCH_EVENTS));
+    let (events, keys, batch) = (HumanCount(events), HumanCount(case.keys), HumanCount(BATCH_EVENTS));
     writeln!(out, "\n{events} events in batches of {batch}; keys: {keys}")?;
     writeln!(out, "  {:<38} {:>10} {:>12} {:>9}", "", "events/s", "bytes an id", "resident")?;
     for Row { name, per_second, bytes_per_id: [counted, resident], expired_after } in &case.rows {
-        write!(out, "  {name:<38} {:>10} {counted:>12.1} {resident:>9.1}", grouped(*per_second as u64))?;
+        write!(out, "  {name:<38} {:>10} {counted:>12.1} {resident:>9.1}", HumanCount(*per_second as u64).to_string())?;
         expired_after.iter().try_for_each(|time| write!(out, "  0 ids left {} s after the load", time.as_secs()))?;
         writeln!(out)?;
     }

@@ -28,7 +28,7 @@ const ZIPF_COUNT_MAX: u64 = 1_000_000_000;
 const EXPIRY_TRIAL_DIVISOR: u32 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Load {
+pub(crate) enum Load {
     /// The light client alone
     None,
     /// `dkc count` of a file with --keys distinct lines
@@ -62,6 +62,26 @@ pub(super) enum Load {
 impl Load {
     pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no load is hidden").get_name().to_owned()
+    }
+
+    /// The title of its panel in a report.
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Load::None => "Without other work",
+            Load::Count => "While a file is counted",
+            Load::NewKeys => "Beside batches of new keys at full speed",
+            Load::OldKeys => "Beside batches of existing keys at full speed",
+            Load::OneBatch => "Beside one batch at a time",
+            Load::Steady => "Beside 300 batches a second",
+            Load::LargeBatches => "Under overload by large batches",
+            Load::Hour => "Beside busy sorted sets at the full hour",
+            Load::Checkpoints => "While checkpoints are written",
+            Load::TopEqual => "Beside TopK of equal counts",
+            Load::TopZipf => "Beside TopK of different counts",
+            Load::Expiry => "While all keys expire",
+            Load::Delete => "While keys are deleted",
+            Load::Pipelines => "Beside pipelines of INCRBY",
+        }
     }
 
     /// What its rate counts.

@@ -10,7 +10,7 @@
 //! A *case* is a load on a number of nodes. In each round of a case, every contestant has a turn on a new server.
 
 mod light;
-mod loads;
+pub(crate) mod loads;
 mod server;
 pub(crate) mod table;
 mod trends;

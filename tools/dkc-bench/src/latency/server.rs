@@ -11,8 +11,7 @@ use crate::process::{Folder, Process, start_durable_redis};
 use crate::reserved_address::ReservedAddress;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
-use dkc::types::limits::{CHECKPOINT_LOG_BYTES_MIN, WAL_SEGMENTS_MIN};
-use dkc::wal::parse_segment_file_name;
+use dkc::types::limits::CHECKPOINT_LOG_BYTES_MIN;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -75,20 +74,6 @@ fn faketime(args: &LatencyArgs) -> Option<PathBuf> {
     args.faketime.clone().or_else(|| installed.find(|path| path.is_file()))
 }
 
-/// Whether each node of the new local cluster in `folder` has all its log segments. A segment gets its name when it is
-/// filled and synced. The files tell that also of older servers.
-fn have_spare_segments(folder: &Path, nodes: u8) -> anyhow::Result<bool> {
-    for node in 1..=nodes {
-        let log = folder.join(format!("node-{node}/store-000/wal"));
-        let files = fs::read_dir(&log).with_context(|| format!("cannot list {}", log.display()))?;
-        let segments = files.flatten().filter_map(|file| parse_segment_file_name(file.file_name().to_str()?));
-        if (segments.count() as u64) < WAL_SEGMENTS_MIN {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
 /// The time since 1970, by this machine's clock.
 pub(super) fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
@@ -124,12 +109,6 @@ impl Server {
         }
 
         let cluster = LocalCluster::start(command, folder, nodes, &[format!("--shards={}", args.shards)])?;
-
-        // A new store fills its spare log segments with zeros. Log writes would wait behind those for some seconds.
-        repeat_until("the nodes had their spare log segments", POLL_PAUSE, || {
-            have_spare_segments(&cluster.folder.0, nodes)
-        })?;
-
         let endpoint = cluster.endpoint.clone();
         Ok(Server { endpoint, product: Product::Dkc { cluster, command_line: contestant.command_line() } })
     }
@@ -212,30 +191,5 @@ impl Drop for Server {
                 let _ = fs::remove_file(format!("/dev/shm/{name}_{}", cluster.process.id()));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dkc::types::ids::SegmentEpoch;
-    use dkc::wal::{segment_file_name, unfinished_file_name};
-
-    #[test]
-    fn a_cluster_has_its_spare_segments_when_the_last_node_has_finished_its_last_one() {
-        let folder = Folder::create(&std::env::temp_dir()).expect("a folder");
-        let create = |node: u8, name: String| {
-            let log = folder.0.join(format!("node-{node}/store-000/wal"));
-            fs::create_dir_all(&log).and_then(|()| fs::write(log.join(name), "")).expect("written");
-        };
-        let last = SegmentEpoch(WAL_SEGMENTS_MIN);
-        for node in [1, 2] {
-            (1..last.0).for_each(|epoch| create(node, segment_file_name(SegmentEpoch(epoch))));
-        }
-        create(1, segment_file_name(last));
-        create(2, unfinished_file_name(last));
-        assert_eq!([1, 2].map(|nodes| have_spare_segments(&folder.0, nodes).ok()), [Some(true), Some(false)]);
-        create(2, segment_file_name(last));
-        assert_eq!([2, 3].map(|nodes| have_spare_segments(&folder.0, nodes).ok()), [Some(true), None]);
     }
 }

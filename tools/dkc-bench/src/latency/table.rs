@@ -4,7 +4,8 @@ use super::light::Sample;
 use super::loads::{Load, errors_of};
 use crate::load::tally::Tally;
 use crate::memory::large::spread;
-use crate::results::report::{grouped, micros};
+use crate::results::report::micros;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
@@ -155,8 +156,9 @@ impl Row {
         };
         let figures = total.figures();
         let latencies = figures.latencies_text(1_000.0);
-        let rate =
-            figures.load_per_second.map_or("-".to_owned(), |rate| format!("{} {unit}", grouped(rate.round() as u64)));
+        let rate = figures
+            .load_per_second
+            .map_or("-".to_owned(), |rate| format!("{} {unit}", HumanCount(rate.round() as u64)));
         format!("{latencies}{:>8}{:>9.1}{rate:>17}{:>11}", total.errors(), total.seconds, total.load_errors)
     }
 }

@@ -4,11 +4,11 @@ use super::keys::Source;
 use super::{Footprint, MemoryArgs};
 use crate::args::options_for;
 use crate::process::{Folder, Process};
-use crate::results::report::grouped;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::types::totals::Totals;
 use dkc::wire::client::{Status, TopKReply};
+use indicatif::HumanCount;
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -107,7 +107,7 @@ pub(super) fn load(client: &mut Client, source: &Source, count: u64) -> anyhow::
         producer.push(key, 1)?;
         (sent, bytes) = (sent + 1, bytes + key.len());
         if sent.is_multiple_of(PROGRESS_KEYS) {
-            crate::warn(&format!("{} keys after {} s", grouped(sent), since.elapsed().as_secs()));
+            crate::warn(&format!("{} keys after {} s", HumanCount(sent), since.elapsed().as_secs()));
         }
         Ok(if refusal.get().is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;

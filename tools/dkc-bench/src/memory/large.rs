@@ -7,11 +7,11 @@ use super::keys::{Kind, Source};
 use crate::process::{Cost, Folder};
 use crate::results::environment::Environment;
 use crate::results::output::Output;
-use crate::results::report::grouped;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::types::totals::Totals;
 use dkc::wire::client::Status;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::io::{self, Write};
@@ -143,7 +143,7 @@ pub(crate) fn execute(args: &LargeArgs) -> anyhow::Result<()> {
     });
     args.output.write(&json, |out| {
         environment.text(out)?;
-        writeln!(out, "\n{kind}: {} keys; the totals are verified; rounds: {}", grouped(args.keys), args.rounds)?;
+        writeln!(out, "\n{kind}: {} keys; the totals are verified; rounds: {}", HumanCount(args.keys), args.rounds)?;
         text(out, &builds)
     })
 }
@@ -155,7 +155,12 @@ fn run(args: &LargeArgs, server: &Path) -> anyhow::Result<(Vec<Step>, Status)> {
     command.args(&args.server_flags);
     let (process, mut client) = dkc_server::start(&mut command, &folder, LOAD_TIMEOUT)?;
     let ((loaded, ..), cost) = process.measure(|| dkc_server::load(&mut client, &source, args.keys))?;
-    ensure!(loaded.refusal.is_none(), "only {} keys fit: {}", grouped(loaded.keys), loaded.refusal.unwrap_or_default());
+    ensure!(
+        loaded.refusal.is_none(),
+        "only {} keys fit: {}",
+        HumanCount(loaded.keys),
+        loaded.refusal.unwrap_or_default()
+    );
     let mut steps = vec![
         Step::per_key("a new key, in batches", cost, args.keys),
         Step::of_memory("memory after the load", &client.status()?, process.resident_bytes()?, loaded.keys),

@@ -11,11 +11,11 @@ mod valkey;
 use crate::process;
 use crate::results::environment::Environment;
 use crate::results::output::Output;
-use crate::results::report::grouped;
 use anyhow::Context;
 use clap::ValueEnum;
 use dkc::wire::client::Status;
 use dkc_server::{Loaded, Restart};
+use indicatif::HumanCount;
 use keys::{Kind, Source};
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -200,9 +200,13 @@ fn measure(args: &MemoryArgs, valkey: Option<&PathBuf>, source: &Source) -> anyh
 
 fn text(out: &mut impl Write, set: &KeySet) -> io::Result<()> {
     let Loaded { increments, keys, key_bytes_mean, refusal } = &set.loaded;
-    let mib = |bytes: u64| grouped(bytes >> 20);
-    let (name, total) = (set.name.escape_debug(), grouped(*increments));
-    writeln!(out, "\n{name}: {} keys of {key_bytes_mean:.1} bytes; the total of {total} is verified", grouped(*keys))?;
+    let mib = |bytes: u64| HumanCount(bytes >> 20).to_string();
+    let (name, total) = (set.name.escape_debug(), HumanCount(*increments));
+    writeln!(
+        out,
+        "\n{name}: {} keys of {key_bytes_mean:.1} bytes; the total of {total} is verified",
+        HumanCount(*keys)
+    )?;
     refusal.iter().try_for_each(|reason| writeln!(out, "  NOT ALL KEYS FIT: {reason}"))?;
     writeln!(
         out,

@@ -1,7 +1,7 @@
 //! Drawing: numbers with units, axes, and panels of SVG. Colors and fonts are classes of `drawing.css`.
 
 use super::page::escape;
-use crate::results::report::grouped;
+use indicatif::HumanCount;
 
 /// Width of a panel that fills a row, in pixels.
 pub(super) const WIDTH: f64 = 840.0;
@@ -45,7 +45,7 @@ impl Unit {
             Unit::Count => whole(value),
             Unit::Micros => {
                 let tenths = (value * 10.0).round() as u64;
-                format!("{}.{} µs", grouped(tenths / 10), tenths % 10)
+                format!("{}.{} µs", HumanCount(tenths / 10), tenths % 10)
             }
             Unit::Bytes => format!("{value:.2} B"),
         }
@@ -53,7 +53,7 @@ impl Unit {
 }
 
 pub(super) fn whole(value: f64) -> String {
-    grouped(value.round() as u64)
+    HumanCount(value.round() as u64).to_string()
 }
 
 /// Cuts a text that would be wider than `width`.

@@ -23,6 +23,9 @@ pub(super) fn sections(input: &Input, speed_up: &SpeedUp) -> Vec<Section> {
                 whole(speed_up.cores)
             );
         }
+        if points(curves).any(|point| point.is_limited_by("disk")) {
+            summary += " The disk has probably limited some rates, so those do not show what the cores can do.";
+        }
         let (title, notes) = ("Speed-up by stores".to_owned(), vec![Note::of(input, false)]);
         Section { title, summary, panels: vec![panel(curves)], notes, tables: vec![table(curves)] }
     };
@@ -85,15 +88,21 @@ fn panel(curves: &[Curve]) -> Panel {
 fn table(curves: &[Curve]) -> Table {
     let row = |curve: &Curve, point: &Point| {
         let limits = [
-            (point.lacks_cores, "too few cores"),
+            (point.is_limited_by("stores"), "the stores"),
+            (point.lacks_cores || point.is_limited_by("cores"), "too few cores"),
+            (point.is_limited_by("disk"), "the disk"),
             (point.was_generator_the_limit, "the generator"),
             (point.was_overloaded, "overload"),
         ];
         let limits: Vec<&str> = limits.into_iter().filter_map(|(is_so, name)| is_so.then_some(name)).collect();
         let [speed_up, ideal] = [point.speed_up, point.ideal].map(|factor| format!("{factor:.2}"));
-        vec![curve.name.clone(), whole(point.stores), whole(point.per_second), speed_up, ideal, limits.join(", ")]
+        let megabytes = point.log_bytes_per_second.map(|bytes| bytes / 1e6);
+        let [busy, logs] = [point.busy_percent, megabytes].map(|figure| figure.map(whole).unwrap_or_default());
+        let [stores, rate] = [point.stores, point.per_second].map(whole);
+        vec![curve.name.clone(), stores, rate, speed_up, ideal, busy, logs, limits.join(", ")]
     };
-    let header = ["", "stores of each node", "keys per second", "speed-up", "ideal", "limited by"];
+    let header =
+        ["", "stores of each node", "keys per second", "speed-up", "ideal", "busy, %", "logs, MB/s", "probable limit"];
     let rows = curves.iter().flat_map(|curve| curve.points.iter().map(move |point| row(curve, point))).collect();
     Table { folded_title: None, header: header.map(str::to_owned).into(), rows }
 }

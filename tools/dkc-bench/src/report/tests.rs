@@ -209,8 +209,11 @@ fn latencies_beside_loads_are_drawn_by_percentile_and_gaps_are_named() {
     let [html, svg] = report("a", &json!({ "rounds": 3, "latency_cases": cases }).to_string()).expect("valid");
     let redis = &cases[0]["contestants"][1];
     assert_row(&html, "Redis, p99", &[&redis["get_micros"]["p99"], &redis["incr_micros"]["p99"]]);
-    assert!(svg.contains("Beside expiry, 1 node") && svg.contains("dkc, p99.9"));
-    assert!(html.contains("Beside hour, 3 nodes: dkc was not measured: no libfaketime"), "{html}");
+    assert!(svg.contains("While all keys expire, 1 node") && svg.contains("dkc, p99.9"));
+    assert!(
+        html.contains("Beside busy sorted sets at the full hour, 3 nodes: dkc was not measured: no libfaketime"),
+        "{html}"
+    );
     assert!(html.contains("the light client of dkc got 6 errors"), "{html}");
 }
 
@@ -314,7 +317,9 @@ fn the_speed_up_is_drawn_beside_the_ideal_line_and_shaded_where_cores_lack() {
     let mut json = json_of_results();
     let [html, svg] = report("a", &json.to_string()).expect("valid");
     let row = "<td>routed batches of 1,024, 16 shards</td><td>8</td><td>60</td><td>1.20</td><td>4.00</td>";
-    assert!(html.contains(&format!("{row}<td>too few cores, the generator</td>")), "{html}");
+    assert!(html.contains(&format!("{row}<td>23</td><td>60</td><td>too few cores, the generator</td>")), "{html}");
+    assert!(html.contains("<td>45</td><td>190</td><td>the disk</td>") && html.contains("The disk has"), "{html}");
+    assert!(html.contains("gets, 200 connections") && !html.contains("50 connections"), "{html}");
     assert!(svg.contains("events, 8 shards: 2.20 × with 8 stores") && svg.contains("at most 8.0 %"), "{svg}");
     assert_eq!(["class=\"ideal\"", "class=\"line c"].map(|class| svg.matches(class).count()), [1, 4]);
     // From 6 stores on, between 4 and 8.

@@ -1,14 +1,21 @@
 //! The machine and the versions that a figure was measured on. Without them it cannot be compared with other figures.
 
 use dkc::wire::client::Status;
+use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
+use std::path::Path;
 use std::{env, fs, thread};
+
+const CPU_FOLDER: &str = "/sys/devices/system/cpu";
 
 /// The load generator's machine, and both programs.
 pub(crate) struct Environment {
     kernel: String,
+    /// The hardware threads that this process may use.
     cpus: usize,
+    cores: usize,
     cpu_model: String,
     memory_bytes: u64,
     /// Load averages of the machine, as the kernel prints them.
@@ -56,9 +63,14 @@ impl Environment {
             line.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
         };
         let memory = value(&read("/proc/meminfo"), "MemTotal");
+
+        // A quota of CPU time can allow fewer CPUs than the affinity does.
+        let cpus = thread::available_parallelism().map_or(0, usize::from);
+        let cores = sched_getaffinity(None).ok().and_then(|allowed| count_cores(Path::new(CPU_FOLDER), &allowed));
         Environment {
             kernel: read("/proc/sys/kernel/osrelease"),
-            cpus: thread::available_parallelism().map_or(0, usize::from),
+            cpus,
+            cores: cores.unwrap_or(cpus).min(cpus),
             cpu_model: value(&read("/proc/cpuinfo"), "model name"),
             memory_bytes: memory.trim_end_matches(" kB").parse::<u64>().unwrap_or(0) << 10,
             load: read("/proc/loadavg").split(' ').take(3).collect::<Vec<_>>().join(" "),
@@ -72,9 +84,9 @@ impl Environment {
         Environment { server: status.map(Server::new), ..self }
     }
 
-    /// The CPUs that this process may use; 0 if the system does not tell.
-    pub(crate) fn cpus(&self) -> usize {
-        self.cpus
+    /// The physical cores that this process may use; 0 if the system does not tell.
+    pub(crate) fn cores(&self) -> usize {
+        self.cores
     }
 
     /// A warning, if the machine was busy when the run began.
@@ -110,6 +122,7 @@ impl Environment {
         json!({
             "kernel": self.kernel,
             "cpus": self.cpus,
+            "cores": self.cores,
             "cpu_model": self.cpu_model,
             "memory_bytes": self.memory_bytes,
             "load_averages": self.load,
@@ -129,10 +142,33 @@ impl Environment {
     }
 }
 
+/// The physical cores of some CPUs. All hyperthreads of a core have the same list of siblings.
+fn count_cores(folder: &Path, cpus: &CpuSet) -> Option<usize> {
+    let siblings = |cpu| fs::read_to_string(folder.join(format!("cpu{cpu}/topology/thread_siblings_list"))).ok();
+    let cores: Option<BTreeSet<String>> = (0..CpuSet::MAX_CPU).filter(|cpu| cpus.is_set(*cpu)).map(siblings).collect();
+    cores.map(|cores| cores.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use dkc::types::status::{ShardStatus, StoreStatus};
+
+    #[test]
+    fn the_hyperthreads_of_a_core_count_once() {
+        let folder = crate::process::Folder::create(&env::temp_dir()).expect("a folder");
+        for (cpu, siblings) in ["0,2", "1,3", "0,2", "1,3"].into_iter().enumerate() {
+            let topology = folder.0.join(format!("cpu{cpu}/topology"));
+            fs::create_dir_all(&topology).expect("created");
+            fs::write(topology.join("thread_siblings_list"), siblings).expect("written");
+        }
+        let cores = |allowed: &[usize]| {
+            let mut cpus = CpuSet::new();
+            allowed.iter().for_each(|cpu| cpus.set(*cpu));
+            count_cores(&folder.0, &cpus)
+        };
+        assert_eq!([&[0, 1, 2, 3][..], &[0, 2], &[2, 3], &[0, 4]].map(cores), [Some(2), Some(1), Some(2), None]);
+    }
 
     #[test]
     fn a_busy_machine_is_noticed() {

@@ -13,6 +13,7 @@ use crate::validate::Validation;
 use dkc::types::consistency::ReadConsistency;
 use dkc::types::units::show_micros;
 use hdrhistogram::Histogram;
+use indicatif::HumanCount;
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
@@ -134,20 +135,22 @@ impl Report<'_> {
             "unknown"
         )?;
         for (name, tally) in rows {
+            // `HumanCount` ignores the width of a column.
+            let text = |count| HumanCount(count).to_string();
             writeln!(
                 out,
                 "{name:<10} {:>13} {:>13} {:>14} {:>14} {:>10} {:>10}",
-                grouped(tally.requests),
-                grouped(rate(tally.requests, seconds)),
-                grouped(tally.keys),
-                grouped(rate(tally.keys, seconds)),
-                grouped(tally.refused.values().sum()),
-                grouped(tally.unknown),
+                text(tally.requests),
+                text(rate(tally.requests, seconds)),
+                text(tally.keys),
+                text(rate(tally.keys, seconds)),
+                text(tally.refused.values().sum()),
+                text(tally.unknown),
             )?;
         }
         for (name, tally) in rows.iter().filter(|(name, _)| *name != "total") {
             if tally.over_limit > 0 {
-                let (count, per_second) = (grouped(tally.over_limit), grouped(rate(tally.over_limit, seconds)));
+                let (count, per_second) = (HumanCount(tally.over_limit), HumanCount(rate(tally.over_limit, seconds)));
                 let limit = if *name == Operation::Throttle.name() { "bucket" } else { "bound" };
                 writeln!(
                     out,
@@ -156,10 +159,10 @@ impl Report<'_> {
                 )?;
             }
             for (code, count) in tally.refused_by_name() {
-                writeln!(out, "{name}: {} refused with {code}", grouped(count))?;
+                writeln!(out, "{name}: {} refused with {code}", HumanCount(count))?;
             }
             if *name == Operation::Get.name() {
-                writeln!(out, "{name}: {} of the keys exist", grouped(tally.found))?;
+                writeln!(out, "{name}: {} of the keys exist", HumanCount(tally.found))?;
             }
         }
         Ok(())
@@ -297,7 +300,7 @@ fn plan_json(plan: &Plan, addresses: &[String]) -> Value {
 fn describe(plan: &Plan) -> String {
     let loop_ = match plan.loop_kind {
         LoopKind::Closed => format!("depth {}", plan.depth),
-        LoopKind::Open { rate, arrivals } => format!("{} requests a second, {}", grouped(rate), arrivals.name()),
+        LoopKind::Open { rate, arrivals } => format!("{} requests a second, {}", HumanCount(rate), arrivals.name()),
     };
     let mut text = plan.mix.to_string();
     if !plan.namespace.name.is_empty() {
@@ -305,7 +308,7 @@ fn describe(plan: &Plan) -> String {
     }
     text += &format!(": connections {}, {loop_}", plan.connections);
     if plan.mix.writes() || plan.mix.has(Operation::Get) {
-        let (batch, keys) = (grouped(plan.batch as u64), grouped(plan.keys));
+        let (batch, keys) = (HumanCount(plan.batch as u64), HumanCount(plan.keys));
         text += &format!(", batch {batch}, {keys} keys of {} bytes, {}", plan.key_bytes, plan.distribution);
         text += if plan.by_shard { ", batches by shard" } else { "" };
     }
@@ -407,28 +410,10 @@ fn rate(count: u64, seconds: f64) -> u64 {
     (count as f64 / seconds.max(1e-9)).round() as u64
 }
 
-/// A number with commas between thousands.
-pub(crate) fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (position, digit) in digits.chars().enumerate() {
-        if position > 0 && (digits.len() - position).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::load::tally::{histogram, record};
-
-    #[test]
-    fn thousands_are_grouped() {
-        assert_eq!([0, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
-    }
 
     #[test]
     fn plans_are_described() {

@@ -3,7 +3,6 @@
 use crate::args::{Format, UsageError};
 use crate::commands::expiry::{TTL_FIELD, whole_seconds};
 use crate::commands::namespace::selected_calendar;
-use crate::output::backups::counted;
 use crate::output::periods;
 use crate::output::{Row, add_bytes};
 use crate::requests;
@@ -16,7 +15,9 @@ use dkc::client::{BoundedCount, ClientError, IncrementOptions, Incremented, Limi
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::UnixSeconds;
 use dkc::types::limits::DELETE_REQUEST_KEYS;
+use dkc::types::plural::counted;
 use dkc::types::update::{Bounds, OwnBound};
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
@@ -217,7 +218,7 @@ pub(crate) fn delete_prefix(client: &mut Client, prefix: &[u8], all_periods: boo
             delete(client).context(format!("not all keys were deleted; run it again{with} to delete the others"))
         })
     };
-    warn(&format!("{} deleted", counted(deleted, "key")));
+    warn(&format!("{} deleted", counted(HumanCount(deleted), "key")));
     result.map_err(|error| failed_after(deleted > 0, error))
 }
 

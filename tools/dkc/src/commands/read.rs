@@ -3,14 +3,15 @@
 use crate::args::{Format, UsageError};
 use crate::commands::namespace::selected_calendar;
 use crate::commands::watch;
-use crate::output::backups::counted;
 use crate::output::live::{Reading, SIZE_DEFAULT, describe_age};
 use crate::output::{self, recent, terminal};
 use crate::{requests, warn};
 use dkc::client::ClientError;
 use dkc::client::blocking::Client;
 use dkc::types::error::ErrorCode;
+use dkc::types::plural::counted;
 use dkc::types::totals::Totals;
+use indicatif::HumanCount;
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
@@ -137,7 +138,7 @@ fn read_keys(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::R
 
 fn read_top(client: &mut Client, k: u32, is_local: bool) -> anyhow::Result<Reading> {
     let top = if is_local { client.top_k_local(k)? } else { client.top_k(k)? };
-    let totals = top.totals.map(|Totals { keys, sum }| format!("{}, {sum} in all", counted(keys, "key")));
+    let totals = top.totals.map(|Totals { keys, sum }| format!("{}, {sum} in all", counted(HumanCount(keys), "key")));
     Ok(Reading { age_micros: is_local.then_some(top.age_micros), ..Reading::of_top(&top, totals.unwrap_or_default()) })
 }
 

@@ -1,10 +1,10 @@
 //! The table of shards in `dkc status`: the leader of each, and how far the other replicas lag.
 
 use super::status::printable;
-use crate::output::backups::counted;
 use dkc::client::blocking::Survey;
 use dkc::client::blocking::health::Leader;
 use dkc::types::ids::{NodeId, ShardId, Term};
+use dkc::types::plural::counted;
 use dkc::types::status::PeerStatus;
 use indicatif::HumanCount;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub(super) fn write(out: &mut impl Write, cluster: &Survey, details: bool) -> io
     };
     let problems = rows.iter().filter(|(shard, leader)| has_problem(shard, leader)).count();
     let shards = rows.len();
-    let keys = counted(rows.values().flatten().map(|(_, status)| status.keys).sum(), "key");
+    let keys = counted(HumanCount(rows.values().flatten().map(|(_, status)| status.keys).sum()), "key");
     if problems == 0 && unseen > 0 {
         return writeln!(out, "\n{unseen} of {shards} shards cannot be checked from here; --details lists all shards");
     }

@@ -4,13 +4,15 @@ use crate::args::{Format, InspectBackupArgs};
 use crate::commands::namespace::settings_of;
 use crate::input::backups::{check, open};
 use crate::input::source::shown;
-use crate::output::backups::{self, counted};
+use crate::output::backups;
 use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field, quotas};
 use anyhow::Context;
 use dkc::backup::{Catalog, Freshness, RangeSummary, Selection, Summary, Table};
 use dkc::types::namespace::PartScope;
+use dkc::types::plural::counted;
 use indicatif::HumanBytes;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -72,21 +74,25 @@ fn write_text(
     let keys = tables.iter().map(|table| table.keys).sum();
     let size = HumanBytes(summary.totals.bytes);
     writeln!(out, "{}", backups::origin(&summary.header))?;
-    writeln!(out, "intact: {}, {size}, digest {:016x}", counted(keys, "key"), summary.totals.digest)?;
+    writeln!(out, "intact: {}, {size}, digest {:016x}", counted(HumanCount(keys), "key"), summary.totals.digest)?;
 
     for TableSize { name, scope, keys } in tables {
         writeln!(
             out,
             "  {}: {}",
             backups::table(*name, *scope, selection.calendars.get(&scope.namespace)),
-            counted(*keys, "key")
+            counted(HumanCount(*keys), "key")
         )?;
     }
     if let keys @ 1.. = included(&summary.deadlines, selection) {
-        writeln!(out, "{} with a deadline; a restore adds none whose deadline has passed", counted(keys, "key"))?;
+        writeln!(
+            out,
+            "{} with a deadline; a restore adds none whose deadline has passed",
+            counted(HumanCount(keys), "key")
+        )?;
     }
     if let ids @ 1.. = included(&summary.ids, selection) {
-        writeln!(out, "{}", counted(ids, "event id"))?;
+        writeln!(out, "{}", counted(HumanCount(ids), "event id"))?;
     }
 
     if summary.header.salvaged.is_some() {
@@ -108,10 +114,15 @@ fn write_text(
     };
     let namespaces = namespaces.len() as u64;
     let sessions = names.len() as u64;
-    let users = users
-        .as_ref()
-        .map_or("no users: it is not an admin's backup".to_owned(), |users| counted(users.len() as u64, "user"));
-    writeln!(out, "{}, {}, {users}", counted(namespaces, "namespace"), counted(sessions, "session name"))?;
+    let users = users.as_ref().map_or("no users: it is not an admin's backup".to_owned(), |users| {
+        counted(HumanCount(users.len() as u64), "user")
+    });
+    writeln!(
+        out,
+        "{}, {}, {users}",
+        counted(HumanCount(namespaces), "namespace"),
+        counted(HumanCount(sessions), "session name")
+    )?;
     quotas.iter().try_for_each(|quota| writeln!(out, "  memory quota: {}", quotas::argument(quota)))?;
     let mut in_doubt = names.iter().filter(|saved| saved.closed.is_none());
     in_doubt.try_for_each(|saved| writeln!(out, "  session in doubt: {}", escape(&saved.name)))

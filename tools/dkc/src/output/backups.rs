@@ -9,7 +9,7 @@ use dkc::client::Calendar;
 use dkc::types::ids::KeyHash;
 use dkc::types::namespace::PartScope;
 use dkc::types::session::SavedName;
-use indicatif::{HumanCount, ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::io::{self, IsTerminal};
 
 /// How many session names a message lists.
@@ -26,11 +26,6 @@ pub(crate) fn progress(template: &str, length: u64) -> ProgressBar {
     }
     let style = ProgressStyle::with_template(template).expect("a valid template");
     ProgressBar::new(length).with_style(style).with_finish(ProgressFinish::AndClear)
-}
-
-/// A number with a noun whose plural ends in s.
-pub(crate) fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", HumanCount(count), if count == 1 { "" } else { "s" })
 }
 
 /// Where a file comes from.

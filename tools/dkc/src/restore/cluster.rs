@@ -1,6 +1,5 @@
 //! What only a full restore brings back: the settings of the cluster, its memory quotas, and its users.
 
-use crate::output::backups::counted;
 use crate::output::quotas::{argument, change_of};
 use crate::requests::{quotas, users};
 use crate::{STATUS_TIMEOUT, warn};
@@ -11,7 +10,9 @@ use dkc::client::{ClientError, Quota};
 use dkc::types::cluster::{ClusterChange, ClusterSettings};
 use dkc::types::error::ErrorCode;
 use dkc::types::operator::OperatorKey;
+use dkc::types::plural::counted;
 use dkc::wire::calls::users::{ListUsers, RestoreUsers};
+use indicatif::HumanCount;
 
 /// Refuses to begin if the users could not be restored at the end, unless `is_partial`.
 pub(super) fn check_login(client: &mut Client, catalog: &Catalog, is_partial: bool) -> anyhow::Result<()> {
@@ -108,7 +109,7 @@ pub(super) fn restore_users(client: &mut Client, catalog: &Catalog) -> anyhow::R
         }
     };
     let Some(existing) = users::list_if_admin(client, ListUsers::default())? else {
-        warn(&format!("{} left out: they need the login of an admin", counted(users.len() as u64, "user")));
+        warn(&format!("{} left out: they need the login of an admin", counted(HumanCount(users.len() as u64), "user")));
         return Ok(());
     };
     let mut skipped: Vec<String> = users.iter().map(|user| user.name.clone()).collect();

@@ -4,7 +4,6 @@
 //! next group is sent, and the next group waits for the ids. So a run that resumes gets the same replies, and sends the
 //! same ids.
 
-use crate::output::backups::counted;
 use crate::requests::call_all;
 use crate::requests::event_ids::count_known;
 use crate::warn;
@@ -19,8 +18,10 @@ use dkc::types::ids::{KeyHash, UnixSeconds};
 use dkc::types::keys::PackedKeys;
 use dkc::types::limits::ROUND_REQUESTS_MAX;
 use dkc::types::namespace::TableKey;
+use dkc::types::plural::counted;
 use dkc::wire::calls::backups::ReadFullCatalog;
 use dkc::wire::calls::event_ids::{IdPosition, ReadEventIds, RestoreEventIds};
+use indicatif::HumanCount;
 use std::collections::BTreeSet;
 
 #[derive(Clone)]
@@ -105,17 +106,20 @@ impl IdSender {
     }
 
     pub(super) fn report(&self) {
-        warn(&format!("{} restored in this run", counted(self.restored, "event id")));
+        warn(&format!("{} restored in this run", counted(HumanCount(self.restored), "event id")));
         if self.known > 0 {
             warn(&format!(
                 "the cluster already knew {} of existing keys: each such event now counts twice, unless its key was \
                  deleted after the cluster had counted it; for exact counts, restore into a cleared namespace or a \
                  new cluster, and only then deliver events again",
-                counted(self.known, "event id")
+                counted(HumanCount(self.known), "event id")
             ));
         }
         if self.expired > 0 {
-            warn(&format!("the TTL has passed for {}, so copies may count again", counted(self.expired, "event id")));
+            warn(&format!(
+                "the TTL has passed for {}, so copies may count again",
+                counted(HumanCount(self.expired), "event id")
+            ));
         }
     }
 }

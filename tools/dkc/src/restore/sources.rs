@@ -4,11 +4,13 @@ use super::part::Part;
 use super::target::refused;
 use crate::input::backups::{CHUNK_BYTES, Checked};
 use crate::input::source::shown;
-use crate::output::backups::{self, counted};
+use crate::output::backups;
 use crate::output::keys::escape;
 use crate::warn;
 use anyhow::{Context, bail, ensure};
 use dkc::backup::{Block, IdBlock, Item, Prefer, Reader, Selection, SourceId, Summary};
+use dkc::types::plural::counted;
+use indicatif::HumanCount;
 use std::io::{BufReader, Seek};
 
 /// What a restore reads from its files.
@@ -90,7 +92,11 @@ impl<'a> Sources<'a> {
             }
             Ok(())
         })?;
-        Ok(format!("{} and {}", counted(keys, "key"), counted(self.selection.names().count() as u64, "session name")))
+        Ok(format!(
+            "{} and {}",
+            counted(HumanCount(keys), "key"),
+            counted(HumanCount(self.selection.names().count() as u64), "session name")
+        ))
     }
 
     /// Prints where each range of hashes comes from, and what may be missing.

@@ -2,7 +2,6 @@
 
 use crate::args::RestoreArgs;
 use crate::input::sink::push_row;
-use crate::output::backups::counted;
 use crate::output::keys::escape;
 use crate::{EXIT_REFUSED, warn};
 use anyhow::{Context, anyhow};
@@ -12,8 +11,10 @@ use dkc::output_file::{Existing, OutputFile};
 use dkc::types::error::ErrorCode;
 use dkc::types::keys::PackedKeys;
 use dkc::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Verdict};
+use dkc::types::plural::counted;
 use dkc::types::update::{Bounds, Update};
 use dkc::wire::client::IncrementReply;
+use indicatif::HumanCount;
 use std::io::{self, Write};
 
 /// What happens to keys that exist.
@@ -134,14 +135,14 @@ impl Tally {
              theirs; that is right for plain increments, but events that were delivered again now count twice, and \
              set counts and best scores are summed; if you have such clients, stop them, delete the restored keys \
              (with event ids, clear the namespace or use a new cluster), and restore again",
-            counted(self.summed, "key")
+            counted(HumanCount(self.summed), "key")
         ));
     }
 
     /// Prints all numbers but that of the restored keys. Returns the exit code.
     pub(super) fn report(&self) -> u8 {
         let [existed, lower, expired, overflows] =
-            [self.existed, self.lower, self.expired, self.overflows].map(|keys| counted(keys, "key"));
+            [self.existed, self.lower, self.expired, self.overflows].map(|keys| counted(HumanCount(keys), "key"));
         match self.mode {
             Mode::Empty => {}
             Mode::Add => warn(&format!("{existed} existed before this run added the saved counts")),

@@ -3,7 +3,7 @@
 use super::part::Part;
 use crate::args::RestoreArgs;
 use crate::commands::namespace::create_saved;
-use crate::output::backups::{self, counted};
+use crate::output::backups;
 use crate::output::keys::escape;
 use crate::output::shell;
 use crate::requests::periods::{Retention, time_of};
@@ -17,7 +17,9 @@ use dkc::types::calendar::Calendars;
 use dkc::types::error::ErrorCode;
 use dkc::types::ids::{NamespaceId, UnixSeconds};
 use dkc::types::namespace::{PartScope, TableKey};
+use dkc::types::plural::counted;
 use dkc::types::prng::mix;
+use indicatif::HumanCount;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -281,7 +283,7 @@ impl Target {
 
     pub(super) fn report_left_out(&self) {
         for (reason, keys) in self.left_out.values().filter(|(_, keys)| *keys > 0) {
-            warn(&format!("{reason}: {} left out", counted(*keys, "key")));
+            warn(&format!("{reason}: {} left out", counted(HumanCount(*keys), "key")));
         }
     }
 

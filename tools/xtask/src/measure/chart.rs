@@ -13,6 +13,7 @@ const CHART: &str = "benches/compare.svg";
 const RESULTS: &str = "compare.json";
 const LATENCY_CHART: &str = "benches/latency.svg";
 const LATENCY_RESULTS: &str = "latency.json";
+const LATENCY_LOADS: &str = "steady,new-keys,old-keys,large-batches";
 
 /// Runs `dkc-bench compare` against a release build, redis-server and valkey-server (from PATH), prints its tables, and
 /// draws benches/compare.svg. Use a quiet machine.
@@ -51,7 +52,9 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         Ok(())
     };
     if flags.latency {
-        bench(&["latency", "--nodes", "1", "--keys", "1000000", "--seconds", "2", "--save", LATENCY_RESULTS])?;
+        let latency =
+            format!("latency --nodes 1 --loads {LATENCY_LOADS} --keys 1000000 --seconds 5 --save {LATENCY_RESULTS}");
+        bench(&latency.split(' ').collect::<Vec<_>>())?;
         return bench(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
     }
 

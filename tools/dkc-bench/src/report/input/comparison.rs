@@ -3,11 +3,13 @@
 
 use super::Origin;
 use super::field::Field;
+use crate::latency::loads::Load;
 use crate::latency::table::PERCENTILES;
 use crate::memory::large::FIGURES;
 use crate::report::chart::{Bar, Unit, whole};
-use crate::topology::counted;
 use anyhow::{Context, Result};
+use clap::ValueEnum;
+use dkc::types::plural::counted;
 
 pub(crate) struct Comparison {
     pub(crate) title: &'static str,
@@ -178,9 +180,10 @@ pub(super) fn of_events(root: &Field<'_>) -> Result<Comparison> {
 pub(super) fn of_latency(root: &Field<'_>, origin: &mut Origin) -> Result<Comparison> {
     let mut cases = Vec::new();
     for case in root.get("latency_cases").each(Ok)? {
-        let nodes = case.get("nodes").number()?;
-        let unit = if nodes > 1.0 { "nodes" } else { "node" };
-        let title = format!("Beside {}, {nodes} {unit}", case.get("load").text()?);
+        let load = case.get("load").text()?;
+        let load =
+            Load::from_str(load, false).map_or_else(|_| format!("Beside {load}"), |load| load.title().to_owned());
+        let title = format!("{load}, {}", counted(case.get("nodes").number()?, "node"));
 
         // Each percentile of a server is a row. Errors have no latency, so the bars alone would hide them.
         let mut contestants = Vec::new();
@@ -216,10 +219,14 @@ pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
     let has_stores = root.get("clusters").each(|cluster| stores(&cluster))?.iter().any(|stores| *stores > 1.0);
     let clusters = root.get("clusters").each(|cluster| {
         let shards = format!("{} shards", whole(cluster.get("shards").number()?));
-        let name =
-            if has_stores { format!("{}, {shards}", counted(stores(&cluster)? as usize, "store")) } else { shards };
+        let name = if has_stores { format!("{}, {shards}", counted(stores(&cluster)?, "store")) } else { shards };
         let load = |load: Field<'_>| {
-            Ok((load.get("name").text()?.to_owned(), single(name.clone(), &load, ["per_second", "p99_micros"])?))
+            // The name has the connections of one thread of the generator.
+            let mut title = load.get("name").text()?.to_owned();
+            if let Some(connections) = load.get("connections").optional_number()? {
+                title = title.replace("50 connections", &format!("{} connections", whole(connections)));
+            }
+            Ok((title, single(name.clone(), &load, ["per_second", "p99_micros"])?))
         };
         cluster.get("loads").each(load)
     })?;
@@ -236,7 +243,7 @@ pub(super) fn of_clusters(root: &Field<'_>) -> Result<Comparison> {
         true => ("Numbers of stores", " Each bar is named by the stores of one node, and the shards of the cluster."),
         false => ("Numbers of shards", ""),
     };
-    let summary = format!("{} on one machine.{legend}", counted(root.get("nodes").number()? as usize, "node"));
+    let summary = format!("{} on one machine.{legend}", counted(root.get("nodes").number()?, "node"));
     Ok(Comparison { title, summary, cases })
 }
 

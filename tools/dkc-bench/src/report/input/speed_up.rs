@@ -3,11 +3,11 @@
 use super::Origin;
 use super::field::Field;
 use crate::report::chart::whole;
-use crate::topology::counted;
 use anyhow::Result;
+use dkc::types::plural::counted;
 
 pub(crate) struct SpeedUp {
-    /// The CPUs of the machine.
+    /// The physical cores of the machine. Older files have only its CPUs.
     pub(crate) cores: f64,
     /// Each has two points or more. Released versions measured no routed loads.
     pub(crate) curves: Vec<Curve>,
@@ -32,6 +32,16 @@ pub(crate) struct Point {
     pub(crate) was_generator_the_limit: bool,
     /// Whether the cluster has refused keys because it could not keep up.
     pub(crate) was_overloaded: bool,
+    /// Older files lack this and the following fields.
+    pub(crate) busy_percent: Option<f64>,
+    pub(crate) log_bytes_per_second: Option<f64>,
+    pub(crate) probable_limit: Option<String>,
+}
+
+impl Point {
+    pub(crate) fn is_limited_by(&self, limit: &str) -> bool {
+        self.probable_limit.as_deref() == Some(limit)
+    }
 }
 
 pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
@@ -44,6 +54,7 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
             let steal = load.get("steal_percent").optional_number()?;
             steal_percent = steal_percent.into_iter().chain(steal).reduce(f64::max);
             let Some(speed_up) = load.get("speed_up").optional_number()? else { continue };
+            let limit = load.get("probable_limit").present().map(|limit| limit.text().map(str::to_owned));
             let point = Point {
                 stores: cluster.get("stores").number()?,
                 per_second: load.get("per_second").number()?,
@@ -52,6 +63,9 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
                 lacks_cores: cluster.get("lacks_cores").flag() == Some(true),
                 was_generator_the_limit: load.get("generator_was_limit").flag() == Some(true),
                 was_overloaded: load.get("overloaded").optional_number()? > Some(0.0),
+                busy_percent: load.get("stores_busy_percent").optional_number()?,
+                log_bytes_per_second: load.get("log_bytes_per_second").optional_number()?,
+                probable_limit: limit.transpose()?,
             };
             let name = format!("{}{shards}", load.get("name").text()?);
             match curves.iter_mut().find(|curve| curve.name == name) {
@@ -66,9 +80,10 @@ pub(super) fn read(root: &Field<'_>, origin: &mut Origin) -> Result<SpeedUp> {
     if let Some(first) = root.get("clusters").each(Ok)?.first()
         && let Some(factor) = first.get("replication_factor").optional_number()?
     {
-        let nodes = counted(root.get("nodes").number()? as usize, "node");
+        let nodes = counted(root.get("nodes").number()?, "node");
         origin.facts.push(("Clusters", format!("{nodes} on this machine, replication factor {factor}")));
     }
     origin.facts.extend(steal_percent.map(|most| ("Steal time", format!("at most {most:.1} % during a load"))));
-    Ok(SpeedUp { cores: root.get("environment").get("cpus").optional_number()?.unwrap_or(0.0), curves })
+    let count = |name| root.get("environment").get(name).optional_number();
+    Ok(SpeedUp { cores: count("cores")?.or(count("cpus")?).unwrap_or(0.0), curves })
 }

@@ -8,6 +8,8 @@
 //! The speed-up by cores is taken from routed loads, which grow with the cluster: each store has a connection that sends
 //! only its keys. The other loads have fixed numbers of connections, and most of their requests are forwarded.
 
+mod usage;
+
 use crate::args::ClustersArgs;
 use crate::load::mix::Operation;
 use crate::local_cluster::LocalCluster;
@@ -15,18 +17,23 @@ use crate::plan::Plan;
 use crate::process::{Folder, dkc_server};
 use crate::results::environment::Environment;
 use crate::results::processor::time_of;
-use crate::results::report::{grouped, micros, was_generator_the_limit};
+use crate::results::report::{micros, was_generator_the_limit};
 use crate::run;
-use crate::topology::{Topology, counted};
+use crate::topology::Topology;
 use anyhow::{Context, bail};
 use dkc::client::blocking::Connection;
 use dkc::types::error::ErrorCode;
+use dkc::types::limits::SHARDS_MAX;
+use dkc::types::plural::counted;
 use dkc::wire::client::Status;
+use indicatif::HumanCount;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
+use usage::{Limit, Totals, Usage};
 
 /// The loads: a name, the connections, and the other arguments of `dkc-bench run` besides endpoint, duration and keys.
 const LOADS: [(&str, u32, &str); 7] = [
@@ -47,15 +54,19 @@ fn loads(threads: u32) -> [(&'static str, String); 7] {
     })
 }
 
-/// The loads that `--stores` appends. A short TTL keeps the ids of a fast machine within its memory.
+/// The loads that `--stores` appends. The depth keeps a store busy during its log writes. A short TTL keeps the ids of a
+/// fast machine within its memory.
 const ROUTED_LOADS: [(&str, &str); 2] = [
-    ("routed batches of 1,024", "--route --depth 8 --batch 1024"),
-    ("routed batches of 1,024 events", "--route --depth 8 --batch 1024 --op event --id-ttl 1"),
+    ("routed batches of 1,024", "--route --depth 64 --batch 1024"),
+    ("routed batches of 1,024 events", "--route --depth 64 --batch 1024 --op event --id-ttl 1"),
 ];
+/// The keys of a load. A routed load has as many for each store: smaller tables would be faster by the CPU's caches.
+const KEYS: u64 = 100_000;
 
 /// The name and the arguments of each routed load.
 fn routed_loads(threads: u32, connections: u32) -> [(&'static str, String); 2] {
-    ROUTED_LOADS.map(|(name, others)| (name, format!("--threads {threads} --connections {connections} {others}")))
+    let size = format!("--threads {threads} --connections {connections} --keys {}", KEYS * u64::from(connections));
+    ROUTED_LOADS.map(|(name, others)| (name, format!("{size} {others}")))
 }
 
 /// The numbers of shards if neither they nor the numbers of stores are given.
@@ -68,7 +79,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(30);
 struct Shape {
     /// Stores of each node.
     stores: u16,
-    /// `None`: the server's default for the number of stores.
+    /// `None`: one for each store, so that a routed batch is one log entry in clusters of all sizes.
     shards: Option<u32>,
 }
 
@@ -87,6 +98,7 @@ fn shapes(stores: &[u16], shards: &[u32]) -> Vec<Shape> {
 struct LoadResults {
     name: &'static str,
     arguments: String,
+    connections: usize,
     topology: Topology,
     rate: f64,
     p50_micros: f64,
@@ -95,6 +107,14 @@ struct LoadResults {
     overloaded: u64,
     was_generator_the_limit: bool,
     steal_percent: Option<f64>,
+    usage: Usage,
+}
+
+impl LoadResults {
+    /// Meaningful only for a routed load.
+    fn limit(&self) -> Option<Limit> {
+        self.usage.limit(self.was_generator_the_limit)
+    }
 }
 
 /// What was measured on one cluster.
@@ -112,7 +132,7 @@ struct ClusterResults {
 /// What was measured on all clusters.
 struct Results {
     clusters: Vec<ClusterResults>,
-    /// 0 if the system does not tell.
+    /// Physical cores; 0 if the system does not tell.
     cores: usize,
 }
 
@@ -144,7 +164,7 @@ impl Results {
 /// A cluster cannot be started, or a request failed or was refused.
 pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
     let mut environment = Environment::new(None);
-    let mut results = Results { clusters: Vec::new(), cores: environment.cpus() };
+    let mut results = Results { clusters: Vec::new(), cores: environment.cores() };
     for (number, shape) in shapes(&args.stores, &args.shards).into_iter().enumerate() {
         let (cluster, status) = measure(args, number, shape)?;
         results.clusters.push(cluster);
@@ -154,15 +174,19 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
     }
     let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
     let json = json!({ "environment": environment.json(), "nodes": args.nodes, "clusters": clusters });
-    args.output.write(&json, |out| text(out, args, &results))?;
+    args.output.write(&json, |out| {
+        text(out, args, &results)?;
+        environment.busy().iter().try_for_each(|warning| writeln!(out, "\n{warning}"))
+    })?;
     Ok(true)
 }
 
 /// Starts a cluster, and measures it. Also returns the status of its first node.
 fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(ClusterResults, Status)> {
     let folder = Folder(args.dir.join(format!("dkc-bench-{}-{number}", std::process::id())));
-    let mut flags = vec![format!("--stores={}", shape.stores)];
-    flags.extend(shape.shards.map(|shards| format!("--shards={shards}")));
+    let stores = u32::from(args.nodes) * u32::from(shape.stores);
+    let shards = shape.shards.unwrap_or(stores.min(SHARDS_MAX as u32));
+    let mut flags = vec![format!("--stores={}", shape.stores), format!("--shards={shards}")];
     flags.extend(args.wal_segment.iter().map(|size| format!("--wal-segment={size}")));
     let cluster = LocalCluster::start(Command::new(dkc_server(args.server.clone())?), folder, args.nodes, &flags)?;
     let mut first = Connection::connect(std::slice::from_ref(&cluster.endpoint), CONNECT_MAX)?;
@@ -170,31 +194,43 @@ fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(
     drop(first);
 
     // A store without a shard to lead would have no keys for its connection.
-    let stores = u32::from(args.nodes) * u32::from(shape.stores);
     let connections = stores.min(shards);
     let generators = args.threads.min(connections);
     let routed = routed_loads(generators, connections).into_iter().filter(|_| !args.stores.is_empty());
 
     let idle = idle_percent(&cluster, args.seconds)?;
-    let run = |(name, load)| run_load(args, &cluster.endpoint, name, load).context(name);
+    let run = |(name, load)| run_load(args, &cluster, name, load).context(name);
     let loads = loads(args.threads).into_iter().chain(routed).map(run).collect::<anyhow::Result<_>>()?;
     Ok((ClusterResults { shape, shards, threads: (stores + generators) as usize, idle, loads }, status))
 }
 
 /// Runs one load against a cluster.
-fn run_load(args: &ClustersArgs, endpoint: &str, name: &'static str, load: String) -> anyhow::Result<LoadResults> {
+fn run_load(
+    args: &ClustersArgs,
+    cluster: &LocalCluster,
+    name: &'static str,
+    load: String,
+) -> anyhow::Result<LoadResults> {
     let seconds = args.seconds.as_secs_f64().to_string();
     let rate = args.rate.to_string();
-    let mut words = vec!["--seconds", &seconds, "--keys", "100000"];
+    let keys = KEYS.to_string();
+    let mut words = vec!["--seconds", &seconds];
+    if !load.contains("--keys") {
+        words.extend(["--keys", &keys]);
+    }
     words.extend(load.split(' '));
     if load.ends_with("--rate") {
         words.push(&rate);
     }
-    let mut plan = Plan::for_own_server(endpoint, &words)?;
+    let mut plan = Plan::for_own_server(&cluster.endpoint, &words)?;
+
+    let before = Totals::read(cluster)?;
     let outcome = run::run(&mut plan)?;
     if let Some(failure) = outcome.measured.failures().next() {
         bail!("{failure}");
     }
+    let usage = Totals::read(cluster)?.usage_since(&before, outcome.measured.cost.elapsed);
+
     let operation = plan.mix.operations().next().unwrap_or(Operation::Increment);
     let tally = outcome.measured.tallies.of(operation);
     // A routed load grows with the stores. If they share too few cores, backpressure is a result and no failure.
@@ -204,6 +240,7 @@ fn run_load(args: &ClustersArgs, endpoint: &str, name: &'static str, load: Strin
     {
         bail!("{count} keys were refused with {code}");
     }
+
     let at = |percent| micros(tally.latency.value_at_percentile(percent));
     // A top request has no keys.
     let answered = if operation == Operation::Top { tally.requests } else { tally.keys };
@@ -211,6 +248,7 @@ fn run_load(args: &ClustersArgs, endpoint: &str, name: &'static str, load: Strin
     Ok(LoadResults {
         name,
         arguments: load,
+        connections: plan.connections,
         topology: outcome.topology,
         rate,
         p50_micros: at(50.0),
@@ -218,6 +256,7 @@ fn run_load(args: &ClustersArgs, endpoint: &str, name: &'static str, load: Strin
         overloaded,
         was_generator_the_limit: was_generator_the_limit(&outcome.measured),
         steal_percent: outcome.measured.steal.map(|steal| steal.percent),
+        usage,
     })
 }
 
@@ -231,7 +270,7 @@ fn idle_percent(cluster: &LocalCluster, seconds: Duration) -> anyhow::Result<f64
 }
 
 fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Result<()> {
-    let (seconds, nodes) = (args.seconds.as_secs_f64(), counted(args.nodes.into(), "node"));
+    let (seconds, nodes) = (args.seconds.as_secs_f64(), counted(args.nodes, "node"));
     writeln!(out, "{nodes} on this machine, {seconds} s per load; latencies in µs")?;
     if args.threads > 1 {
         writeln!(
@@ -244,16 +283,16 @@ fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Res
     if !args.stores.is_empty() {
         row(out, results, "stores of each node", |cluster| cluster.shape.stores.to_string())?;
     }
-    row(out, results, "shards", |cluster| grouped(cluster.shards.into()))?;
+    row(out, results, "shards", |cluster| HumanCount(cluster.shards.into()).to_string())?;
     row(out, results, "CPU when idle, % of a core", |cluster| format!("{:.2}", cluster.idle))?;
     for (position, load) in results.clusters.iter().take(1).flat_map(|cluster| &cluster.loads).enumerate() {
         row(out, results, load.name, |cluster| {
             let LoadResults { rate, p50_micros, p99_micros, .. } = cluster.loads[position];
-            format!("{}/s {p50_micros:.0} / {p99_micros:.0}", grouped(rate.round() as u64))
+            format!("{}/s {p50_micros:.0} / {p99_micros:.0}", HumanCount(rate.round() as u64))
         })?;
     }
     writeln!(out, "\neach cell: answers per second, p50 / p99")?;
-    if args.stores.len() > 1 { text_of_speed_up(out, results) } else { Ok(()) }
+    if args.stores.is_empty() { Ok(()) } else { text_of_speed_up(out, results) }
 }
 
 fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
@@ -268,19 +307,40 @@ fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
             };
             results.speed_up(cluster, position).map(|factor| format!("{limit}{factor:.2}")).unwrap_or_default()
         })?;
+        text_of_usage(out, results, position)?;
     }
     row(out, results, "stores and generator threads", |cluster| {
         let mark = if results.lacks_cores(cluster) { "(too few cores) " } else { "" };
         format!("{mark}{}", cluster.threads)
     })?;
+
+    // Explain the marks that occur.
+    writeln!(out)?;
+    let routed = results.clusters.iter().flat_map(|cluster| &cluster.loads[LOADS.len()..]);
+    for limit in routed.filter_map(LoadResults::limit).collect::<BTreeSet<_>>() {
+        writeln!(out, "{}: {}", limit.name(), limit.advice())?;
+    }
     if results.clusters.iter().any(|cluster| results.lacks_cores(cluster)) {
         let cores = counted(results.cores, "core");
-        writeln!(
-            out,
-            "\nthis machine has {cores}; with more threads, the speed-up does not show what more cores give"
-        )?;
+        writeln!(out, "this machine has {cores}; with more threads, the speed-up does not show what more cores give")?;
     }
     Ok(())
+}
+
+/// Prints what the stores did under the load at a position.
+fn text_of_usage(out: &mut impl Write, results: &Results, position: usize) -> io::Result<()> {
+    let mut usage_row = |name, figure: fn(&Usage) -> Option<f64>| {
+        row(out, results, name, |cluster| {
+            figure(&cluster.loads[position].usage).map_or("-".to_owned(), |figure| format!("{figure:.0}"))
+        })
+    };
+    usage_row("  a store is busy, %", |usage| usage.busy_percent)?;
+    usage_row("  waits for a CPU, %", |usage| usage.cpu_wait_percent)?;
+    usage_row("  has a log write in flight, %", |usage| Some(usage.log_writing_percent))?;
+    usage_row("  all logs, MB/s", |usage| Some(usage.log_bytes_per_second / 1e6))?;
+    row(out, results, "  probable limit", |cluster| {
+        cluster.loads[position].limit().map_or("unknown", Limit::name).to_owned()
+    })
 }
 
 /// Prints a row with a cell for each cluster.
@@ -308,6 +368,12 @@ fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
             "overloaded": load.overloaded,
             "generator_was_limit": load.was_generator_the_limit,
             "steal_percent": load.steal_percent,
+            "connections": load.connections,
+            "stores_busy_percent": load.usage.busy_percent,
+            "stores_cpu_wait_percent": load.usage.cpu_wait_percent,
+            "log_writing_percent": load.usage.log_writing_percent,
+            "log_bytes_per_second": load.usage.log_bytes_per_second,
+            "probable_limit": load.limit().filter(|_| position >= LOADS.len()).map(Limit::name),
         })
     };
     json!({
@@ -333,6 +399,7 @@ pub(crate) mod tests {
             let load = |(name, arguments)| LoadResults {
                 name,
                 arguments,
+                connections: 200,
                 topology: Topology::default(),
                 rate,
                 p50_micros: 1.0,
@@ -340,6 +407,12 @@ pub(crate) mod tests {
                 overloaded: if (stores, shards) == (8, 8) { 9 } else { 0 },
                 was_generator_the_limit: (stores, shards) == (8, 16),
                 steal_percent: Some(f64::from(stores)),
+                usage: Usage {
+                    busy_percent: Some(180.0 / f64::from(stores)),
+                    cpu_wait_percent: Some(0.0),
+                    log_writing_percent: 95.0,
+                    log_bytes_per_second: rate * 1e6,
+                },
             };
             let loads = loads(1).into_iter().chain(routed_loads(1, stores.into())).map(load).collect();
             let shape = Shape { stores, shards: Some(shards) };
@@ -365,12 +438,17 @@ pub(crate) mod tests {
         assert_eq!(column("/loads/6/speed_up"), json!([null, null, null, null, null, null]), "it is not routed");
         assert_eq!(column("/ideal_speed_up"), json!([2.0, 2.0, 1.0, 1.0, 4.0, 4.0]));
         assert_eq!(column("/lacks_cores"), json!([false, false, false, false, true, true]));
+        assert_eq!(column("/loads/7/probable_limit"), json!(["disk", "disk", "stores", "stores", "disk", "generator"]));
+        assert_eq!(column("/loads/6/probable_limit"), column("/loads/6/speed_up"), "it is not routed");
 
         let mut text = Vec::new();
         text_of_speed_up(&mut text, &results()).expect("a Vec");
         let text = String::from_utf8(text).expect("text");
         let marks = ["(too few cores) 9", "(too few", "(overloaded) 2.20", "(generator's limit) 1.20"];
         assert_eq!(marks.map(|mark| text.matches(mark).count()), [2; 4], "{text}");
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(words.contains("busy, % 45 45 90 90") && words.contains("MB/s 190 75 100"), "{text}");
+        assert!(text.contains("\ndisk: ") && !text.contains("\ncores: "), "{text}");
     }
 
     #[test]

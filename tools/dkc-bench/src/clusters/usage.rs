@@ -1,0 +1,191 @@
+//! What the stores of a local cluster did during a load, and what has probably limited its rate.
+
+use crate::args::options_for;
+use crate::local_cluster::LocalCluster;
+use anyhow::Context;
+use dkc::client::blocking::survey_with;
+use dkc::types::latency::LatencyHistogram;
+use std::fs;
+use std::time::Duration;
+
+/// What is in use for this share of the time counts as saturated.
+const SATURATED_PERCENT: f64 = 80.0;
+/// The names of the stores' threads begin with this.
+const STORE_THREAD: &str = "store";
+
+/// The sums of all stores since their start.
+#[derive(Default)]
+pub(super) struct Totals {
+    stores: u32,
+    /// `None` if the kernel keeps no scheduler statistics.
+    threads: Option<ThreadTimes>,
+    log_bytes: u64,
+    log_writes: LatencyHistogram,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ThreadTimes {
+    running: Duration,
+    /// Ready to run, while another thread had the CPU.
+    waiting: Duration,
+}
+
+impl Totals {
+    /// # Errors
+    /// A node does not report its status.
+    pub(super) fn read(cluster: &LocalCluster) -> anyhow::Result<Totals> {
+        let mut totals = Totals { threads: store_thread_times(&cluster.nodes), ..Totals::default() };
+        let options = options_for(std::slice::from_ref(&cluster.endpoint), None).timeout(super::CONNECT_MAX);
+        for node in survey_with(&options)?.nodes {
+            let status = node.status.with_context(|| format!("cannot read the status of {}", node.address))?;
+            for store in status.stores {
+                totals.stores += 1;
+                totals.log_bytes += store.log_durable_bytes;
+                totals.log_writes.add_difference(&LatencyHistogram::default(), &store.log_write_latency);
+            }
+        }
+        Ok(totals)
+    }
+
+    /// The usage by a load that ran for `elapsed` between two readings.
+    pub(super) fn usage_since(&self, before: &Totals, elapsed: Duration) -> Usage {
+        let seconds = elapsed.as_secs_f64().max(1e-9);
+        let percent = |time: Duration| (100.0 * time.as_secs_f64() / seconds / f64::from(self.stores)).min(100.0);
+        let threads = self.threads.zip(before.threads);
+        let mut log_writes = LatencyHistogram::default();
+        log_writes.add_difference(&before.log_writes, &self.log_writes);
+        Usage {
+            busy_percent: threads.map(|(now, before)| percent(now.running.saturating_sub(before.running))),
+            cpu_wait_percent: threads.map(|(now, before)| percent(now.waiting.saturating_sub(before.waiting))),
+            log_writing_percent: percent(sum_of(&log_writes)),
+            log_bytes_per_second: self.log_bytes.saturating_sub(before.log_bytes) as f64 / seconds,
+        }
+    }
+}
+
+/// The times of all store threads of some processes.
+fn store_thread_times(processes: &[u32]) -> Option<ThreadTimes> {
+    let mut times = ThreadTimes::default();
+    for process in processes {
+        for thread in fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten() {
+            let read = |file| fs::read_to_string(thread.path().join(file)).ok();
+            if read("comm").is_some_and(|name| name.starts_with(STORE_THREAD)) {
+                let statistics = read("schedstat")?;
+                let mut fields = statistics.split(' ').map_while(|nanos| nanos.parse().ok()).map(Duration::from_nanos);
+                times.running += fields.next()?;
+                times.waiting += fields.next()?;
+            }
+        }
+    }
+    (!times.running.is_zero()).then_some(times)
+}
+
+/// The sum of all durations, each taken as the middle of its bucket.
+fn sum_of(histogram: &LatencyHistogram) -> Duration {
+    let total: u64 = histogram.counts().iter().sum();
+    let (mut below, mut micros) = (0, 0);
+    for &count in histogram.counts() {
+        let middle = (below as f64 + count as f64 / 2.0) / total as f64;
+        micros += count * histogram.quantile_micros(middle).unwrap_or(0);
+        below += count;
+    }
+    Duration::from_micros(micros)
+}
+
+/// What the stores did during a load, with its warm-up. Shares of time are means of all stores.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage {
+    /// A store ran on a CPU.
+    pub(super) busy_percent: Option<f64>,
+    /// It had work, but no CPU.
+    pub(super) cpu_wait_percent: Option<f64>,
+    /// Its log had a write in flight. It has at most one.
+    pub(super) log_writing_percent: f64,
+    /// Of all logs together, without the zeros of new segments.
+    pub(super) log_bytes_per_second: f64,
+}
+
+impl Usage {
+    /// What has probably limited a load that always had batches waiting. `None` if nothing was saturated.
+    pub(super) fn limit(&self, was_generator_saturated: bool) -> Option<Limit> {
+        if was_generator_saturated {
+            return Some(Limit::Generator);
+        }
+
+        // Group commit keeps a log writing on a fast disk too. So the disk is the limit only if the stores sleep.
+        let shares = [
+            (Limit::Stores, self.busy_percent?),
+            (Limit::Cores, self.busy_percent? + self.cpu_wait_percent?),
+            (Limit::Disk, self.log_writing_percent),
+        ];
+        shares.into_iter().find(|(_, percent)| *percent >= SATURATED_PERCENT).map(|(limit, _)| limit)
+    }
+}
+
+/// What limits a rate. Only with [`Limit::Stores`] does a speed-up show what cores give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Limit {
+    Stores,
+    /// The stores share their cores with other threads.
+    Cores,
+    Disk,
+    Generator,
+}
+
+impl Limit {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Limit::Stores => "stores",
+            Limit::Cores => "cores",
+            Limit::Disk => "disk",
+            Limit::Generator => "generator",
+        }
+    }
+
+    pub(super) fn advice(self) -> &'static str {
+        match self {
+            Limit::Stores => "they were busy, so the rate shows what their cores can do",
+            Limit::Cores => "the stores waited for a CPU; stop other programs, or use fewer --stores",
+            Limit::Disk => "the stores slept during log writes; choose a faster disk with --dir",
+            Limit::Generator => "one of its threads used a whole core; use more --threads",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_is_the_mean_of_the_stores_between_two_readings() {
+        let totals = |running, waiting, log_bytes, writes: &[(u64, u64)]| {
+            let [running, waiting] = [running, waiting].map(Duration::from_secs);
+            let mut log_writes = LatencyHistogram::default();
+            writes.iter().for_each(|&(micros, count)| log_writes.record(micros, count));
+            Totals { stores: 4, threads: Some(ThreadTimes { running, waiting }), log_bytes, log_writes }
+        };
+        let before = totals(7, 3, 500, &[(960, 50)]);
+        // The one stall is a fifth of the time of all writes.
+        let after = totals(13, 4, 2_500, &[(960, 4_050), (983_040, 1)]);
+        let usage = after.usage_since(&before, Duration::from_secs(2));
+        assert_eq!((usage.busy_percent, usage.cpu_wait_percent), (Some(75.0), Some(12.5)));
+        assert_eq!((usage.log_writing_percent.round(), usage.log_bytes_per_second), (60.0, 1_000.0));
+        assert_eq!(after.usage_since(&after, Duration::from_secs(2)).log_writing_percent, 0.0);
+    }
+
+    #[test]
+    fn the_disk_is_the_limit_only_if_the_stores_sleep_while_their_logs_write() {
+        let usage = |busy, waiting, log_writing_percent| Usage {
+            busy_percent: Some(busy),
+            cpu_wait_percent: Some(waiting),
+            log_writing_percent,
+            log_bytes_per_second: 0.0,
+        };
+        assert_eq!(usage(95.0, 1.0, 99.0).limit(false), Some(Limit::Stores));
+        assert_eq!(usage(45.0, 50.0, 99.0).limit(false), Some(Limit::Cores));
+        assert_eq!(usage(20.0, 1.0, 99.0).limit(false), Some(Limit::Disk));
+        assert_eq!(usage(20.0, 1.0, 99.0).limit(true), Some(Limit::Generator));
+        assert_eq!(usage(20.0, 1.0, 30.0).limit(false), None);
+        assert_eq!(Usage { busy_percent: None, ..usage(0.0, 0.0, 99.0) }.limit(false), None);
+    }
+}
