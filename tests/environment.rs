@@ -1,4 +1,4 @@
-//! Removes the settings of the programs from the environment of a test binary, before its first test.
+//! Prepares the environment of a test binary: removes the settings of the programs, and chooses the test threads.
 //!
 //! A user's shell may export variables such as `DKC_CREDENTIALS`. They would reach each program that a test starts,
 //! also through a shell or another program, and each command line that a test parses. Every crate with tests includes
@@ -13,16 +13,24 @@ const CLIENT_VARIABLES: [&str; 5] =
 const SERVER_SETTINGS: &str = include_str!("../docs/reference/settings.md");
 /// The tests run with the disk back end that this setting names.
 const KEPT_SETTING: &str = "DKC_IO";
+/// Many tests wait for real processes, so a thread for each core would leave a small machine half idle.
+const TEST_THREADS_MIN: usize = 4;
 
 /// The C library calls the functions in this section before `main`.
 #[used]
 #[unsafe(link_section = ".init_array")]
-static BEFORE_MAIN: extern "C" fn() = remove_settings;
+static BEFORE_MAIN: extern "C" fn() = prepare;
 
-extern "C" fn remove_settings() {
+extern "C" fn prepare() {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_removed)) {
         // SAFETY: before `main` there is no other thread that could read the environment.
         unsafe { std::env::remove_var(name) };
+    }
+
+    let has_few_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() < TEST_THREADS_MIN);
+    if has_few_cores && std::env::var_os("RUST_TEST_THREADS").is_none() {
+        // SAFETY: as above.
+        unsafe { std::env::set_var("RUST_TEST_THREADS", TEST_THREADS_MIN.to_string()) };
     }
 }
 
