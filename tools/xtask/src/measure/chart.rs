@@ -19,11 +19,11 @@ const LATENCY_LOADS: &str = "steady,new-keys,old-keys,large-batches";
 /// draws benches/compare.svg. Use a quiet machine.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Duration of the measurement, in seconds.
-    #[arg(long, value_name = "N", default_value_t = 75)]
+    /// Duration of the measurement, in seconds. In a shorter one, a few stalls decide the p99 of a round.
+    #[arg(long, value_name = "N", default_value_t = 210)]
     seconds: u32,
     /// Turns of each server for each load.
-    #[arg(long, value_name = "N", default_value_t = 9)]
+    #[arg(long, value_name = "N", default_value_t = 5)]
     rounds: u32,
     /// Number of distinct keys, and of members of the sorted set.
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
@@ -53,7 +53,7 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
     };
     if flags.latency {
         let latency =
-            format!("latency --nodes 1 --loads {LATENCY_LOADS} --keys 1000000 --seconds 5 --save {LATENCY_RESULTS}");
+            format!("latency --nodes 1 --loads {LATENCY_LOADS} --keys 1000000 --seconds 4 --save {LATENCY_RESULTS}");
         bench(&latency.split(' ').collect::<Vec<_>>())?;
         return bench(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
     }
