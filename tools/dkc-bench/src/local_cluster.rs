@@ -70,6 +70,10 @@ impl LocalCluster {
         // A new store fills its spare log segments with zeros. Log writes would wait behind those.
         while !has_spare_segments(&cluster.folder.0, nodes)? {
             ensure!(
+                cluster.nodes.iter().all(is_running),
+                "a node ended while it prepared its log; check the disk of --dir"
+            );
+            ensure!(
                 Instant::now() < deadline,
                 "the stores lack log segments after {} s; choose a faster disk with more space by --dir",
                 START_MAX.as_secs()
@@ -98,12 +102,15 @@ fn has_spare_segments(folder: &Path, nodes: u8) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+fn is_running(pid: &u32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
+
 impl Drop for LocalCluster {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
         let since = Instant::now();
-        let is_running = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         while self.nodes.iter().any(is_running) && since.elapsed() < END_MAX {
             thread::sleep(POLL_PAUSE);
         }

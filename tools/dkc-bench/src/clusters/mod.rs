@@ -12,6 +12,7 @@ mod usage;
 
 use crate::args::ClustersArgs;
 use crate::load::mix::Operation;
+use crate::load::owners::LISTED_KEYS_MAX;
 use crate::local_cluster::LocalCluster;
 use crate::plan::Plan;
 use crate::process::{Folder, dkc_server};
@@ -65,7 +66,8 @@ const KEYS: u64 = 100_000;
 
 /// The name and the arguments of each routed load.
 fn routed_loads(threads: u32, connections: u32) -> [(&'static str, String); 2] {
-    let size = format!("--threads {threads} --connections {connections} --keys {}", KEYS * u64::from(connections));
+    let keys = LISTED_KEYS_MAX.min(KEYS * u64::from(connections));
+    let size = format!("--threads {threads} --connections {connections} --keys {keys}");
     ROUTED_LOADS.map(|(name, others)| (name, format!("{size} {others}")))
 }
 
@@ -110,13 +112,6 @@ struct LoadResults {
     usage: Usage,
 }
 
-impl LoadResults {
-    /// Meaningful only for a routed load.
-    fn limit(&self) -> Option<Limit> {
-        self.usage.limit(self.was_generator_the_limit)
-    }
-}
-
 /// What was measured on one cluster.
 struct ClusterResults {
     shape: Shape,
@@ -151,6 +146,16 @@ impl Results {
 
     fn ideal_speed_up(&self, cluster: &ClusterResults) -> f64 {
         f64::from(cluster.shape.stores) / f64::from(self.base_of(cluster).shape.stores)
+    }
+
+    /// What has probably limited the load at a position, if it is routed.
+    fn limit(&self, cluster: &ClusterResults, position: usize) -> Option<Limit> {
+        let load = cluster.loads.get(position).filter(|_| position >= LOADS.len())?;
+        match load.usage.limit(load.was_generator_the_limit)? {
+            // Two hyperthreads share a core without waiting for a CPU.
+            Limit::Stores if self.lacks_cores(cluster) => Some(Limit::Cores),
+            limit => Some(limit),
+        }
     }
 
     fn lacks_cores(&self, cluster: &ClusterResults) -> bool {
@@ -316,8 +321,11 @@ fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
 
     // Explain the marks that occur.
     writeln!(out)?;
-    let routed = results.clusters.iter().flat_map(|cluster| &cluster.loads[LOADS.len()..]);
-    for limit in routed.filter_map(LoadResults::limit).collect::<BTreeSet<_>>() {
+    let limits = results
+        .clusters
+        .iter()
+        .flat_map(|cluster| (0..cluster.loads.len()).filter_map(|position| results.limit(cluster, position)));
+    for limit in limits.collect::<BTreeSet<_>>() {
         writeln!(out, "{}: {}", limit.name(), limit.advice())?;
     }
     if results.clusters.iter().any(|cluster| results.lacks_cores(cluster)) {
@@ -334,12 +342,12 @@ fn text_of_usage(out: &mut impl Write, results: &Results, position: usize) -> io
             figure(&cluster.loads[position].usage).map_or("-".to_owned(), |figure| format!("{figure:.0}"))
         })
     };
-    usage_row("  a store is busy, %", |usage| usage.busy_percent)?;
-    usage_row("  waits for a CPU, %", |usage| usage.cpu_wait_percent)?;
-    usage_row("  has a log write in flight, %", |usage| Some(usage.log_writing_percent))?;
+    usage_row("  busiest store: busy, %", |usage| usage.busy_percent)?;
+    usage_row("  it waits for a CPU, %", |usage| usage.cpu_wait_percent)?;
+    usage_row("  busiest log: writing, %", |usage| Some(usage.log_writing_percent))?;
     usage_row("  all logs, MB/s", |usage| Some(usage.log_bytes_per_second / 1e6))?;
     row(out, results, "  probable limit", |cluster| {
-        cluster.loads[position].limit().map_or("unknown", Limit::name).to_owned()
+        results.limit(cluster, position).map_or("unknown", Limit::name).to_owned()
     })
 }
 
@@ -373,7 +381,7 @@ fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
             "stores_cpu_wait_percent": load.usage.cpu_wait_percent,
             "log_writing_percent": load.usage.log_writing_percent,
             "log_bytes_per_second": load.usage.log_bytes_per_second,
-            "probable_limit": load.limit().filter(|_| position >= LOADS.len()).map(Limit::name),
+            "probable_limit": results.limit(cluster, position).map(Limit::name),
         })
     };
     json!({
@@ -452,6 +460,14 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn busy_stores_without_cores_of_their_own_are_limited_by_the_cores() {
+        for (cores, limit) in [(2, Limit::Cores), (3, Limit::Stores)] {
+            let results = Results { cores, ..results() };
+            assert_eq!(results.limit(&results.clusters[2], LOADS.len()), Some(limit));
+        }
+    }
+
+    #[test]
     fn each_number_of_stores_is_measured_with_each_number_of_shards() {
         let pairs =
             |stores, shards| shapes(stores, shards).iter().map(|one| (one.stores, one.shards)).collect::<Vec<_>>();
@@ -466,7 +482,7 @@ pub(crate) mod tests {
         for (name, load) in [1, 128].into_iter().flat_map(loads).chain(routed_loads(128, 4_096)) {
             let rate = load.ends_with("--rate").then_some("1000");
             let words: Vec<&str> = load.split(' ').chain(rate).collect();
-            assert!(Plan::parse(&words).is_ok(), "{name}");
+            assert!(Plan::parse(&words).is_ok_and(|plan| plan.keys <= LISTED_KEYS_MAX), "{name}");
         }
     }
 }

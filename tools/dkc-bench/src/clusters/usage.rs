@@ -5,7 +5,9 @@ use crate::local_cluster::LocalCluster;
 use anyhow::Context;
 use dkc::client::blocking::survey_with;
 use dkc::types::latency::LatencyHistogram;
+use std::collections::BTreeMap;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// What is in use for this share of the time counts as saturated.
@@ -13,17 +15,18 @@ const SATURATED_PERCENT: f64 = 80.0;
 /// The names of the stores' threads begin with this.
 const STORE_THREAD: &str = "store";
 
-/// The sums of all stores since their start.
+/// What the stores have done since their start.
 #[derive(Default)]
 pub(super) struct Totals {
-    stores: u32,
-    /// `None` if the kernel keeps no scheduler statistics.
-    threads: Option<ThreadTimes>,
+    /// By the folder of each store's thread in `/proc`. Empty if the kernel keeps no scheduler statistics.
+    threads: BTreeMap<PathBuf, ThreadTimes>,
+    /// For each store, the time in which a log write was in flight.
+    log_writing: Vec<Duration>,
+    /// Of all stores together.
     log_bytes: u64,
-    log_writes: LatencyHistogram,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct ThreadTimes {
     running: Duration,
     /// Ready to run, while another thread had the CPU.
@@ -39,9 +42,8 @@ impl Totals {
         for node in survey_with(&options)?.nodes {
             let status = node.status.with_context(|| format!("cannot read the status of {}", node.address))?;
             for store in status.stores {
-                totals.stores += 1;
                 totals.log_bytes += store.log_durable_bytes;
-                totals.log_writes.add_difference(&LatencyHistogram::default(), &store.log_write_latency);
+                totals.log_writing.push(sum_of(&store.log_write_latency));
             }
         }
         Ok(totals)
@@ -50,34 +52,34 @@ impl Totals {
     /// The usage by a load that ran for `elapsed` between two readings.
     pub(super) fn usage_since(&self, before: &Totals, elapsed: Duration) -> Usage {
         let seconds = elapsed.as_secs_f64().max(1e-9);
-        let percent = |time: Duration| (100.0 * time.as_secs_f64() / seconds / f64::from(self.stores)).min(100.0);
-        let threads = self.threads.zip(before.threads);
-        let mut log_writes = LatencyHistogram::default();
-        log_writes.add_difference(&before.log_writes, &self.log_writes);
+        let percent = |time: Duration| (100.0 * time.as_secs_f64() / seconds).min(100.0);
+        let threads = self.threads.iter().filter_map(|(thread, now)| {
+            let before = before.threads.get(thread)?;
+            Some((now.running.saturating_sub(before.running), now.waiting.saturating_sub(before.waiting)))
+        });
+        let busiest = threads.max();
+        let logs = self.log_writing.iter().zip(&before.log_writing).map(|(now, before)| now.saturating_sub(*before));
         Usage {
-            busy_percent: threads.map(|(now, before)| percent(now.running.saturating_sub(before.running))),
-            cpu_wait_percent: threads.map(|(now, before)| percent(now.waiting.saturating_sub(before.waiting))),
-            log_writing_percent: percent(sum_of(&log_writes)),
+            busy_percent: busiest.map(|(running, _)| percent(running)),
+            cpu_wait_percent: busiest.map(|(_, waiting)| percent(waiting)),
+            log_writing_percent: percent(logs.max().unwrap_or_default()),
             log_bytes_per_second: self.log_bytes.saturating_sub(before.log_bytes) as f64 / seconds,
         }
     }
 }
 
 /// The times of all store threads of some processes.
-fn store_thread_times(processes: &[u32]) -> Option<ThreadTimes> {
-    let mut times = ThreadTimes::default();
-    for process in processes {
-        for thread in fs::read_dir(format!("/proc/{process}/task")).ok()?.flatten() {
-            let read = |file| fs::read_to_string(thread.path().join(file)).ok();
-            if read("comm").is_some_and(|name| name.starts_with(STORE_THREAD)) {
-                let statistics = read("schedstat")?;
-                let mut fields = statistics.split(' ').map_while(|nanos| nanos.parse().ok()).map(Duration::from_nanos);
-                times.running += fields.next()?;
-                times.waiting += fields.next()?;
-            }
-        }
-    }
-    (!times.running.is_zero()).then_some(times)
+fn store_thread_times(processes: &[u32]) -> BTreeMap<PathBuf, ThreadTimes> {
+    let times = |thread: PathBuf| {
+        let read = |file| fs::read_to_string(thread.join(file)).ok();
+        read("comm").filter(|name| name.starts_with(STORE_THREAD))?;
+        let statistics = read("schedstat")?;
+        let mut fields = statistics.split(' ').map_while(|nanos| nanos.parse().ok()).map(Duration::from_nanos);
+        let times = ThreadTimes { running: fields.next()?, waiting: fields.next()? };
+        (!times.running.is_zero()).then_some((thread, times))
+    };
+    let threads = processes.iter().filter_map(|process| fs::read_dir(format!("/proc/{process}/task")).ok()).flatten();
+    threads.filter_map(|thread| times(thread.ok()?.path())).collect()
 }
 
 /// The sum of all durations, each taken as the middle of its bucket.
@@ -92,14 +94,14 @@ fn sum_of(histogram: &LatencyHistogram) -> Duration {
     Duration::from_micros(micros)
 }
 
-/// What the stores did during a load, with its warm-up. Shares of time are means of all stores.
+/// What the stores did during a load, with its warm-up. In a mean, stores without leaders would hide the limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Usage {
-    /// A store ran on a CPU.
+    /// The busiest store ran on a CPU.
     pub(super) busy_percent: Option<f64>,
     /// It had work, but no CPU.
     pub(super) cpu_wait_percent: Option<f64>,
-    /// Its log had a write in flight. It has at most one.
+    /// The busiest log had a write in flight. It has at most one.
     pub(super) log_writing_percent: f64,
     /// Of all logs together, without the zeros of new segments.
     pub(super) log_bytes_per_second: f64,
@@ -145,7 +147,7 @@ impl Limit {
     pub(super) fn advice(self) -> &'static str {
         match self {
             Limit::Stores => "they were busy, so the rate shows what their cores can do",
-            Limit::Cores => "the stores waited for a CPU; stop other programs, or use fewer --stores",
+            Limit::Cores => "the stores shared their cores; stop other programs, or use fewer --stores",
             Limit::Disk => "the stores slept during log writes; choose a faster disk with --dir",
             Limit::Generator => "one of its threads used a whole core; use more --threads",
         }
@@ -157,19 +159,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_is_the_mean_of_the_stores_between_two_readings() {
+    fn usage_is_that_of_the_busiest_store_between_two_readings() {
         let totals = |running, waiting, log_bytes, writes: &[(u64, u64)]| {
             let [running, waiting] = [running, waiting].map(Duration::from_secs);
             let mut log_writes = LatencyHistogram::default();
             writes.iter().for_each(|&(micros, count)| log_writes.record(micros, count));
-            Totals { stores: 4, threads: Some(ThreadTimes { running, waiting }), log_bytes, log_writes }
+            // The other store was busy only before the first reading.
+            let earlier = Duration::from_secs(100);
+            let threads = [
+                ("1".into(), ThreadTimes { running, waiting }),
+                ("2".into(), ThreadTimes { running: earlier, waiting: earlier }),
+            ];
+            Totals { threads: threads.into(), log_writing: vec![sum_of(&log_writes), earlier], log_bytes }
         };
         let before = totals(7, 3, 500, &[(960, 50)]);
         // The one stall is a fifth of the time of all writes.
         let after = totals(13, 4, 2_500, &[(960, 4_050), (983_040, 1)]);
-        let usage = after.usage_since(&before, Duration::from_secs(2));
+        let usage = after.usage_since(&before, Duration::from_secs(8));
         assert_eq!((usage.busy_percent, usage.cpu_wait_percent), (Some(75.0), Some(12.5)));
-        assert_eq!((usage.log_writing_percent.round(), usage.log_bytes_per_second), (60.0, 1_000.0));
+        assert_eq!((usage.log_writing_percent.round(), usage.log_bytes_per_second), (60.0, 250.0));
         assert_eq!(after.usage_since(&after, Duration::from_secs(2)).log_writing_percent, 0.0);
     }
 

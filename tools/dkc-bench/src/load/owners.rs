@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// The pause between two looks at the leaders of a cluster.
 const LEADERS_PAUSE: Duration = Duration::from_millis(250);
 /// A list of this many keys takes 64 MiB.
-const LISTED_KEYS_MAX: u64 = 1 << 24;
+pub(crate) const LISTED_KEYS_MAX: u64 = 1 << 24;
 
 /// The stores in the order in which they get connections: the first store of each node, then the second, and so on.
 pub(crate) fn in_turn(stores: &[StoreAddress]) -> Vec<&StoreAddress> {

@@ -9,7 +9,7 @@ use dkc::types::plural::counted;
 pub(crate) struct SpeedUp {
     /// The physical cores of the machine. Older files have only its CPUs.
     pub(crate) cores: f64,
-    /// Each has two points or more. Released versions measured no routed loads.
+    /// Each has two points or more. Older versions measured no routed loads.
     pub(crate) curves: Vec<Curve>,
 }
 
