@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The longest wait for the replicas of a peer to synchronize.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// The length of a round. A peer's replicas may acknowledge only once a second, so each of its 15 slices is longer.
-/// A slice also needs so many requests that a few stalls of 50 connections do not decide its p99.
+/// A stable p99 also needs many samples, because one stall delays the requests of all 50 connections.
 const ROUND_SECONDS: u32 = 60;
 
 pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
