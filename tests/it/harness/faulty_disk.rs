@@ -18,12 +18,17 @@ use fuser::{
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use crate::harness::slow_link::{Throttle, sleep_until};
+use crate::harness::slow_link::Throttle;
+use crate::harness::timer::Timer;
 
 /// How long the kernel may cache names and attributes. Only the kernel changes them, so they never expire.
 const FOR_EVER: Duration = Duration::from_secs(1 << 30);
 /// A sector is written completely or not at all.
 const SECTOR_BYTES: usize = 512;
+/// A file that outgrows this size reserves address space, in steps of `RESERVED_BYTES`. Otherwise its `Vec` would move
+/// as it grows, and each copy of megabytes would stop the whole disk.
+const SMALL_FILE_BYTES_MAX: usize = 64 << 10;
+const RESERVED_BYTES: usize = 64 << 20;
 
 /// A fault of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,7 +72,7 @@ impl FaultyDisk {
     /// From now on, writes share this bandwidth, and each fsync takes this long. Reads stay fast.
     pub(crate) fn slow_down(&self, bytes_per_second: u64, sync: Duration) {
         let mut files = self.shared.files.lock().unwrap();
-        (files.writes, files.sync) = (Some(Throttle::new(bytes_per_second)), Some(sync));
+        (files.writes, files.sync) = (Some(Throttle::new(bytes_per_second)), sync);
     }
 
     /// Sets the fault that the disk has from now on.
@@ -84,7 +89,8 @@ fn serve(path: &Path, shared: Arc<SharedFiles>) -> io::Result<File> {
     let options = format!("fd={},rootmode=40755,user_id={user},group_id=0,max_read=1048576", device.as_raw_fd());
     let options = CString::new(options).expect("no zero");
     mount("none", path, "fuse", MountFlags::NOSUID | MountFlags::NODEV, Some(options.as_c_str()))?;
-    let session = Session::from_fd(FuseFiles(shared), device, SessionACL::Owner, Config::default());
+    let files = FuseFiles { shared, timer: Timer::start() };
+    let session = Session::from_fd(files, device, SessionACL::Owner, Config::default());
     // The session ends when no process has a file of the disk open any more.
     let root = session.and_then(|session| {
         std::thread::Builder::new().name("faulty-disk".into()).spawn(move || session.run())?;
@@ -112,7 +118,7 @@ struct Files {
     fault: Fault,
     /// The queue of a slow disk, and the duration of its fsync.
     writes: Option<Throttle>,
-    sync: Option<Duration>,
+    sync: Duration,
 }
 
 impl Files {
@@ -123,7 +129,7 @@ impl Files {
             last: root,
             fault: Fault::None,
             writes: None,
-            sync: None,
+            sync: Duration::ZERO,
         }
     }
 
@@ -202,6 +208,9 @@ impl Files {
             Fault::Failing => &data[..data.len() / 2 / SECTOR_BYTES * SECTOR_BYTES],
         };
         let end = offset + data.len();
+        if end > bytes.capacity().max(SMALL_FILE_BYTES_MAX) {
+            bytes.reserve_exact(end.next_multiple_of(RESERVED_BYTES) - bytes.len());
+        }
         bytes.resize(bytes.len().max(end), 0);
         bytes[offset..end].copy_from_slice(data);
         if fault == Fault::Failing { Err(Errno::EIO) } else { Ok(data.len() as u32) }
@@ -238,17 +247,21 @@ impl Files {
 }
 
 /// Answers the requests of the kernel.
-struct FuseFiles(Arc<SharedFiles>);
+struct FuseFiles {
+    shared: Arc<SharedFiles>,
+    /// Sends the late replies of a slow disk. Other operations go on meanwhile.
+    timer: Timer,
+}
 
 impl FuseFiles {
     fn files(&self) -> MutexGuard<'_, Files> {
-        let mut files = self.0.files.lock().unwrap();
+        let mut files = self.shared.files.lock().unwrap();
         while let Fault::Hanging(until) = files.fault {
             let lasts = until.saturating_duration_since(Instant::now());
             if lasts.is_zero() {
                 break;
             }
-            files = self.0.is_set.wait_timeout(files, lasts).unwrap().0;
+            files = self.shared.is_set.wait_timeout(files, lasts).unwrap().0;
         }
         files
     }
@@ -256,17 +269,8 @@ impl FuseFiles {
     fn sync(&self, reply: ReplyEmpty) {
         let files = self.files();
         let result = files.make_durable();
-        reply_at(files.sync.map(|takes| Instant::now() + takes), move || done(result, reply));
+        self.timer.run_at(Instant::now() + files.sync, move || done(result, reply));
     }
-}
-
-/// Replies now, or at a later time. Other operations go on meanwhile.
-fn reply_at(time: Option<Instant>, reply: impl FnOnce() + Send + 'static) {
-    let Some(time) = time else { return reply() };
-    std::thread::spawn(move || {
-        sleep_until(time);
-        reply();
-    });
 }
 
 fn done(result: Result<(), Errno>, reply: ReplyEmpty) {
@@ -394,9 +398,10 @@ impl Filesystem for FuseFiles {
         reply: ReplyWrite,
     ) {
         let mut files = self.files();
-        let end = files.writes.as_mut().map(|writes| writes.push(Instant::now(), data.len()));
+        let now = Instant::now();
+        let end = files.writes.as_mut().map_or(now, |writes| writes.push(now, data.len()));
         match files.write(inode, offset as usize, data) {
-            Ok(written) => reply_at(end, move || reply.written(written)),
+            Ok(written) => self.timer.run_at(end, move || reply.written(written)),
             Err(error) => reply.error(error),
         }
     }

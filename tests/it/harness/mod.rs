@@ -12,4 +12,5 @@ pub(crate) mod redis_client;
 pub(crate) mod server;
 pub(crate) mod slow_link;
 pub(crate) mod time_zones;
+pub(crate) mod timer;
 pub(crate) mod writers;

@@ -56,7 +56,7 @@ impl Throttle {
     }
 }
 
-pub(crate) fn sleep_until(time: Instant) {
+fn sleep_until(time: Instant) {
     std::thread::sleep(time.saturating_duration_since(Instant::now()));
 }
 
