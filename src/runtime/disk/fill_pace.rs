@@ -10,6 +10,8 @@
 //! | zeros are *due*: two for each byte of its log, and for each spare segment that it lacks | those, at once |
 //! | otherwise | a small piece when it is its turn. The node has one turn for each `PAUSE` |
 //!
+//! Turns are the minimum rate for quiet logs. A store that writes due zeros while it waits for its turn skips that turn.
+//!
 //! Due zeros alone complete the spare segments when half of the present one is used. A saturated disk takes one piece
 //! for each log write. So after a large log write, a piece is larger than usual.
 //!
@@ -23,8 +25,10 @@ use std::time::{Duration, Instant};
 use crate::types::ids::StoreId;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SEGMENTS_AHEAD, WAL_WRITE_BYTES_MAX, WAL_ZERO_BYTES_MAX};
 
-/// The time between two turns, and the shortest pause of a store.
+/// The time between two turns, and the first pause of a store with a quiet log.
 const PAUSE: Duration = Duration::from_millis(4);
+/// The shortest pause, however fast the log grows. Each pause costs a wakeup.
+const PAUSE_MIN: Duration = Duration::from_micros(500);
 /// The longest pause. After each pause, a store checks whether it may write.
 const PAUSE_MAX: Duration = Duration::from_millis(32);
 /// Size of a small piece.
@@ -95,6 +99,13 @@ impl NodeFillPace {
     }
 }
 
+/// A store's place in the node's queue for small pieces.
+#[derive(Debug)]
+struct Turn {
+    at: Instant,
+    is_skipped: bool,
+}
+
 /// When one store writes zeros, and how many.
 #[derive(Debug)]
 pub struct FillPace {
@@ -111,15 +122,19 @@ pub struct FillPace {
     /// Whether a spare segment has failed since then. The log may be read-only until the next attempt succeeds.
     has_failed: bool,
     due_bytes: usize,
-    turn: Option<Instant>,
-    /// The last pause since the last piece.
-    last_pause: Duration,
+    turn: Option<Turn>,
+    /// The limit of the last pause since the last piece.
+    backoff: Duration,
+    /// When the last pause began, and the zeros that have become due since then.
+    paused_at: Instant,
+    newly_due_bytes: usize,
 }
 
 impl FillPace {
     /// For a store of this node.
     #[must_use]
     pub fn new(node: Arc<NodeFillPace>, store: StoreId) -> FillPace {
+        let paused_at = node.origin;
         FillPace {
             node,
             store,
@@ -131,7 +146,9 @@ impl FillPace {
             has_failed: false,
             due_bytes: 0,
             turn: None,
-            last_pause: Duration::ZERO,
+            backoff: Duration::ZERO,
+            paused_at,
+            newly_due_bytes: 0,
         }
     }
 
@@ -142,7 +159,7 @@ impl FillPace {
         self.has_failed = false;
 
         // Logs grow in step. With equal head starts, or turns left from the last fill, all stores would write at once.
-        self.turn.take_if(|turn| *turn <= now);
+        self.turn.take_if(|turn| turn.at <= now);
         self.due_bytes = PIECE_BYTES_MIN * usize::from(self.store.0) / self.node.stores;
     }
 
@@ -156,7 +173,9 @@ impl FillPace {
         self.is_appending = true;
         self.last_append_bytes = bytes;
         self.used_bytes += bytes as u64;
-        self.due_bytes = self.due_bytes.saturating_add(self.missing_segments * ZEROS_PER_LOG_BYTE * bytes);
+        let zeros = self.missing_segments * ZEROS_PER_LOG_BYTE * bytes;
+        self.due_bytes = self.due_bytes.saturating_add(zeros);
+        self.newly_due_bytes = self.newly_due_bytes.saturating_add(zeros);
         self.node.note_append(now);
     }
 
@@ -181,7 +200,12 @@ impl FillPace {
         } else if !self.is_appending && self.node.is_idle(now) {
             // The next log write may come at any time, and finds a piece of each store before it.
             PIECE_BYTES_MIN.max(WAL_ZERO_BYTES_MAX / self.node.stores)
-        } else if self.due_bytes >= PIECE_BYTES_MIN || self.use_turn(now) {
+        } else if self.due_bytes >= PIECE_BYTES_MIN {
+            if let Some(turn) = &mut self.turn {
+                turn.is_skipped = true;
+            }
+            PIECE_BYTES_MIN
+        } else if self.use_turn(now) {
             PIECE_BYTES_MIN
         } else {
             return None;
@@ -189,21 +213,34 @@ impl FillPace {
         let most = WAL_ZERO_BYTES_MAX.max(ZEROS_PER_LOG_BYTE * self.last_append_bytes);
         let bytes = self.due_bytes.clamp(least, most).next_multiple_of(WAL_BLOCK_BYTES);
         self.due_bytes = self.due_bytes.saturating_sub(bytes);
-        self.last_pause = Duration::ZERO;
+        self.backoff = Duration::ZERO;
         Some(bytes)
     }
 
-    /// Pauses in a row double, so a store with a quiet log seldom wakes up before its turn.
+    /// How long the store waits before it asks for a piece again.
     pub(super) fn next_pause(&mut self, now: Instant) -> Duration {
-        let until_turn = self.turn.unwrap_or(now).saturating_duration_since(now);
-        self.last_pause = (2 * self.last_pause).min(until_turn).clamp(PAUSE, PAUSE_MAX);
-        self.last_pause
+        // Pauses in a row double, so a store with a quiet log seldom wakes up before its turn.
+        let until_turn = self.turn.as_ref().map_or(now, |turn| turn.at).saturating_duration_since(now);
+        self.backoff = (2 * self.backoff).min(until_turn).clamp(PAUSE, PAUSE_MAX);
+
+        // A store with a busy log wakes up when a small piece should be due. Later, the piece would be larger, and a
+        // log write would wait for all of it.
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.paused_at, now));
+        let newly_due_bytes = std::mem::take(&mut self.newly_due_bytes);
+        if newly_due_bytes == 0 {
+            return self.backoff;
+        }
+        let lacking_bytes = PIECE_BYTES_MIN.saturating_sub(self.due_bytes);
+        elapsed.mul_f64(lacking_bytes as f64 / newly_due_bytes as f64).clamp(PAUSE_MIN, self.backoff)
     }
 
-    /// Whether the store's turn has come. It queues for one if it has none.
+    /// Whether the store's turn has come. If not, it queues for one unless it has one.
     fn use_turn(&mut self, now: Instant) -> bool {
-        self.turn.get_or_insert_with(|| self.node.take_turn(now));
-        self.turn.take_if(|turn| *turn <= now).is_some()
+        if self.turn.take_if(|turn| turn.at <= now).is_some_and(|turn| !turn.is_skipped) {
+            return true;
+        }
+        self.turn.get_or_insert_with(|| Turn { at: self.node.take_turn(now), is_skipped: false });
+        false
     }
 }
 
@@ -244,6 +281,50 @@ mod tests {
         pieces.iter().sum()
     }
 
+    /// A second in which the log grows by a block in each `interval`. Returns the burst before each pause.
+    fn steady_second(pace: &mut FillPace, start: Instant, interval: Duration) -> Vec<usize> {
+        let (mut now, mut next_append, mut bursts) = (start, start, Vec::new());
+        while now < start + Duration::from_secs(1) {
+            while next_append <= now {
+                append(pace, next_append, WAL_BLOCK_BYTES);
+                next_append += interval;
+            }
+            bursts.push(burst(pace, now));
+            now += pace.next_pause(now);
+        }
+        bursts
+    }
+
+    #[test]
+    fn a_busy_log_meets_one_small_piece_at_a_time() {
+        for micros in [130, 200, 330, 450] {
+            let (mut paces, start) = serving(1);
+            let bursts = steady_second(&mut paces[0], start, Duration::from_micros(micros));
+            let largest = *bursts.iter().max().expect("it has paused");
+            assert!((PIECE_BYTES_MIN..=PIECE_BYTES_MIN * 3 / 2).contains(&largest), "{micros} µs: {largest} bytes");
+            assert!(bursts.len() <= 3 * bursts.iter().filter(|bytes| **bytes > 0).count(), "{micros} µs: wakeups");
+        }
+    }
+
+    #[test]
+    fn turns_add_nothing_to_a_busy_log_and_resume_when_it_is_quiet() {
+        let (mut paces, start) = serving(1);
+        let pieces = |bursts: Vec<usize>| bursts.iter().sum::<usize>() / PIECE_BYTES_MIN;
+        let busy = pieces(steady_second(&mut paces[0], start, Duration::from_micros(250)));
+        assert!((498..=500).contains(&busy), "{busy} pieces for 4,000 blocks");
+        let quiet = pieces(steady_second(&mut paces[0], start + Duration::from_secs(1), Duration::from_millis(10)));
+        assert!((245..=250).contains(&quiet), "{quiet} pieces in 250 turns");
+    }
+
+    #[test]
+    fn the_fastest_log_has_the_shortest_pause() {
+        let (mut paces, now) = serving(1);
+        append(&mut paces[0], now, WAL_WRITE_BYTES_MAX);
+        burst(&mut paces[0], now + PAUSE);
+        assert_eq!(paces[0].next_pause(now + PAUSE), PAUSE_MIN);
+        assert_eq!(paces[0].next_pause(now + PAUSE + PAUSE_MIN), PAUSE, "it has stopped");
+    }
+
     #[test]
     fn while_any_log_is_in_use_the_stores_that_fill_share_one_rate_equally() {
         for filling in [1, 2, 16] {
@@ -260,6 +341,7 @@ mod tests {
     #[test]
     fn pauses_grow_until_the_turn_and_begin_short_after_a_piece() {
         let (mut paces, mut now) = serving(32);
+        now += PAUSE;
         assert!(paces[..24].iter_mut().all(|pace| burst(pace, now) == 0));
         let mut pauses = Vec::new();
         while burst(&mut paces[24], now) == 0 {
