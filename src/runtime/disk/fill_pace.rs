@@ -123,8 +123,8 @@ pub struct FillPace {
     has_failed: bool,
     due_bytes: usize,
     turn: Option<Turn>,
-    /// The limit of the last pause since the last piece.
-    backoff: Duration,
+    /// The last pause since the last piece.
+    last_pause: Duration,
     /// When the last pause began, and the zeros that have become due since then.
     paused_at: Instant,
     newly_due_bytes: usize,
@@ -146,7 +146,7 @@ impl FillPace {
             has_failed: false,
             due_bytes: 0,
             turn: None,
-            backoff: Duration::ZERO,
+            last_pause: Duration::ZERO,
             paused_at,
             newly_due_bytes: 0,
         }
@@ -213,7 +213,7 @@ impl FillPace {
         let most = WAL_ZERO_BYTES_MAX.max(ZEROS_PER_LOG_BYTE * self.last_append_bytes);
         let bytes = self.due_bytes.clamp(least, most).next_multiple_of(WAL_BLOCK_BYTES);
         self.due_bytes = self.due_bytes.saturating_sub(bytes);
-        self.backoff = Duration::ZERO;
+        self.last_pause = Duration::ZERO;
         Some(bytes)
     }
 
@@ -221,17 +221,18 @@ impl FillPace {
     pub(super) fn next_pause(&mut self, now: Instant) -> Duration {
         // Pauses in a row double, so a store with a quiet log seldom wakes up before its turn.
         let until_turn = self.turn.as_ref().map_or(now, |turn| turn.at).saturating_duration_since(now);
-        self.backoff = (2 * self.backoff).min(until_turn).clamp(PAUSE, PAUSE_MAX);
+        let mut pause = (2 * self.last_pause).min(until_turn).clamp(PAUSE, PAUSE_MAX);
 
         // A store with a busy log wakes up when a small piece should be due. Later, the piece would be larger, and a
         // log write would wait for all of it.
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.paused_at, now));
         let newly_due_bytes = std::mem::take(&mut self.newly_due_bytes);
-        if newly_due_bytes == 0 {
-            return self.backoff;
+        if newly_due_bytes > 0 {
+            let lacking_bytes = PIECE_BYTES_MIN.saturating_sub(self.due_bytes);
+            pause = pause.min(elapsed.mul_f64(lacking_bytes as f64 / newly_due_bytes as f64));
         }
-        let lacking_bytes = PIECE_BYTES_MIN.saturating_sub(self.due_bytes);
-        elapsed.mul_f64(lacking_bytes as f64 / newly_due_bytes as f64).clamp(PAUSE_MIN, self.backoff)
+        self.last_pause = pause.max(PAUSE_MIN);
+        self.last_pause
     }
 
     /// Whether the store's turn has come. If not, it queues for one unless it has one.
@@ -314,6 +315,18 @@ mod tests {
         assert!((498..=500).contains(&busy), "{busy} pieces for 4,000 blocks");
         let quiet = pieces(steady_second(&mut paces[0], start + Duration::from_secs(1), Duration::from_millis(10)));
         assert!((245..=250).contains(&quiet), "{quiet} pieces in 250 turns");
+    }
+
+    #[test]
+    fn a_short_pause_without_a_log_write_leads_to_no_long_pause() {
+        for micros in (510..900).step_by(10) {
+            // The other stores' turns come first.
+            let (mut paces, start) = serving(256);
+            paces[1..].iter_mut().for_each(|pace| assert!(!pace.use_turn(start)));
+            let bursts = steady_second(&mut paces[0], start, Duration::from_micros(micros));
+            let largest = *bursts.iter().max().expect("it has paused");
+            assert!(largest <= 2 * PIECE_BYTES_MIN, "{micros} µs: {largest} bytes");
+        }
     }
 
     #[test]
