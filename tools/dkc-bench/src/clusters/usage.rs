@@ -57,7 +57,9 @@ impl Totals {
             let before = before.threads.get(thread)?;
             Some((now.running.saturating_sub(before.running), now.waiting.saturating_sub(before.waiting)))
         });
-        let busiest = threads.max();
+        // A store that lacks a CPU runs less than the others, and yet may limit the rate.
+        let busiest =
+            threads.max_by_key(|&(running, waiting)| (percent(running) >= SATURATED_PERCENT, running + waiting));
         let logs = self.log_writing.iter().zip(&before.log_writing).map(|(now, before)| now.saturating_sub(*before));
         Usage {
             busy_percent: busiest.map(|(running, _)| percent(running)),
@@ -179,6 +181,20 @@ mod tests {
         assert_eq!((usage.busy_percent, usage.cpu_wait_percent), (Some(75.0), Some(12.5)));
         assert_eq!((usage.log_writing_percent.round(), usage.log_bytes_per_second), (60.0, 250.0));
         assert_eq!(after.usage_since(&after, Duration::from_secs(2)).log_writing_percent, 0.0);
+    }
+
+    #[test]
+    fn any_store_can_be_the_limit() {
+        let totals = |stores: [[u64; 2]; 2]| {
+            let times = stores
+                .map(|store| store.map(Duration::from_secs))
+                .map(|[running, waiting]| ThreadTimes { running, waiting });
+            Totals { threads: ["1", "2"].map(PathBuf::from).into_iter().zip(times).collect(), ..Totals::default() }
+        };
+        let limit = |stores| totals(stores).usage_since(&totals([[0; 2]; 2]), Duration::from_secs(100)).limit(false);
+        assert_eq!(limit([[65, 2], [50, 50]]), Some(Limit::Cores));
+        assert_eq!(limit([[85, 2], [50, 50]]), Some(Limit::Stores));
+        assert_eq!(limit([[65, 2], [50, 20]]), None);
     }
 
     #[test]
