@@ -448,6 +448,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "only-gateways-settle", what: "a clear or a drop never ends if its gateway fails" },
     Mutant { name: "dropped-namespaces-come-back", what: "a late increment creates a dropped namespace again" },
     Mutant { name: "delay-of-the-time-ignored", what: "a late reply about the time is taken for the present" },
+    Mutant { name: "corrected-clocks-still-vote", what: "clocks that were wrong in turn count as a majority" },
     Mutant { name: "namespaces-keep-due-keys", what: "an increment in a namespace adds to a key that is due" },
     Mutant { name: "replicas-expire-by-their-clocks", what: "a replica deletes a due key without a log entry" },
     Mutant { name: "entry-time-never-goes-back", what: "one wrong time postpones all later deadlines" },

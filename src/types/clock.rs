@@ -88,6 +88,12 @@ impl ClockBounds {
         Some(ClockBounds { earliest: earliest[samples.len().checked_sub(majority)?], latest: latest[majority - 1] })
     }
 
+    /// How far the two clocks are apart at least. 0 if their bounds overlap.
+    #[must_use]
+    pub fn gap_micros(self, other: ClockBounds) -> u64 {
+        self.earliest.max(other.earliest).micros_ahead_of(self.latest.min(other.latest)).max(0).unsigned_abs()
+    }
+
     /// The clock within the bounds that is nearest to `clock`.
     #[must_use]
     pub fn nearest(self, clock: WallClock) -> WallClock {

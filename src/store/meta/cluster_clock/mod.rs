@@ -14,6 +14,8 @@
 //!   far as it must to be within the bounds. So a late or repeated message never moves it.
 //! - **The controller takes bounds of the median.** If a node is down and the others disagree, the bounds are wide, and
 //!   the clock runs on unchanged (holdover).
+//! - **A step needs a majority at one moment.** Otherwise the old sample of a clock that was corrected, and the new
+//!   sample of another wrong clock, would outvote the right clocks.
 //! - **A store starts without a time.** It takes its first time from any store that has one, or from narrow bounds of
 //!   the median. Until then, requests that need the time wait (`gateway/in_flight/parked.rs`). Only a single server
 //!   trusts its own clock.
@@ -68,14 +70,24 @@ pub(crate) struct ClusterClock {
     has_jumped: bool,
     /// Differs after each start and each step of the own clock, so that earlier requests are not mistaken for new ones.
     epoch: u64,
-    /// As the controller: the clocks of other nodes, and when each was sampled.
-    samples: BTreeMap<NodeId, (Micros, ClockBounds)>,
+    /// As the controller: the clocks of other nodes.
+    samples: BTreeMap<NodeId, Sample>,
     /// [`CLOCK_HOLD_MICROS`], except in simulations.
     pub(crate) hold_micros: u64,
     /// Below [`FormatLevel::CLOCK_REQUESTS`]: what the controller has announced last.
     announced: Option<WallClock>,
     /// Below [`FormatLevel::CLOCK_REQUESTS`], as the controller: what the nodes have reported.
     reported: BTreeMap<NodeId, WallClock>,
+}
+
+/// What the controller knows of a node's own clock.
+#[derive(Clone, Copy)]
+struct Sample {
+    bounds: ClockBounds,
+    /// When the request was sent.
+    sent: Micros,
+    /// From this time until `sent`, no sample has shown a step. It may be after `sent` until a second sample agrees.
+    steady_since: Micros,
 }
 
 /// Whether a store knows the cluster's time.
@@ -312,11 +324,18 @@ impl ClusterClock {
         }
 
         // The controller keeps the newest sample of each node's own clock.
-        let is_newest = self.samples.get(&from.node).is_none_or(|(known, _)| *known < sent);
+        let known = self.samples.get(&from.node);
         if let Some(meta) = meta
-            && is_newest
+            && known.is_none_or(|known| known.sent < sent)
         {
-            self.samples.insert(from.node, (sent, ClockBounds::of_round_trip(sent, now, reading.own)));
+            let bounds = ClockBounds::of_round_trip(sent, now, reading.own);
+            let steady_since = match known {
+                Some(known) if known.bounds.gap_micros(bounds) <= CLOCK_SKEW_MICROS_MAX => known.steady_since,
+                // Requests wait for the first time. So for it, the prompt replies of one round count as one moment.
+                _ if self.synchronized().is_none() && since(now, sent) <= CLOCK_SKEW_MICROS_MAX => sent,
+                _ => now,
+            };
+            self.samples.insert(from.node, Sample { bounds, sent, steady_since });
             if was_searching {
                 return self.follow_median(now, cluster, meta);
             }
@@ -329,8 +348,10 @@ impl ClusterClock {
         let state = meta.state;
         let poll_micros = cluster.poll_micros;
         let Some(own) = self.own else { return Vec::new() };
-        self.samples.retain(|_, (at, _)| since(now, *at) <= SAMPLE_POLLS_MAX * poll_micros);
-        self.samples.insert(cluster.here.node, (now, ClockBounds::exactly(own)));
+        self.samples.retain(|_, sample| since(now, sample.sent) <= SAMPLE_POLLS_MAX * poll_micros);
+        // A step of the own clock clears all samples.
+        let own_sample = Sample { bounds: ClockBounds::exactly(own), sent: now, steady_since: Micros(0) };
+        self.samples.insert(cluster.here.node, own_sample);
 
         // The failure of a node without replicas must stop nothing. So it has no vote once it has had time to reply.
         let has_waited = match &self.state {
@@ -346,12 +367,26 @@ impl ClusterClock {
         let votes = |node: &NodeId| !has_waited || self.samples.contains_key(node) || with_replicas.contains(node);
         let voters: Vec<NodeId> = cluster.first_stores().map(|at| at.node).filter(votes).collect();
 
-        let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).map(|(_, at)| *at).collect();
+        let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).copied().collect();
         let voters = if mutant!("median-of-those-that-answer") { samples.len() } else { voters.len() };
-        let Some(bounds) = ClockBounds::of_median(&samples, voters) else { return Vec::new() };
+        let median = |counts: &dyn Fn(&Sample) -> bool| {
+            let bounds: Vec<_> = samples.iter().copied().filter(counts).map(|sample| sample.bounds).collect();
+            ClockBounds::of_median(&bounds, voters)
+        };
+        let Some(bounds) = median(&|_| true) else { return Vec::new() };
 
+        // A step or a first time tries each moment, so that a clock that keeps jumping cannot block the majority.
         let was_searching = self.synchronized().is_none();
-        self.correct(bounds, 0);
+        let is_near = |clock| bounds.gap_micros(ClockBounds::exactly(clock)) <= CLOCK_SKEW_MICROS_MAX;
+        if self.synchronized().is_some_and(is_near) || mutant!("corrected-clocks-still-vote") {
+            self.correct(bounds, 0);
+        } else {
+            for moment in samples.iter().map(|sample| sample.sent).collect::<BTreeSet<_>>() {
+                if let Some(bounds) = median(&|sample| (sample.steady_since..=sample.sent).contains(&moment)) {
+                    self.correct(bounds, 0);
+                }
+            }
+        }
         if was_searching && self.synchronized().is_some() {
             // Each store replies to a poll by asking for the time.
             return cluster.stores().iter().map(|to| (*to, ControlMessage::Poll(meta.term))).collect();

@@ -159,6 +159,68 @@ fn a_controller_with_a_wrong_clock_takes_the_median_and_then_polls_all_stores() 
     assert_eq!(steps, [(0, None), (3, Some(UnixSeconds(100)))]);
 }
 
+/// How many hours the time of a controller with a right clock is off after each poll. A poll has the nodes that reply,
+/// in order, with the hours that their clocks are off.
+fn hours_off(nodes: u64, polls: &[&[(u64, i64)]]) -> Vec<Option<i64>> {
+    let cluster = view_of(nodes);
+    let (mut clock, meta) = (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
+    let (right, mut now, mut hours) = (WallClock::showing(NOW, BOOT), NOW, Vec::new());
+    for replies in polls {
+        let probe = ClockProbe { epoch: clock.epoch, sent: now.0 };
+        for &(node, off) in *replies {
+            now = now.plus(1_000);
+            let own = right.unix_micros(now).saturating_add_signed(off * HOUR as i64);
+            let reading = ClockReading { probe, own, is_synchronized: false, cluster: 0, held_micros: 0 };
+            clock.take_reply(now, &cluster, Some(meta), StoreLocation { node: NodeId(node), ..CONTROLLER }, reading);
+            clock.sample(now, &cluster, meta, false);
+        }
+        hours
+            .push(clock.synchronized().map(|clock| (clock.micros_ahead_of(right) as f64 / HOUR as f64).round() as i64));
+        now = now.plus(cluster.poll_micros);
+    }
+    hours
+}
+
+#[test]
+fn clocks_that_are_wrong_in_turn_are_no_majority() {
+    for off in [-9, 9] {
+        let before = &[(2, off), (3, 0)];
+        assert_eq!(hours_off(3, &[before, before, &[(3, off)], &[(3, off)]]), [Some(0); 4]);
+        let between_two_replies = &[(2, off), (3, off)];
+        assert_eq!(hours_off(3, &[before, between_two_replies, &[(3, off), (2, 0)]]), [Some(0); 3]);
+        assert_eq!(hours_off(3, &[&[(2, off)], &[(3, off)], &[(2, 0)]]), [None, None, Some(0)], "the first time");
+    }
+    assert_eq!(hours_off(5, &[&[(2, 0)], &[(3, 0)]]), [None; 2], "the controller's own clock may be wrong too");
+}
+
+#[test]
+fn a_late_reply_gives_no_majority_for_the_first_time() {
+    let cluster = view_of(3);
+    for (delay, has_time) in [(1_000, true), (2 * SECOND, false)] {
+        let (mut clock, meta) = (clock_of(&cluster, 100), MetaLeader { term: Term(4), state: &cluster.state });
+        let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
+        for (node, micros) in [(NodeId(2), 0), (NodeId(3), delay)] {
+            let reading =
+                ClockReading { probe, own: BOOT + micros, is_synchronized: false, cluster: 0, held_micros: 0 };
+            clock.take_reply(NOW.plus(micros), &cluster, Some(meta), StoreLocation { node, ..CONTROLLER }, reading);
+        }
+        assert_eq!(clock.synchronized().is_some(), has_time);
+    }
+}
+
+#[test]
+fn a_vote_of_a_corrected_clock_is_noticed() {
+    crate::mutant::assert_caught("corrected-clocks-still-vote", clocks_that_are_wrong_in_turn_are_no_majority);
+}
+
+#[test]
+fn the_time_follows_a_majority_after_two_polls_even_beside_a_clock_that_keeps_jumping() {
+    for off in [-9, 9] {
+        let poll = |most, other| [(5, other), (2, most), (3, most), (4, most)];
+        assert_eq!(hours_off(5, &[&poll(0, 0), &poll(off, 20), &poll(off, -30)]), [0, 0, off].map(Some));
+    }
+}
+
 #[test]
 fn entries_wait_for_the_time_only_briefly() {
     let cluster = view_of(3);
