@@ -30,7 +30,7 @@ fn charted_batch_rate(server: &str) -> f64 {
 fn the_headline_of_the_readme_agrees_with_its_chart() {
     assert!(CHART.contains("all servers reply with the new counts"));
     let [dkc, redis] = ["dkc", "Redis"].map(charted_batch_rate);
-    let rate = format!("**{:.1} million increments a second**", dkc / 1e6);
+    let rate = format!("**{:.1} million increments per second**", dkc / 1e6);
     let ratio = format!(" {:.0} times the rate of Redis", dkc / redis);
     for words in [rate, ratio] {
         assert!(README.contains(&words), "README.md does not say `{words}`");

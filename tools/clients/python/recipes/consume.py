@@ -28,7 +28,7 @@ with dkc.Client() as client:
                         sys.exit(f"{partition} {offset.decode()} is too old: it may have counted, and lost its id")
                     if 0 < len(page := entry.get(b"page", b"")) <= 1024:
                         events.append(dkc.Event(page, 1, f"{partition}:{offset.decode()}"))
-                    else:  # An error would block the partition for ever.
+                    else:  # An error would block the partition forever.
                         print("skipped", partition, offset.decode())
                 views.increment_events(events, id_ttl=ID_TTL_SECONDS)
                 broker.xack(partition, "counters", *entries)

@@ -1,4 +1,4 @@
-"""Counts today's different visitors of each page. Each line of the input: page, visitor."""
+"""Counts today's unique visitors to each page. Each line of the input: page, visitor."""
 
 import csv
 import sys
