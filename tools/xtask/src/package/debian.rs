@@ -17,8 +17,9 @@ const UNIT: &str = "lib/systemd/system/dkc-server.service";
 const CONFIG: &str = "etc/dkc/dkc.toml";
 /// The highest exposure that `systemd-analyze security` may find, in tenths. A unit without limits has 9.6.
 const EXPOSURE_MAX: u32 = 20;
-/// The pages and folders of the manual. They keep their paths, so links between them work.
-const MANUAL: [&str; 4] = ["README.md", "CHANGELOG.md", "docs", "tools/monitoring/README.md"];
+/// The pages and folders of the manual, and the script that one page runs. They keep their paths, so links work.
+const MANUAL: [&str; 5] =
+    ["README.md", "CHANGELOG.md", "docs", "tools/monitoring/README.md", "tools/clients/python/move_from_redis.py"];
 
 /// Fills `root` with the files of the package, and packs it into `folder`.
 pub(super) fn build(profile: Profile, programs: &Path, manual: &Path, root: &Path, folder: &Path) -> Result<PathBuf> {
