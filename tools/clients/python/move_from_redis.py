@@ -3,6 +3,12 @@
 # `copy` is a three-way merge of each count: what Redis has, what was copied before, and what the cluster has. A state
 # file remembers what was copied. Each batch is saved there before it is sent, and its increments have event ids. So
 # the next run can repeat the batch of a killed one.
+#
+# The merge assumes that the application made every change in Redis. A restart, a failover or an eviction breaks that
+# assumption, and the cluster may then hold the last copy of a count. So the state file also records which server was
+# read (`Source`), and which counts that server may have lost (the table `suspects`).
+#
+# This is a single file that needs only redis-py, so that users can copy it to any machine.
 
 import argparse
 import ast
@@ -10,26 +16,39 @@ import os
 import re
 import sqlite3
 import sys
+import time
+import traceback
 import uuid
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from fnmatch import fnmatchcase
 from fractions import Fraction
 from pathlib import Path
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
-import redis
+NEEDS_REDIS_PY = "this script needs redis-py 5 or later; run `pip install 'redis>=5'` in a virtual environment"
+try:
+    import redis
+    from redis.crc import key_slot
+except ImportError:
+    print(f"stopped: {NEEDS_REDIS_PY}", file=sys.stderr)
+    sys.exit(2)
 
 BATCH_KEYS = 500
 KEY_BYTES_MAX = 1024
 COUNT_MIN, COUNT_MAX = -(2**63), 2**63 - 1
 TIMEOUT_SECONDS = 60
+PROGRESS_SECONDS = 5
 RESUME_MILLIS_MAX = 23 * 3_600_000  # Event ids are kept for 24 hours.
 FLOAT_ERROR_MAX = Fraction(1, 1000)  # Of a unit, after --scale.
 NEVER = -1  # As in the reply to PEXPIRETIME.
 COUNTERS = b""  # In place of the name of a sorted set.
 OUT_OF_BOUNDS = "the count would leave its bounds"
 CHANGED = "it has just changed in the cluster"
+MAYBE_LOST = "Redis may have lost data of this key"
+ODD_PATTERN = re.compile(rb"\[[!^]|\\")  # Python and Redis interpret these differently.
 NUMBER = re.compile(rb"-?(0|[1-9]\d{0,30})(\.\d{1,40})?(e[+-]\d{1,3})?")
 DELETE_IF = f"""if redis.call('get', KEYS[1]) == ARGV[1] then redis.call('del', KEYS[1]) end
     if redis.call('exists', KEYS[1]) == 1 then return redis.error_reply('ERR {CHANGED}') end"""
@@ -41,6 +60,7 @@ SCHEMA = """
     CREATE TABLE IF NOT EXISTS notes (name PRIMARY KEY, value);
     CREATE TABLE IF NOT EXISTS counts (
         zset, key, origin, seen, seen_deadline, copied, copied_deadline, problem, conflict, PRIMARY KEY (zset, key));
+    CREATE TABLE IF NOT EXISTS suspects (zset, key, looks_lost, PRIMARY KEY (zset, key));
     COMMIT;
 """
 
@@ -73,6 +93,130 @@ class Row(NamedTuple):
     cluster: Value | None
     problem: str | None  # Why Redis' value is no count.
     conflict: str | None  # Why an earlier run could not merge it.
+    looks_lost: bool  # Redis may have lost it, so its changes are not copied.
+
+
+class Source(NamedTuple):
+    """What Redis reports about itself. `None` means that it does not report that fact."""
+
+    process: str | None  # Changes with every restart.
+    history: str | None  # The replication id. It also changes on a replica whose primary restarts or fails over.
+    evictions: int | None
+    is_replica: bool
+    node: str | None  # The node id in a Redis Cluster.
+    slots: list[str] | None  # Its ranges of hash slots, such as "0-5460".
+
+    def is_same_server(self, earlier: "Source") -> bool:
+        """Whether nothing points to a restart or a failover since the earlier report."""
+        pairs = [(self.process, earlier.process), (self.history, earlier.history), (self.node, earlier.node)]
+        return all(new == old for new, old in pairs if new is not None and old is not None)
+
+    def owns(self, key: bytes) -> bool:
+        """Whether a key belongs to one of this node's hash slots."""
+        slot, ranges = key_slot(key), (text.split("-") for text in self.slots or [])
+        return any(int(ends[0]) <= slot <= int(ends[-1]) for ends in ranges)
+
+
+class Progress:
+    """Prints how far a phase has come, every few seconds. A short phase prints nothing."""
+
+    def __init__(self, phase: str) -> None:
+        self.phase = phase
+        self.done: Counter[str] = Counter()
+        self.printed_at = time.monotonic()
+
+    def add(self, unit: str, amount: int) -> None:
+        """Records finished work."""
+        self.done[unit] += amount
+        if time.monotonic() - self.printed_at >= PROGRESS_SECONDS:
+            self.printed_at = time.monotonic()
+            log(f"{self.phase}: " + ", ".join(f"{number:,} {name}" for name, number in self.done.items()))
+
+
+def log(text: str) -> None:
+    """Prints to standard error, because standard output is only for the list of keys."""
+    print(text, file=sys.stderr)
+
+
+def quoted(name: bytes) -> str:
+    """A key or a pattern, in quotes and with escapes."""
+    return repr(name)[1:]
+
+
+def connect(variable: str, first_command: str) -> "redis.Redis":
+    """Logs in to the server whose URL is in an environment variable. Errors name the variable, never the password."""
+    try:
+        url = urlsplit(os.environ[variable])
+        # An unescaped password ends the host part early, and its start could pass for a port.
+        if url.scheme != "unix" and "@" in url.path + url.query.partition("=")[0] + url.fragment:
+            raise ValueError
+        server: redis.Redis = redis.Redis.from_url(os.environ[variable], protocol=2, socket_timeout=TIMEOUT_SECONDS)
+    except ValueError:
+        advice = "in a password, write / as %2F, ? as %3F and # as %23"
+        raise ValueError(f"{variable} is not a valid redis://, rediss:// or unix:// URL; {advice}") from None
+    if server.get_connection_kwargs().get("decode_responses"):
+        raise ValueError(f"remove decode_responses from {variable}, because keys are copied as bytes")
+
+    try:
+        expect(send(server, [(first_command,)]))
+    except (redis.RedisError, TypeError) as error:  # redis-py raises a TypeError for an unknown option in the URL.
+        raise ValueError(f"cannot use {variable}: {error}") from None
+    return server
+
+
+def login_of(cluster: "redis.Redis") -> list[str]:
+    """What identifies the user: its name, if the URL has one, and the public part of its token `dkc_NUMBER_SECRET`."""
+    settings = cluster.get_connection_kwargs()
+    names = [] if settings.get("username") in (None, "default") else [settings["username"]]
+    tokens = [f"token {start}..." for start in re.findall(r"^dkc_\d+_", settings.get("password") or "")]
+    return names + tokens or ["no login"]
+
+
+def read_info(server: "redis.Redis") -> dict[str, Any]:
+    """The reply to INFO. Without that permission, HELLO still reveals cluster mode."""
+    (info,) = send(server, [("INFO",)])
+    if isinstance(info, dict):
+        return info
+    # Other errors, such as BUSY, are temporary and must not turn off the safety checks.
+    if not isinstance(info, redis.exceptions.NoPermissionError) and not re.search("unknown|unsupported", str(info)):
+        raise info
+    (hello,) = send(server, [("HELLO",)])
+    values = hello.values() if isinstance(hello, dict) else hello if isinstance(hello, list) else []
+    return {"cluster_enabled": b"cluster" in values}
+
+
+def inspect_source(server: "redis.Redis", one_primary: bool) -> tuple[Source, list[str]]:
+    """Describes the server and lists the other primaries of its cluster. Refuses a stale or partial data set."""
+    info = read_info(server)
+    is_replica = info.get("role") == "slave"
+    if is_replica and info.get("master_link_status") != "up":
+        raise ValueError("FROM_URL is a replica that is disconnected from its primary, so its counts may be stale")
+    source = Source(info.get("run_id"), info.get("master_replid"), info.get("evicted_keys"), is_replica, None, None)
+    if not info.get("cluster_enabled"):
+        return source, []
+
+    # SCAN covers only one node, so the user has to run the script for each primary that owns slots.
+    (nodes,) = send(server, [("CLUSTER", "NODES")])
+    if isinstance(nodes, Exception):
+        raise ValueError(f"FROM_URL is a node of a Redis Cluster, so its login needs +cluster|nodes: {nodes}")
+    others = []
+    for line in os.fsdecode(nodes).splitlines():
+        node, address, flags, _primary, _ping, _pong, _epoch, _link, *slots = line.split()
+        if "myself" in flags.split(","):
+            source = source._replace(node=node, slots=slots)
+        elif slots:
+            others.append(address.partition("@")[0])
+    others.sort()
+    if not source.slots:
+        raise ValueError(f"FROM_URL is a Redis Cluster node that owns no slots; use the primaries: {', '.join(others)}")
+    if others and not one_primary:
+        raise ValueError(
+            "FROM_URL is one primary of a Redis Cluster, and holds only some of the keys. Run each step once per "
+            f"primary, with --one-primary and a separate --state file. The other primaries are {', '.join(others)}"
+        )
+    if any(slot.startswith("[") for slot in source.slots):
+        raise ValueError("a hash slot is migrating to or from this primary; its keys could be missed or counted twice")
+    return source, others
 
 
 def value_of(number: bytes | int | None, deadline: int) -> Value | None:
@@ -106,6 +250,15 @@ def parse_count(text: bytes, factor: int) -> int:
     if not COUNT_MIN <= round(exact) <= COUNT_MAX:
         raise LeftOut("it does not fit in 64 bits")
     return round(exact)
+
+
+def looks_intact(seen: Value | None, copied: Value, kind: str) -> bool:
+    """Whether a count can be merged without taking anything out of the cluster, even if Redis has lost data."""
+    if not seen or (seen.deadline != NEVER and not NEVER < copied.deadline <= seen.deadline):
+        return False
+    # A balance or a negative sum that loses its decrements rises, so no change of those is safe.
+    only_rises = kind == "best" or (kind == "sums" and copied.number >= 0)
+    return seen.number >= copied.number if only_rises else seen.number == copied.number
 
 
 def merge(row: Row, kind: str, now: int, event: Command, is_first_copy: bool) -> list[Command]:
@@ -167,24 +320,108 @@ class Move:
     """Both servers, and the state file."""
 
     def __init__(self, options: argparse.Namespace, state: sqlite3.Connection) -> None:
+        self.options = options
         self.kinds = [(pattern, kind) for kind in ("best", "balances", "sums") for pattern in getattr(options, kind)]
         self.factors = [(pattern, int(factor)) for pattern, factor in options.scale]
         if not self.kinds or any(factor < 1 for _, factor in self.factors):
             raise ValueError("give a pattern with --sums, --balances or --best, and only factors from 1 on")
-        urls = [os.environ["FROM_URL"], os.environ["TO_URL"]]
-        servers: list[Any] = [redis.Redis.from_url(url, protocol=2, socket_timeout=TIMEOUT_SECONDS) for url in urls]
-        self.source, self.cluster = servers
+        self.source: Any = connect("FROM_URL", "TIME")
+        self.cluster: Any = connect("TO_URL", "PING")
         self.cluster.response_callbacks.clear()  # They would round scores to floats.
         self.scopes: dict[bytes, Command] = {}
         self.reported = 0
+        self.scan_progress = Progress("reading Redis")
 
-        # In another Redis, all keys would look deleted.
         self.state = state
-        self.state.executescript(SCHEMA)
+        self.state.row_factory = sqlite3.Row
+        self.open_state()
         parts = ("host", "port", "path", "db")
-        self.addresses = repr([server.get_connection_kwargs().get(part) for server in servers for part in parts])
-        if self.note("addresses") not in (None, self.addresses):
-            raise ValueError(f"{options.state} belongs to a move between other addresses; use those")
+        servers = (self.source, self.cluster)
+        self.addresses = [server.get_connection_kwargs().get(part) for server in servers for part in parts]
+        self.identity, others = inspect_source(self.source, options.one_primary)
+        self.check_state_file()
+        if others:
+            log(f"this run covers one primary; also run this step for {', '.join(others)}")
+
+    def open_state(self) -> None:
+        """Locks the state file, and creates its tables."""
+        written_at = Path(self.options.state).stat().st_mtime
+        self.state.executescript(SCHEMA)
+        # Version 0.8.0 did not record the server. The file's age is the only way to detect a restart since then.
+        if self.note("addresses") and not self.note("source") and not self.note("written_at"):
+            self.set_note("written_at", repr(written_at))
+            self.state.commit()
+
+    def earlier_source(self) -> Source | None:
+        """The server as the last copy found it."""
+        note = self.note("source")
+        return Source(**ast.literal_eval(note)) if note else None
+
+    def earlier_addresses(self) -> list[Any]:
+        """Host, port, socket path and database of the last copy: first of Redis, then of the cluster."""
+        return list(ast.literal_eval(self.note("addresses") or repr(self.addresses)))
+
+    def check_state_file(self) -> None:
+        """Refuses a state file that describes other keys or another destination. No option overrides this."""
+        name = self.options.state
+        database, *cluster = self.earlier_addresses()[3:]
+        if (database or 0) != (self.addresses[3] or 0) or cluster != self.addresses[4:]:
+            raise ValueError(f"{name} belongs to a move between other addresses or databases; use those")
+        login = ast.literal_eval(self.note("login") or "[]")
+        if login and set(login).isdisjoint(login_of(self.cluster)):
+            raise ValueError(f"{name} belongs to another user ({login[0]}); use it in TO_URL to reach its namespace")
+
+        # A key that migrates looks deleted on one primary and new on another, where it would be counted again.
+        earlier = self.earlier_source()
+        if earlier and earlier.slots != self.identity.slots:
+            old, new = (" ".join(source.slots or ["none"]) for source in (earlier, self.identity))
+            raise ValueError(
+                f"{name} belongs to the hash slots {old}, but FROM_URL has {new}. Use the primary with exactly those "
+                "slots, or move them back to it: a migrated key would be counted twice"
+            )
+        if not earlier and self.identity.slots:
+            origins = self.state.execute("SELECT origin FROM counts WHERE copied IS NOT NULL")
+            if not all(self.identity.owns(origin) for (origin,) in origins):
+                raise ValueError(f"{name} has keys of hash slots that FROM_URL does not own; use their primary")
+
+    def check_source(self) -> str | None:
+        """Returns why Redis may have lost data since the last copy. Stops unless the user has accepted that."""
+        current, _ = inspect_source(self.source, self.options.one_primary)
+        if not current.is_same_server(self.identity) or current.slots != self.identity.slots:
+            raise ValueError("Redis restarted, failed over or changed its hash slots during the scan")
+        cause = self.cause_of_loss(current)
+        if cause and not self.options.after_loss:
+            raise ValueError(
+                f"{cause}, so the cluster may hold the only copy of some counts. To continue, add --after-loss: "
+                "it copies new and higher counts, and lists those that Redis may have lost without changing them"
+            )
+        return cause
+
+    def cause_of_loss(self, current: Source) -> str | None:
+        """Compares the server with the one that the last copy read."""
+        if self.earlier_addresses()[:3] != self.addresses[:3]:
+            return "FROM_URL has another address than in the last copy"
+        if earlier := self.earlier_source():
+            if not current.is_same_server(earlier):
+                return "Redis has a new run id or replication id, as after a restart or a failover"
+            if current.evictions not in (None, earlier.evictions or 0):
+                return "Redis has evicted keys since the last copy, or its statistics were reset"
+        elif written_at := self.note("written_at"):
+            age = time.time() - float(written_at)
+            if read_info(self.source).get("uptime_in_seconds", age) + 1 < age:  # The uptime is in whole seconds.
+                return "Redis has restarted since the state file was written"
+            if current.evictions:
+                return "Redis has evicted keys, possibly since the last copy"
+        return None
+
+    def record_servers(self) -> None:
+        """Notes both servers. Evictions are as of before the scan, since a key may be evicted just after it is read."""
+        earlier = self.earlier_source()
+        # A run without INFO keeps what earlier runs knew, so that a later run can still compare.
+        known = {name: fact for name, fact in self.identity._asdict().items() if fact is not None}
+        self.set_note("source", repr((earlier or self.identity)._asdict() | known))
+        self.set_note("addresses", repr(self.addresses))
+        self.set_note("login", repr(login_of(self.cluster)))
 
     def note(self, name: str) -> str | None:
         """Reads a fact about the whole move."""
@@ -206,7 +443,7 @@ class Move:
     def report(self, zset: bytes, key: bytes, text: str) -> None:
         """Prints a line about a key. The run then fails."""
         self.reported += 1
-        print(" ".join(repr(name)[1:] for name in (zset, key) if name) + f": {text}")
+        print(" ".join(quoted(name) for name in (zset, key) if name) + f": {text}")
 
     def report_row(self, row: Row, text: str) -> None:
         """The same with its three counts."""
@@ -222,7 +459,7 @@ class Move:
             replies = send(self.cluster, [probe + choice for choice in choices])
             fitting = [choice for choice, reply in zip(choices, replies, strict=True) if OUT_OF_BOUNDS in str(reply)]
             if not fitting:
-                raise ValueError(f"cannot count in {repr(zset)[1:] if zset else 'the cluster'}: {replies[0]}")
+                raise ValueError(f"cannot count in {quoted(zset) if zset else 'the cluster'}: {replies[0]}")
             self.scopes[zset] = fitting[0]
         return self.scopes[zset]
 
@@ -230,50 +467,127 @@ class Move:
         """With periods, keys end with their period and have no deadline."""
         return "AT" in self.scope(zset)
 
+    def warn_about_source(self) -> None:
+        """Says what this run cannot see."""
+        if self.identity.process is None or self.identity.evictions is None:
+            log(
+                "warning: INFO is not allowed or incomplete on FROM_URL, so restarts, failovers, evictions and stale "
+                "replicas go unnoticed, and keys that Redis loses are deleted in the cluster. Give the login +info"
+            )
+        elif self.note("written_at") and not self.earlier_source():
+            log("warning: this state file is from 0.8.0, so a failover or resharding before this run may go unnoticed")
+        if self.identity.is_replica:
+            log("warning: a replica cannot tell deletes from evictions, so neither is copied; prefer the primary")
+        for name, database in read_info(self.source).items():
+            if re.fullmatch(r"db\d+", name) and name != f"db{self.addresses[3] or 0}":
+                log(f"warning: this run does not read database {name[2:]} of Redis (keys: {database['keys']})")
+
     def read_redis(self) -> None:
-        """Writes the counts that Redis has now into the state file."""
+        """Writes the counts that Redis has now into the state file, without committing them."""
+        self.warn_about_source()
+        matches = {pattern: 0 for pattern, _ in self.kinds + self.factors}
+        for pattern in filter(ODD_PATTERN.search, [*matches, *self.options.trust]):
+            log(f"warning: {quoted(pattern)} differs from Redis: here [!a] negates, [^a] does not, and \\ is no escape")
+
+        # redis-py reconnects silently, and a name may then lead to another server. So check it after every page.
         self.state.execute("UPDATE counts SET seen = NULL, problem = NULL")
-        cursor, matched, others = None, 0, 0
+        cursor, matched, others, cause_of_loss = None, 0, 0, None
         while cursor != 0:
             cursor, page = self.source.scan(cursor or 0, count=BATCH_KEYS)
             keys = [key for key in page if self.kind(key)]
             matched += len(keys)
             others += len(page) - len(keys)
-            commands: list[Command] = [(name, key) for key in keys for name in ("TYPE", "GET", "PEXPIRETIME")]
-            replies = iter(expect(send(self.source, commands), "WRONGTYPE"))
-            for key, form, text, deadline in zip(keys, replies, replies, replies, strict=True):
-                if form != b"none" and text is not None and deadline >= NEVER:
-                    self.read_key(key, form.decode(), text, deadline)
-        # A Redis that has lost its data must not empty the cluster.
-        if not matched:
-            raise ValueError("no key in Redis matches a pattern")
-        print(f"keys in Redis that match a pattern: {matched}; others, which stay there: {others}", file=sys.stderr)
+            for pattern in matches:
+                matches[pattern] += sum(fnmatchcase(key, pattern) for key in keys)
+            self.scan_progress.add("keys scanned", len(page))
+            self.read_keys(keys)
+            cause_of_loss = self.check_source() or cause_of_loss
 
-    def read_key(self, key: bytes, form: str, text: bytes, deadline: int) -> None:
-        """Reads the counts of one key of Redis."""
-        if form == "zset" and key:
-            if deadline != NEVER and not self.has_periods(key):
-                self.report(COUNTERS, key, "its deadline is left out: a set needs a namespace with --every")
-            for member, score in self.source.zscan_iter(key, count=BATCH_KEYS, score_cast_func=bytes):
-                self.save(key, member, key, score, NEVER)
-        elif form not in ("string", "hash") or self.kind(key) == "best":
-            self.report(COUNTERS, key, f"left out: --{self.kind(key)} takes no {form}")
-        elif form == "string":
-            self.save(COUNTERS, key, key, text, deadline)
-        else:
-            cursor = None
-            while cursor != 0:
-                cursor, fields = self.source.hscan(key, cursor or 0, count=BATCH_KEYS)
-                # From Redis 7.4 on, a field can have its own deadline.
-                replies = send(self.source, [("HPEXPIRETIME", key, "FIELDS", 1, field) for field in fields])
-                for field, reply in zip(fields, expect(replies, "unknown command"), strict=True):
-                    own = reply[0] if isinstance(reply, list) else NEVER
+        # A flushed Redis must not empty the cluster.
+        for pattern, count in matches.items():
+            log(
+                f"keys that match {quoted(pattern)}: {count}" if count else f"warning: no key matches {quoted(pattern)}"
+            )
+        if not matched and not self.may_be_empty():
+            raise ValueError("no key in Redis matches a pattern")
+        log(f"keys in Redis that match a pattern: {matched}; others, which stay there: {others}")
+
+        # A replica receives its primary's evictions as ordinary deletes, and does not count them.
+        if cause_of_loss:
+            log(f"warning: {cause_of_loss}. Counts that are not listed may also lack increments that Redis lost")
+        if self.options.after_loss or self.identity.is_replica:
+            self.state.execute(
+                "INSERT OR IGNORE INTO suspects SELECT zset, key, 0 FROM counts WHERE copied IS NOT NULL"
+            )
+        self.review_suspects()
+
+    def may_be_empty(self) -> bool:
+        """Whether it is normal to find no counts: in a Redis Cluster, all of them may be on other primaries."""
+        copied = self.state.execute("SELECT 1 FROM counts WHERE copied IS NOT NULL LIMIT 1").fetchone()
+        return bool(self.options.one_primary and self.identity.slots and not copied)
+
+    def review_suspects(self) -> None:
+        """Decides which counts look lost. Those outside this run's patterns were not read, and wait for a later run."""
+        now = self.now()
+        for records in self.records("looks_lost IS NOT NULL", "looking for lost counts"):
+            for record in records:
+                seen = value_of(record["seen"], record["seen_deadline"])
+                copied = value_of(record["copied"], record["copied_deadline"])
+                is_trusted = any(fnmatchcase(record["origin"], pattern) for pattern in self.options.trust)
+                if is_trusted or not copied or copied.has_expired(now):
+                    looks_lost = False
+                else:
+                    # A lost count stays listed when it grows past its old value: the difference is still wrong.
+                    looks_lost = record["looks_lost"] or not looks_intact(seen, copied, self.kind(record["origin"]))
+                change = "UPDATE suspects SET looks_lost = 1" if looks_lost else "DELETE FROM suspects"
+                self.state.execute(f"{change} WHERE zset = ? AND key = ?", [record["zset"], record["key"]])
+
+    def read_keys(self, keys: list[bytes]) -> None:
+        """Reads the counts of one page of keys."""
+        commands: list[Command] = [(name, key) for key in keys for name in ("TYPE", "GET", "PEXPIRETIME")]
+        replies = iter(expect(send(self.source, commands), "WRONGTYPE"))
+        hashes = {}
+        for key, form, text, deadline in zip(keys, replies, replies, replies, strict=True):
+            if form == b"none" or text is None or deadline < NEVER:
+                continue  # It was deleted after the scan had found it.
+            if form == b"zset" and key:
+                self.read_sorted_set(key, deadline)
+            elif form not in (b"string", b"hash") or self.kind(key) == "best":
+                self.report(COUNTERS, key, f"left out: --{self.kind(key)} takes no {form.decode()}")
+            elif form == b"string":
+                self.save(COUNTERS, key, key, text, deadline)
+            else:
+                hashes[key] = deadline
+        self.read_hashes(hashes)
+
+    def read_sorted_set(self, key: bytes, deadline: int) -> None:
+        """Reads the scores of a sorted set."""
+        if deadline != NEVER and not self.has_periods(key):
+            self.report(COUNTERS, key, "its deadline is left out: a set needs a namespace with --every")
+        for member, score in self.source.zscan_iter(key, count=BATCH_KEYS, score_cast_func=bytes):
+            self.save(key, member, key, score, NEVER)
+
+    def read_hashes(self, deadlines: dict[bytes, int]) -> None:
+        """Reads the fields of several hashes. Two round trips fetch the next page of all of them."""
+        cursors = dict.fromkeys(deadlines, 0)
+        while cursors:
+            scans: list[Command] = [("HSCAN", key, cursor, "COUNT", BATCH_KEYS) for key, cursor in cursors.items()]
+            replies = list(zip(cursors, expect(send(self.source, scans)), strict=True))
+            cursors = {key: cursor for key, (cursor, _) in replies if cursor}
+            pages = [(key, fields) for key, (_, fields) in replies if fields]
+
+            # From Redis 7.4 on, a field can have its own deadline.
+            commands: list[Command] = [("HPEXPIRETIME", key, "FIELDS", len(fields), *fields) for key, fields in pages]
+            for (key, fields), reply in zip(pages, expect(send(self.source, commands), "unknown command"), strict=True):
+                own_deadlines = reply if isinstance(reply, list) else [NEVER] * len(fields)
+                for field, own in zip(fields, own_deadlines, strict=True):
                     if own >= NEVER:
-                        first = min({own, deadline} - {NEVER}, default=NEVER)
+                        first = min({own, deadlines[key]} - {NEVER}, default=NEVER)
                         self.save(COUNTERS, key + b":" + field, key, fields[field], first)
 
     def save(self, zset: bytes, key: bytes, origin: bytes, text: bytes, deadline: int) -> None:
         """Notes one count of Redis. A scan may return it twice."""
+        self.scan_progress.add("counts read", 1)
         if not 1 <= len(key) <= KEY_BYTES_MAX:
             self.report(zset, key, f"left out: a key has 1 to {KEY_BYTES_MAX} bytes")
             return
@@ -291,40 +605,55 @@ class Move:
             [zset, key, origin, count, NEVER if self.has_periods(zset) else deadline, problem],
         )
 
+    def records(self, condition: str, phase: str) -> Iterator[list[sqlite3.Row]]:
+        """Pages through the counts in the state file that meet an SQL condition and match a pattern."""
+        selection = f"FROM counts LEFT JOIN suspects USING (zset, key) WHERE ({condition})"
+        (total,) = self.state.execute(f"SELECT count(*) {selection}").fetchone()
+        query = f"SELECT *, counts.rowid AS position {selection} AND position > ? ORDER BY position LIMIT {BATCH_KEYS}"
+        progress, last = Progress(phase), 0
+        while records := self.state.execute(query, [last]).fetchall():
+            last = records[-1]["position"]
+            yield [record for record in records if self.kind(record["origin"])]
+            progress.add(f"of {total:,} counts", len(records))
+
     def batches(self, only_changed: bool) -> Iterator[tuple[list[Row], int]]:
         """The rows that match a pattern, and the time after their counts were read from the cluster."""
         changed = "problem IS NOT NULL OR seen IS NOT copied OR seen IS NOT NULL AND seen_deadline != copied_deadline"
-        condition = changed if only_changed else "copied IS NOT NULL"
-        query = f"SELECT *, rowid FROM counts WHERE rowid > ? AND ({condition}) ORDER BY rowid LIMIT {BATCH_KEYS}"
-        last = 0
-        while records := self.state.execute(query, [last]).fetchall():
-            last = records[-1][-1]
-            records = [record for record in records if self.kind(record[2])]
+        condition = f"{changed} OR looks_lost" if only_changed else "copied IS NOT NULL"
+        for records in self.records(condition, self.options.step):
             commands: list[Command] = []
-            for zset, key, *_ in records:
+            for record in records:
+                zset, key = record["zset"], record["key"]
                 commands += [("ZSCORE", zset, key)] if zset else [("GET", key), ("PEXPIRETIME", key)]
             replies = iter(expect(send(self.cluster, commands)))
             now = self.now()
 
             rows = []
-            for zset, key, origin, count, deadline, *copied, problem, conflict, _ in records:
-                seen = None if Value(count, deadline).has_expired(now) else value_of(count, deadline)
-                cluster = value_of(next(replies), NEVER if zset else next(replies))
-                cluster = cluster if cluster and cluster.deadline >= NEVER else None
-                rows.append(Row(zset, key, origin, seen, value_of(*copied), cluster, problem, conflict))
+            for record in records:
+                seen = value_of(record["seen"], record["seen_deadline"])
+                cluster = value_of(next(replies), NEVER if record["zset"] else next(replies))
+                row = Row(
+                    seen=seen if seen and not seen.has_expired(now) else None,
+                    copied=value_of(record["copied"], record["copied_deadline"]),
+                    cluster=cluster if cluster and cluster.deadline >= NEVER else None,
+                    looks_lost=bool(record["looks_lost"]),
+                    **{name: record[name] for name in ("zset", "key", "origin", "problem", "conflict")},
+                )
+                rows.append(row)
             yield rows, now
 
     def copy(self) -> None:
         """Applies to the cluster what has changed in Redis since the last copy."""
         self.send_batch()
         self.read_redis()
-        self.set_note("addresses", self.addresses)  # Only now are they known to work.
+        self.record_servers()  # Only now are they known to work. This commits together with the suspects.
         is_first_copy = not self.note("has_copied")
         for rows, now in self.batches(only_changed=True):
             changes = []
             for row in rows:
-                if row.problem:
-                    self.report_row(row, f"left out: {row.problem}")
+                # A lost key that the user has deleted in the cluster too is settled.
+                if row.problem or (row.looks_lost and (row.seen or row.cluster)):
+                    self.report_row(row, f"left out: {row.problem or MAYBE_LOST}")
                     continue
                 try:
                     event = ("ID", uuid.uuid4().hex, *self.scope(row.zset)) if row.seen else ()
@@ -379,9 +708,9 @@ class Move:
             for row in rows:
                 if row.copied and not row.copied.has_expired(now) and row.cluster != row.copied:
                     self.report_row(row, "the cluster has another count or deadline")
-        if not compared:
+        if not compared and not (self.may_be_empty() and self.note("has_copied")):
             raise ValueError("no count was copied with these patterns and this state file")
-        print(f"counts compared: {compared}", file=sys.stderr)
+        log(f"counts compared: {compared}")
 
     def check_redis(self) -> None:
         """Compares Redis with what was copied."""
@@ -389,7 +718,8 @@ class Move:
         for rows, now in self.batches(only_changed=True):
             for row in rows:
                 if row.problem or row.seen or (row.copied and not row.copied.has_expired(now)):
-                    self.report_row(row, f"not copied: {row.problem or row.conflict or 'it has changed in Redis'}")
+                    reason = row.problem or (MAYBE_LOST if row.looks_lost else row.conflict)
+                    self.report_row(row, f"not copied: {reason or 'it has changed in Redis'}")
 
 
 def main() -> int:
@@ -403,19 +733,28 @@ def main() -> int:
     parser.add_argument("--best", metavar="PATTERN", help="sorted sets that keep the highest score", **repeated)
     parser.add_argument("--scale", nargs=2, metavar=("PATTERN", "FACTOR"), help="multiplies floats", **repeated)
     parser.add_argument("--state", default="move.sqlite", metavar="FILE", help="remembers what was copied")
+    parser.add_argument("--one-primary", action="store_true", help="moves the keys of one primary of a Redis Cluster")
+    parser.add_argument("--after-loss", action="store_true", help="continues after a restart, failover or eviction")
+    parser.add_argument("--trust", metavar="PATTERN", help="copies these keys even if they look lost", **repeated)
     options = parser.parse_args()
     if not (os.environ.get("FROM_URL") and os.environ.get("TO_URL")):
         parser.error("set FROM_URL to the URL of Redis, and TO_URL to that of the cluster")
 
     try:
-        Path(options.state).touch(0o600)  # It has the keys.
+        if int(redis.__version__.partition(".")[0]) < 5:
+            raise ValueError(NEEDS_REDIS_PY)
+        if not Path(options.state).exists():
+            Path(options.state).touch(0o600)  # It has the keys.
         with closing(sqlite3.connect(options.state)) as state:
             move = Move(options, state)
             steps[options.step](move)
     except (redis.RedisError, sqlite3.Error, OSError, ValueError) as error:
-        print(f"stopped: {error}\nIt is safe to run this again with the same state file.", file=sys.stderr)
+        log(f"stopped: {error}\nIt is safe to run this again with the same state file.")
         return 2
-    print(f"{options.step}: done; keys reported: {move.reported}", file=sys.stderr)
+    except Exception:  # Python would exit with 1, which means that the run finished.
+        traceback.print_exc()
+        return 2
+    log(f"{options.step}: done; keys reported: {move.reported}")
     return 1 if move.reported else 0
 
 

@@ -3,14 +3,17 @@
 import os
 import re
 import shlex
+import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -22,15 +25,61 @@ from cluster import PATIENCE, TLS, wait_until
 PACKAGE = Path(__file__).resolve().parents[1]
 PAGE = (PACKAGE.parents[2] / "docs/move-from-redis.md").read_text()
 TOMORROW = int(time.time() + 86400) * 1000
+RELEASE_0_8_0 = "12c2b146"
+PATTERNS = "--sums * --balances credit:*"
+AFTER_LOSS = f"{PATTERNS} --after-loss"
+
+
+class Server:
+    """A Redis that can restart, and that other Redis servers can reach."""
+
+    def __init__(self, cleanup: ExitStack, *options: str) -> None:
+        self.port, self.bus_port = reserve_port(cleanup), reserve_port(cleanup)
+        self.url = f"redis://127.0.0.1:{self.port}"
+        self.options = f"--bind 127.0.0.1 --port {self.port} --cluster-port {self.bus_port}".split()
+        self.options += ["--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "1", *options]
+        self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self.process = cleanup.enter_context(ExitStack())
+        self.client: Any = redis.Redis.from_url(self.url, protocol=2)
+        self.restart()
+
+    def restart(self) -> None:
+        """Kills the server. It comes back with its last snapshot, if it has one."""
+        self.process.close()
+        self.client.connection_pool.disconnect()
+        self.process.enter_context(broker.redis_server(*self.options, directory=self.directory))
+        wait_until(lambda: not self.client.info()["loading"])
+
+    def cluster(self, *arguments: str | int) -> str:
+        """Runs a CLUSTER command."""
+        return os.fsdecode(self.client.execute_command("CLUSTER", *arguments))
+
+    def catch_up(self, primary: "Server") -> None:
+        """Waits until this replica has all writes of its primary."""
+        offset = primary.client.info()["master_repl_offset"]
+        wait_until(lambda: self.client.info()["master_replid"] == primary.client.info()["master_replid"])
+        wait_until(lambda: self.client.info()["master_link_status"] == "up")
+        wait_until(lambda: self.client.info()["master_repl_offset"] >= offset)
+
+
+def reserve_port(cleanup: ExitStack) -> int:
+    """A port that Redis can listen on, and that the kernel gives to nobody else."""
+    holder = cleanup.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    return int(holder.getsockname()[1])
 
 
 class Site:
     """A Redis, and a login of the secure cluster. Their keys are as on the page, and `name` makes sets unique."""
 
-    def __init__(self, url: str, name: str, patch: pytest.MonkeyPatch, output: pytest.CaptureFixture[str]) -> None:
+    def __init__(
+        self, server: Server, name: str, patch: pytest.MonkeyPatch, output: pytest.CaptureFixture[str]
+    ) -> None:
         self.name, self.patch, self.output = name, patch, output
-        self.old: Any = redis.Redis.from_url(url, protocol=2)
-        patch.setenv("FROM_URL", url)
+        self.server, self.old = server, server.client
+        self.log = ""  # The standard error of the last step.
+        patch.setenv("FROM_URL", server.url)
         patch.syspath_prepend(PACKAGE)
         self.script: Any = __import__("move_from_redis")
 
@@ -49,12 +98,19 @@ class Site:
         except redis.BusyLoadingError:
             return False
 
-    def move(self, step: str, code: int = 0, options: str = "") -> dict[str, str]:
+    def move(self, step: str, code: int = 0, options: str = PATTERNS) -> dict[str, str]:
         """Runs a step in this process. Returns what it reports of each key."""
-        self.patch.setattr(sys, "argv", f"move {step} {options or '--sums * --balances credit:*'}".split())
+        self.patch.setattr(sys, "argv", f"move {step} {options}".split())
         ended, printed = self.script.main(), self.output.readouterr()
         assert ended == code, printed
+        self.log = printed.err
         return dict(re.findall(r"'([^']*)': (.*)", printed.out))
+
+    def refuses(self, reason: str, options: str = PATTERNS) -> None:
+        """Both steps that read Redis stop for this reason."""
+        for step in ("copy", "check-redis"):
+            self.move(step, 2, options)
+            assert reason in self.log
 
     def counts(self, *keys: str) -> list[int | None]:
         """What the application reads in the cluster."""
@@ -67,12 +123,17 @@ def run(server: "redis.Redis", commands: str) -> None:
 
 
 @pytest.fixture
+def cleanup() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
 def bare_site(
-    key: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> Iterator[Site]:
+    key: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], cleanup: ExitStack
+) -> Site:
     monkeypatch.chdir(tmp_path)
-    with broker.redis_server() as url:
-        yield Site(url, key, monkeypatch, capsys)
+    return Site(Server(cleanup), key, monkeypatch, capsys)
 
 
 @pytest.fixture
@@ -128,7 +189,7 @@ class Worker:
 def test_the_steps_of_the_page_match_the_ledger_of_two_workers(bare_site: Site) -> None:
     site, name = bare_site, bare_site.name
     site.log_in("--default-namespace", "--namespace", f"{name}*")
-    _, function, first, last = re.findall(r"```sh\n(.*?)```", re.sub("(?=views|scores)", name, PAGE), re.DOTALL)
+    _, _, function, first, last, *_ = re.findall(r"```sh\n(.*?)```", re.sub("(?=views|scores)", name, PAGE), re.DOTALL)
     Path("move_from_redis.py").symlink_to(PACKAGE / "move_from_redis.py")
     cli = [os.environ["DKC_TEST_CLI"], f"--endpoints={TLS.endpoints}", f"--credentials={TLS.credentials}"]
     programs = f'python3() {{ {shlex.quote(sys.executable)} "$@"; }}\ndkc() {{ {shlex.join(cli)} "$@"; }}\n'
@@ -314,3 +375,325 @@ def test_a_namespace_with_periods_takes_counts_beyond_its_maximum(bare_site: Sit
     for step in ("copy", "check-cluster", "check-redis"):
         site.move(step)
     assert site.counts("acme", "bolt") == [900, 5]
+
+
+def test_a_redis_that_restarts_empty_takes_nothing_out_of_the_cluster(site: Site) -> None:
+    keys = [f"k{number}" for number in range(1000)]
+    site.old.mset(dict.fromkeys(keys, 5))
+    site.move("copy")
+    site.server.restart()
+    run(site.old, "INCR k0; INCR new")
+    site.refuses("--after-loss")
+    assert site.move("check-redis", 1, AFTER_LOSS).keys() == {*keys, "new"}
+    site.refuses("--after-loss")
+    assert site.move("copy", 1, AFTER_LOSS).keys() == set(keys)
+    assert site.counts(*keys, "new") == [5] * 1000 + [1]
+
+    # Lost keys stay listed, even when they reach their old count. Ordinary deletes are copied again.
+    run(site.old, "INCRBY k0 9; INCRBY k1 5; DEL new")
+    assert site.move("copy", 1).keys() == site.move("check-redis", 1).keys() == set(keys)
+    assert site.counts(*keys, "new") == [5] * 1000 + [None]
+
+
+def test_an_old_snapshot_rolls_back_no_count_and_no_deadline(site: Site) -> None:
+    run(site.old, f"MSET sum 1 debt -1 credit:a 400 same 3 grown 1; SET ttl 1 PXAT {TOMORROW}; HSET h a 1; SAVE")
+    run(site.old, "INCR sum; DECR debt; DECR credit:a; PERSIST ttl; HSET h b 2")
+    site.move("copy")
+    site.server.restart()
+    run(site.old, "INCR grown")
+
+    # The option also protects the keys that are outside the patterns of its run.
+    site.move("copy", 0, "--sums grown --after-loss")
+    assert site.move("copy", 1).keys() == {"sum", "debt", "credit:a", "ttl", "h:b"}
+    assert (site.counts("sum", "debt", "credit:a", "h:b", "grown"), site.new.ttl("ttl")) == ([2, -2, 399, 2, 2], -1)
+
+    run(site.new, "DEL h:b")
+    assert site.move("copy", 1, f"{PATTERNS} --trust credit:*").keys() == {"sum", "debt", "ttl"}
+    assert site.move("check-redis", 1).keys() == {"sum", "debt", "ttl"}
+    assert site.counts("credit:a") == [400]
+
+
+def evict_keys_with_a_ttl(site: Site) -> None:
+    run(site.old, "CONFIG SET maxmemory-policy volatile-random maxmemory 1")
+    wait_until(lambda: site.old.info()["db0"]["expires"] == 0)
+    run(site.old, "CONFIG SET maxmemory 0")
+
+
+@contextmanager
+def during_the_scan(site: Site, fault: Callable[[], object]) -> Iterator[None]:
+    """Injects a fault after a page of keys has been read."""
+    read_keys = site.script.Move.read_keys
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(site.script.Move, "read_keys", lambda *arguments: (read_keys(*arguments), fault()))
+        yield
+
+
+def test_evicted_keys_keep_their_counts(site: Site) -> None:
+    run(site.old, f"SET stays 1; SET gone 100 PXAT {TOMORROW}; SET hits:a 100 PXAT {TOMORROW}")
+    with during_the_scan(site, lambda: evict_keys_with_a_ttl(site)):
+        site.move("copy")
+    run(site.old, "INCR hits:a; INCR stays")
+    site.refuses("evicted")
+
+    # A crash does not forget which keys were lost.
+    with at_the_batch(site, breaks_after=0):
+        site.move("copy", 2, AFTER_LOSS)
+    listed = site.move("copy", 1)
+    assert (set(listed), site.counts("stays", "gone", "hits:a")) == ({"gone", "hits:a"}, [2, 100, 100])
+    assert listed["hits:a"] in PAGE
+
+
+def test_a_loss_during_the_scan_stops_the_copy(site: Site) -> None:
+    run(site.old, f"SET a 1; SET b 1 PXAT {TOMORROW}")
+    site.move("copy")
+    run(site.old, "INCR a")
+    with during_the_scan(site, lambda: evict_keys_with_a_ttl(site)):
+        site.move("copy", 2)
+    assert "evicted" in site.log
+    with during_the_scan(site, site.server.restart):
+        site.move("copy", 2, AFTER_LOSS)
+    assert "during the scan" in site.log
+    assert site.counts("a", "b") == [1, 1]
+
+
+def test_a_replica_passes_on_no_loss_and_is_refused_when_disconnected(site: Site, cleanup: ExitStack) -> None:
+    run(site.old, f"SET a 10; SET evicted 7 PXAT {TOMORROW}")
+    replica = Server(cleanup, "--replicaof", "127.0.0.1", str(site.server.port))
+    replica.catch_up(site.server)
+    site.patch.setenv("FROM_URL", replica.url)
+    site.move("copy")
+    evict_keys_with_a_ttl(site)
+    run(site.old, "INCR a")
+    replica.catch_up(site.server)
+    assert site.move("copy", 1).keys() == {"evicted"}
+
+    site.server.process.close()
+    wait_until(lambda: replica.client.info()["master_link_status"] == "down")
+    site.refuses("disconnected", AFTER_LOSS)
+    site.server.restart()
+    run(site.old, "INCR a")
+    replica.catch_up(site.server)
+    site.refuses("replication id")
+    assert site.counts("a", "evicted") == [11, 7]
+
+
+def start_redis_cluster(cleanup: ExitStack) -> list[Server]:
+    """Three primaries, and a replica of the first."""
+    nodes = [Server(cleanup, "--cluster-enabled", "yes") for _ in range(4)]
+    for epoch, (node, slots) in enumerate(zip(nodes, [(0, 5460), (5461, 10922), (10923, 16383)], strict=False), 1):
+        node.cluster("SET-CONFIG-EPOCH", epoch)
+        node.cluster("ADDSLOTSRANGE", *slots)
+    for node, other in combinations(nodes, 2):
+        node.cluster("MEET", "127.0.0.1", other.port, other.bus_port)
+    wait_until(lambda: all("cluster_state:ok" in node.cluster("INFO") for node in nodes))
+    nodes[3].cluster("REPLICATE", nodes[0].cluster("MYID"))
+    return nodes
+
+
+def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitStack) -> None:
+    first, second, third, replica = start_redis_cluster(cleanup)
+    primaries = [first, second, third]
+    keys = [f"hits:{number}" for number in range(900)]
+    for node in primaries:
+        site.script.send(node.client, [("SET", key, 5) for key in keys])  # Each refuses the keys of the others.
+
+    def options_for(node: Server, state_of: Server | None = None) -> str:
+        site.patch.setenv("FROM_URL", node.url)
+        return f"--sums * --one-primary --state 127.0.0.1:{(state_of or node).port}.sqlite"
+
+    # The refusal says what to do, even to a login without INFO.
+    run(first.client, "ACL SETUSER blind on >secret ~* +@all -info")
+    blind = first.url.replace("//", "//blind:secret@")
+    for url in (first.url, blind, f"{blind}?protocol=3"):
+        site.patch.setenv("FROM_URL", url)
+        site.refuses("--one-primary")
+        assert set(re.findall(r"127.0.0.1:(\d+)", site.log)) == {str(second.port), str(third.port)}
+    replica.catch_up(first)
+    site.refuses("owns no slots", options_for(replica))
+    assert site.new.dbsize() == 0
+
+    # A primary need not have a matching key.
+    for step in ("copy", "check-cluster", "check-redis"):
+        site.move(step, 0, options_for(first).replace("*", "absent"))
+        assert f":{third.port}" in site.log
+
+    # The page's loop moves everything.
+    _, _, function, _, _, loop = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+    loop = re.sub(r"redis(\d):6379", lambda name: f"127.0.0.1:{primaries[int(name[1]) - 1].port}", loop)
+    Path("move_from_redis.py").symlink_to(PACKAGE / "move_from_redis.py")
+    python = f'python3() {{ {shlex.quote(sys.executable)} "$@"; }}\n'
+    subprocess.run(["sh", "-e", "-c", python + function + loop], timeout=PATIENCE, check=True)
+    for node in primaries:
+        site.move("check-cluster", 0, options_for(node))
+        site.move("check-redis", 0, options_for(node))
+    assert site.counts(*keys) == [5] * 900
+
+    # A name that leads to another primary is refused, also with a state file that does not record slots.
+    site.refuses("hash slots", options_for(second, first) + " --after-loss")
+    run(second.client, "SET {c}old 1")
+    copy_with_0_8_0("--sums {c}old --state old")
+    site.move("check-redis", 0, "--sums {c}old --state old --one-primary")
+    site.refuses("does not own", options_for(third) + " --state old --after-loss")
+    run(second.client, "DEL {c}old")
+
+    # The move continues after a failover.
+    first.process.close()
+    replica.cluster("FAILOVER", "TAKEOVER")
+    grown = replica.client.randomkey().decode()
+    replica.client.incr(grown)
+    site.refuses("--after-loss", options_for(replica, first))
+    site.move("copy", 0, options_for(replica, first) + " --after-loss")
+    site.move("check-redis", 0, options_for(replica, first))
+
+    # It never continues with other slots, but does once they are back.
+    slot = site.script.key_slot(second.client.randomkey())
+    for giver, taker in [(second, third), (third, second)]:
+        taker.cluster("SETSLOT", slot, "IMPORTING", giver.cluster("MYID"))
+        giver.cluster("SETSLOT", slot, "MIGRATING", taker.cluster("MYID"))
+        migrants = giver.client.execute_command("CLUSTER", "GETKEYSINSLOT", slot, len(keys))
+        giver.client.migrate("127.0.0.1", taker.port, migrants, 0, PATIENCE * 1000)
+        for node in (taker, giver):
+            site.refuses("migrating", options_for(node) + " --after-loss")
+        taker.cluster("SETSLOT", slot, "NODE", taker.cluster("MYID"))
+        await_slot_handover(giver, slot)
+        for node in (taker, giver):
+            if taker is third:
+                site.refuses("hash slots", options_for(node) + " --after-loss --trust *")
+            else:
+                site.move("copy", 0, options_for(node))
+    assert site.counts(*keys) == [5 + (key == grown) for key in keys]
+
+
+def await_slot_handover(giver: Server, slot: int) -> None:
+    """Waits until the old owner has learned of the new one by gossip, and so knows its epoch."""
+
+    def owner_port() -> int:
+        ranges = giver.client.execute_command("CLUSTER", "SLOTS")
+        return next(int(owner[1]) for start, end, owner, *_ in ranges if start <= slot <= end)
+
+    wait_until(lambda: owner_port() != giver.port)
+    giver.cluster("SETSLOT", slot, "STABLE")
+
+
+def copy_with_0_8_0(options: str = PATTERNS, dies_after_sending: bool = False) -> None:
+    """Runs the released script, from the git history."""
+    script = subprocess.check_output(["git", "show", f"{RELEASE_0_8_0}:./move_from_redis.py"], cwd=PACKAGE, text=True)
+    if dies_after_sending:
+        script = script.replace("results = iter(", "changes and os._exit(9); results = iter(")
+    ended = subprocess.run([sys.executable, "-c", script, "copy", *options.split()], timeout=PATIENCE)
+    assert ended.returncode == (9 if dies_after_sending else 0)
+
+
+def test_a_move_of_0_8_0_continues_with_its_interrupted_batch(site: Site) -> None:
+    run(site.old, "MSET a 5 gone 6 credit:a 400")
+    copy_with_0_8_0()
+    run(site.old, "INCR a")
+    copy_with_0_8_0(dies_after_sending=True)
+    run(site.old, "INCR a; DEL gone; DECR credit:a")
+    for step in ("copy", "check-cluster", "check-redis"):
+        site.move(step)
+    assert site.counts("a", "gone", "credit:a") == [7, None, 399]
+    site.server.restart()
+    site.refuses("--after-loss")
+
+
+@pytest.mark.parametrize("loss", ["restarted", "evicted"])
+def test_a_loss_since_a_copy_of_0_8_0_is_noticed(site: Site, loss: str) -> None:
+    run(site.old, f"SET a 5; SAVE; SET b 6 PXAT {TOMORROW}")
+    copy_with_0_8_0()
+    if loss == "evicted":
+        evict_keys_with_a_ttl(site)
+    else:
+        os.utime("move.sqlite", (time.time() - 3600,) * 2)
+        site.server.restart()
+    site.refuses(loss)
+    assert site.move("copy", 1, AFTER_LOSS).keys() == site.move("copy", 1).keys() == {"b"}
+    assert site.counts("a", "b") == [5, 6]
+
+
+def test_the_state_file_remembers_the_user_but_not_its_secret(site: Site) -> None:
+    run(site.old, "SET a 1")
+    site.move("copy")
+    run(site.old, "SET b 1")
+    namespace, url = site.name, os.environ["TO_URL"]
+    assert site.new.get_connection_kwargs()["password"][-32:].encode() not in Path("move.sqlite").read_bytes()
+    site.name += "-2"
+    site.log_in("--namespace", namespace)
+    site.refuses(f"another user ({namespace})", AFTER_LOSS)
+
+    # A token alone identifies its user, too.
+    other = os.environ["TO_URL"].replace(site.name, "default")
+    site.patch.setenv("TO_URL", url.replace(namespace, "default"))
+    site.move("copy")
+    site.patch.setenv("TO_URL", other)
+    site.refuses("another user")
+    assert site.counts("a", "b") == [1, 1]
+
+
+def test_other_databases_and_doubtful_patterns_get_warnings(site: Site) -> None:
+    run(site.old, "MSET g:a 1 g:b 2 credits:a 3")
+    site.move("copy", 0, "--sums g:a")
+    assert "warning" not in site.log
+    run(site.old, "SET g:c 1; MOVE g:c 3")
+    site.move("copy", 0, r"--sums g:[^a] --sums g\:b --balances credit:* --scale cost:* 100")
+    for text in (
+        "database 3",
+        "'g:[^a]': 1",
+        "'g:[^a]' differs",
+        ":b' differs",
+        "matches 'credit:*'",
+        "matches 'cost:*'",
+    ):
+        assert text in site.log
+    assert site.counts("g:a", "g:b") == [1, None]
+
+
+def test_a_read_only_login_works_and_gets_a_warning_without_info(site: Site) -> None:
+    (permissions,) = re.findall(r"`(~\* [^`]*)`", PAGE)
+    run(site.old, f"MSET a 1 b 2; HSET h f 3; ACL SETUSER reader on >se/cret {permissions}")
+    site.patch.setenv("FROM_URL", site.server.url.replace("//", "//reader:se%2Fcret@"))
+    site.move("copy", 0, "--sums *")
+    assert "warning" not in site.log
+    run(site.old, "ACL SETUSER reader -info; DEL b")
+    site.move("copy")
+    assert "warning: INFO" in site.log
+    assert site.counts("a", "b", "h:f") == [1, None, 3]
+
+    site.server.restart()
+    site.patch.setenv("FROM_URL", site.server.url)
+    site.refuses("run id")
+
+
+def test_a_bad_url_is_named_without_its_password(site: Site) -> None:
+    source, port = site.server.url, site.server.port
+    for variable, url, advice in [
+        ("FROM_URL", source.replace("//", "//nobody:hunter@"), "password"),
+        ("TO_URL", re.sub(r"dkc_\w+@", "hunter@", os.environ["TO_URL"]), "cannot use"),
+        ("FROM_URL", source.replace("//", "//:hunter/2@"), "%2F"),
+        ("FROM_URL", source.replace("//", f"//:{port}/hunter@"), "%2F"),
+        ("FROM_URL", f"{source}?decode_responses=True", "remove decode_responses"),
+        ("FROM_URL", f"{source}?mistyped=1", "mistyped"),
+    ]:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(variable, url)
+            site.move("copy", 2)
+        assert (variable in site.log, advice in site.log, "hunter" in site.log) == (True, True, False), site.log
+
+
+def test_an_old_or_missing_redis_py_is_named(site: Site) -> None:
+    site.patch.setattr(redis, "__version__", "4.3.4")
+    site.refuses("redis-py 5")
+    ended = subprocess.run([sys.executable, "-I", "-S", PACKAGE / "move_from_redis.py"], capture_output=True)
+    assert (ended.returncode, b"redis-py 5" in ended.stderr) == (2, True)
+
+
+def test_hashes_share_round_trips_and_a_long_run_shows_progress(site: Site) -> None:
+    site.script.send(site.old, [("HSET", f"h{number}", "f", number) for number in range(300)])
+    site.old.hset("large", mapping={number: number for number in range(700)})
+    site.patch.setattr(site.script, "PROGRESS_SECONDS", 0)
+    reads = site.old.info()["total_reads_processed"]
+    site.move("copy")
+    assert site.old.info()["total_reads_processed"] - reads < 100
+    assert "reading Redis: 301 keys scanned, 1,000 counts read" in site.log
+    assert "copy: 500 of 1,000 counts" in site.log
+    assert (site.counts("h299:f", "large:699"), site.new.dbsize()) == ([299, 699], 1000)
