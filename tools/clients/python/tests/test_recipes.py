@@ -49,17 +49,18 @@ def test_an_invoiced_month_is_saved_corrected_and_merged_once(client: dkc.Client
     day = date.today() - timedelta(days=40)
     usage = client.create_namespace(key, every="month", keep=3, maximum=700)
     month = usage.at(day)
-    for customer, units in (("acme", 650), ("old", 300), ("new", 600)):
+    for customer, units in (("4711", 650), ("old", 300), ("new", 600)):
         month.increment_once(customer, units, id="e1")
     (block,) = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
     script = 'dkc() { "$DKC_TEST_CLI" "$@"; }\n' + block.replace("usage --at 2026-12", f"{key} --at {day:%Y-%m}")
+    script = script.replace("acme", "4711")  # A numeric customer could be taken for the count.
 
     # The second run changes nothing, so `diff` succeeds.
     for code, changed in ((1, 3), (0, 0)):
         ended = subprocess.run(["sh", "-e", "-c", script], cwd=tmp_path, stdout=subprocess.PIPE, timeout=PATIENCE)
         assert (ended.returncode, ended.stdout.count(b"> ")) == (code, changed)
     month.increment_once("old", 300, id="e1")
-    assert (dict(month.items()), usage.top()) == ({"acme": 610, "old": 0, "new": 900}, [])
+    assert (dict(month.items()), usage.top()) == ({"4711": 610, "old": 0, "new": 900}, [])
 
 
 def test_months_and_weeks_begin_at_local_midnight(key: str) -> None:
