@@ -18,9 +18,41 @@ impl EventDigest {
     /// Hashes the length of the key (32 bits, little-endian), the key, and the id.
     #[must_use]
     pub fn of(key: &[u8], id: &[u8]) -> EventDigest {
+        // Without SHA instructions, AWS-LC's vectorized assembly takes about 0.6 of the time of `sha2`. With them, `sha2`
+        // uses them too, and needs no copy of the input.
+        #[cfg(all(feature = "server", target_arch = "x86_64"))]
+        if !std::arch::is_x86_feature_detected!("sha") {
+            return EventDigest::with_aws_lc(key, id);
+        }
+        EventDigest::with_sha2(key, id)
+    }
+
+    fn with_sha2(key: &[u8], id: &[u8]) -> EventDigest {
         let length = (key.len() as u32).to_le_bytes();
         let hash = Sha256::new().chain_update(length).chain_update(key).chain_update(id).finalize();
         EventDigest(std::array::from_fn(|nth| hash[nth]))
+    }
+
+    #[cfg(all(feature = "server", target_arch = "x86_64"))]
+    #[inline(never)]
+    fn with_aws_lc(key: &[u8], id: &[u8]) -> EventDigest {
+        use aws_lc_rs::digest::{SHA256, digest};
+        const STACK_BYTES: usize = 256;
+
+        // AWS-LC's incremental interface costs more than joining the parts.
+        let parts = [&(key.len() as u32).to_le_bytes(), key, id];
+        let hash = if parts.iter().map(|part| part.len()).sum::<usize>() <= STACK_BYTES {
+            let mut input = [0; STACK_BYTES];
+            let mut end = 0;
+            for part in parts {
+                input[end..end + part.len()].copy_from_slice(part);
+                end += part.len();
+            }
+            digest(&SHA256, &input[..end])
+        } else {
+            digest(&SHA256, &parts.concat())
+        };
+        EventDigest(std::array::from_fn(|nth| hash.as_ref()[nth]))
     }
 }
 
@@ -151,6 +183,24 @@ mod tests {
     fn the_digest_is_fixed_and_separates_key_and_id() {
         assert_eq!(EventDigest::of(b"acme", b"evt-81").0, [120, 156, 143, 142, 200, 177, 219, 21, 245, 96, 247, 19]);
         assert_ne!(EventDigest::of(b"ab", b"c"), EventDigest::of(b"a", b"bc"));
+    }
+
+    #[test]
+    #[cfg(all(feature = "server", target_arch = "x86_64"))]
+    fn both_implementations_give_the_same_digest() {
+        use crate::types::limits::{EVENT_ID_BYTES_MAX, KEY_BYTES_MAX};
+
+        let bytes: Vec<u8> = (0..=250).cycle().take(KEY_BYTES_MAX + EVENT_ID_BYTES_MAX).collect();
+        for key_bytes in 0..=KEY_BYTES_MAX {
+            for id_bytes in [0, 1, 36, EVENT_ID_BYTES_MAX] {
+                let (key, id) = bytes[..key_bytes + id_bytes].split_at(key_bytes);
+                assert_eq!(
+                    EventDigest::with_aws_lc(key, id),
+                    EventDigest::with_sha2(key, id),
+                    "{key_bytes}, {id_bytes}"
+                );
+            }
+        }
     }
 
     #[test]
