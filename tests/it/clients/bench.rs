@@ -175,7 +175,7 @@ fn comparison_measures_the_raw_machine_and_needs_no_redis() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(folder.path(), &["--stores", "1"]);
     let disk = folder.path().to_str().expect("a plain path");
-    let args = ["compare", "--seconds", "3", "--rounds", "1", "--dir", disk, "--replicas", "3"];
+    let args = ["compare", "--fresh", "--seconds", "3", "--rounds", "1", "--dir", disk, "--replicas", "3"];
     let report = stdout(&bench(&server, &args));
     let floors = ["dkc / (write + echo)", "library / (write + echo)", "dkc / copied write", "dkc / bare loop"];
     assert!(floors.iter().all(|floor| report.contains(floor)) && !report.contains("redis"), "{report}");
@@ -186,11 +186,25 @@ fn comparison_loads_another_server_in_turns() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [server, other] = folders.each_ref().map(|folder| Server::start(folder.path(), &["--stores", "1"]));
     let (disk, address) = (folders[0].path().to_str().expect("a plain path"), other.address.as_str());
-    let args =
-        ["compare", "--seconds", "1.5", "--rounds", "1", "--dir", disk, "--loads", "batches", "--other", address];
+    let args = ["compare", "--fresh", "--seconds", "1.5", "--rounds", "1"];
+    let args = [&args[..], &["--dir", disk, "--loads", "batches", "--other", address]].concat();
     let report = stdout(&bench(&server, &args));
     assert!(report.contains("rate, dkc / other") && !report.contains("depth 1,"), "{report}");
     assert_eq!(stdout(&run_dkc(&other, &["top", "-k", "1"])).lines().count(), 1, "it has counted");
+}
+
+#[test]
+fn a_comparison_first_wraps_the_log_and_that_leaves_no_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(folder.path(), &["--stores", "1", "--checkpoint-log", "16MiB"]);
+    let load = ["compare", "--loads", "batches", "--values", "--keys", "1", "--seconds", "0.2", "--rounds", "1"];
+    let report = stdout(&bench(&server, &[&load[..], &["--dir", folder.path().to_str().unwrap()]].concat()));
+    assert!(report.contains("state of dkc: steady state"), "{report}");
+
+    let files = fs::read_dir(folder.path().join("store-000/wal")).unwrap().flatten();
+    let oldest = files.filter_map(|file| dkc::wal::parse_segment_file_name(file.file_name().to_str()?)).min();
+    assert!(oldest.expect("the log has files").0 > 1, "the first segment is gone");
+    assert_eq!(stdout(&run_dkc(&server, &["top"])).lines().count(), 1, "only the key of the load");
 }
 
 /// Runs a command of `dkc-bench` that needs no running server, in a folder. Returns what it prints.
@@ -202,13 +216,15 @@ fn bench_in(folder: &Path, args: &str) -> String {
 fn a_comparison_and_its_chart_name_the_steal_time_and_whether_all_replies_have_counts() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
-    let compare = format!("compare --loads batches --batch 8 --seconds 0.5 --rounds 1 --endpoints {}", server.address);
+    let compare =
+        format!("compare --fresh --loads batches --batch 8 --seconds 0.5 --rounds 1 --endpoints {}", server.address);
 
     for (flag, has_values) in [("", false), (" --values", true)] {
         let text = bench_in(folder.path(), &format!("{compare} --save saved.json{flag}"));
         bench_in(folder.path(), "report saved.json -o chart.svg");
         for report in [text, std::fs::read_to_string(folder.path().join("chart.svg")).unwrap()] {
             assert!(report.to_lowercase().contains("steal time"), "{report}");
+            assert!(report.contains("freshly started"), "{report}");
             assert_eq!(report.contains("all servers reply with the new counts"), has_values, "{report}");
             assert_eq!(report.contains("dkc, values"), !has_values, "{report}");
         }
@@ -220,7 +236,8 @@ fn the_top_ten_are_compared_and_drawn_and_their_set_is_dropped() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
     let (disk, saved) = (folder.path().to_str().expect("a plain path"), folder.path().join("top.json"));
-    let load = ["compare", "--loads", "top", "--keys", "30", "--connections", "2", "--seconds", "0.3", "--rounds", "1"];
+    let load: Vec<_> =
+        "compare --fresh --loads top --keys 30 --connections 2 --seconds 0.3 --rounds 1".split(' ').collect();
     let table = stdout(&bench(&server, &[&load[..], &["--dir", disk, "--save", saved.to_str().unwrap()]].concat()));
     assert!(table.contains("connections 2, top ten by ZREVRANGE"), "{table}");
     assert!(!stdout(&run_dkc(&server, &["namespace", "list"])).contains("bench-"));
@@ -257,7 +274,8 @@ fn a_comparison_is_printed_although_its_clean_up_fails() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start(&folder.path().join("data"), &["--stores", "1"]);
     let peer = start_proxy_without_del(server.address.clone());
-    let load = ["compare", "--loads", "top", "--keys", "30", "--connections", "2", "--seconds", "0.6", "--rounds", "1"];
+    let load: Vec<_> =
+        "compare --fresh --loads top --keys 30 --connections 2 --seconds 0.6 --rounds 1".split(' ').collect();
     let output = bench(&server, &[&load[..], &["--dir", folder.path().to_str().unwrap(), "--redis", &peer]].concat());
     assert!(String::from_utf8_lossy(&output.stderr).contains("cannot delete the sorted set bench-"), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("top ten by ZREVRANGE"), "{output:?}");
@@ -294,10 +312,12 @@ fn the_benchmark_of_large_tables_compares_two_builds_and_leaves_no_data() {
 #[test]
 fn the_events_benchmark_verifies_the_counts_and_leaves_no_data() {
     let folder = tempfile::tempdir().unwrap();
-    let args =
-        "events --events 2500 --keys 7 --contestants dkc,dkc-redis --save e.json -- --stores 1 --wal-segment 16MiB";
+    let args = "events --fresh --events 2500 --keys 7 --contestants dkc,dkc-redis --save e.json -- --stores 1 --wal-segment 16MiB";
     let table = bench_in(folder.path(), args);
     assert!(table.contains("2,500 events in batches of 1,000; keys: 7"), "{table}");
+    let saved: Value = serde_json::from_slice(&fs::read(folder.path().join("e.json")).unwrap()).expect("JSON");
+    let [p50, p99] = ["p50_micros", "p99_micros"].map(|name| saved["event_cases"][0]["contestants"][0][name].as_f64());
+    assert!(Some(0.0) < p50 && p50 <= p99 && saved["log_state"] == "fresh", "{saved}");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     bench_in(folder.path(), "report e.json");
     assert!(fs::read_to_string(folder.path().join("report.html")).unwrap().contains("dkc, DKC.INCR"));

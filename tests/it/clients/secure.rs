@@ -174,9 +174,8 @@ fn the_load_generator_logs_in_with_both_protocols() {
     assert_eq!(bench(&secure.server, &[&run[..], &[&wrong]].concat()).status.code(), Some(1));
 
     let (folder, address) = (secure.path(""), &secure.server.address);
-    let compare =
-        ["compare", "--loads", "batches", "--batch", "8", "--rounds", "1", "--seconds", "0.5", "--dir", &folder];
-    let compare = [&compare[..], &["--credentials", &admin, "--redis", address]].concat();
+    let compare = ["compare", "--fresh", "--loads", "batches", "--batch", "8", "--rounds", "1", "--seconds", "0.5"];
+    let compare = [&compare[..], &["--dir", &folder, "--credentials", &admin, "--redis", address]].concat();
     assert!(
         stdout(&bench(&secure.server, &[&compare[..], &["--redis-credentials", &admin]].concat())).contains("redis")
     );

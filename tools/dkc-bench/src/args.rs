@@ -9,6 +9,7 @@ use crate::memory::MemoryArgs;
 use crate::memory::large::LargeArgs;
 use crate::report::ReportArgs;
 use crate::results::output::Output;
+use crate::steady_state::WarmUpArgs;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand};
 use dkc::client::{Credentials, CredentialsError, Options};
@@ -53,6 +54,14 @@ pub(crate) enum Command {
     /// clear. The right `count` in that namespace is enough.
     #[command(after_help = EXIT_CODES)]
     Run(Box<RunArgs>),
+    /// Write to a running cluster until every store's log has wrapped, so that benchmarks measure its steady state
+    ///
+    /// After startup, a store zero-fills new log files until it can reuse old ones. Use this command before `run` or
+    /// redis-benchmark; `compare`, `events` and `latency` warm up by themselves. It deletes keys that do not exist, so
+    /// it changes no counter. With default settings, each store writes up to about 1 GiB. It fails if the logs have not
+    /// wrapped after 10 minutes, or after 4 GiB of requests per store.
+    #[command(after_help = EXIT_CODES)]
+    WarmUp(ServerArgs),
     /// Compare dkc with Redis, Valkey and what the machine itself can do
     ///
     /// The contestants take turns in short slices, and ratios are taken within each round, so that other load on the
@@ -340,6 +349,11 @@ pub(crate) struct ClustersArgs {
     #[arg(long, value_name = "SIZE")]
     pub(crate) wal_segment: Option<String>,
 
+    /// Before the first load, write until every store's log has wrapped (up to about 1 GiB per store), to measure the
+    /// steady state
+    #[arg(long)]
+    pub(crate) steady: bool,
+
     /// Increments per second, for the load with a fixed rate
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) rate: u64,
@@ -392,6 +406,9 @@ pub(crate) struct CompareArgs {
     /// two replicas with its settings; their CPU time counts as its own. They take no part in the load `one`
     #[arg(long)]
     pub(crate) wait_replicas: bool,
+
+    #[command(flatten)]
+    pub(crate) warm_up: WarmUpArgs,
 
     /// Duration of the whole comparison, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "60")]

@@ -18,6 +18,7 @@
 //! | `results` | prints and saves the results, and the machine they were measured on |
 //! | `processor`, `steal` | the processor time of servers on this machine, and the machine's steal time |
 //! | `consent` | asks before a run adds keys to a server that has some |
+//! | `steady_state` | warms the logs up, and tells which state was measured |
 //! | `compare` | compares dkc with Redis, Valkey and the limits of the machine |
 //! | `clusters` | compares clusters with different numbers of shards or stores |
 //! | `memory` | measures the memory of a counter, the start after a crash, and the costs of a large table |
@@ -51,6 +52,7 @@ mod resend;
 mod reserved_address;
 mod results;
 mod run;
+mod steady_state;
 mod topology;
 mod validate;
 
@@ -96,6 +98,7 @@ pub fn main() -> ExitCode {
         Command::Large(args) => memory::large::execute(&args).map(|()| true),
         Command::Events(args) => events::execute(&args).map(|()| true),
         Command::Latency(args) => latency::execute(&args),
+        Command::WarmUp(args) => steady_state::execute(&args.options().timeout(args.timeout)),
         Command::Report(args) => report::execute(&args).map(|()| true),
     };
     match result {

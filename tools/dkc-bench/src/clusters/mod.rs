@@ -10,7 +10,7 @@
 
 mod usage;
 
-use crate::args::ClustersArgs;
+use crate::args::{ClustersArgs, options_for};
 use crate::load::mix::Operation;
 use crate::load::owners::LISTED_KEYS_MAX;
 use crate::local_cluster::LocalCluster;
@@ -20,8 +20,10 @@ use crate::results::environment::Environment;
 use crate::results::processor::time_of;
 use crate::results::report::{micros, was_generator_the_limit};
 use crate::run;
+use crate::steady_state::{LogState, Logs, warm_up};
 use crate::topology::Topology;
 use anyhow::{Context, bail};
+use dkc::client::Options;
 use dkc::client::blocking::Connection;
 use dkc::types::error::ErrorCode;
 use dkc::types::limits::SHARDS_MAX;
@@ -110,6 +112,7 @@ struct LoadResults {
     was_generator_the_limit: bool,
     steal_percent: Option<f64>,
     usage: Usage,
+    log_state: LogState,
 }
 
 /// What was measured on one cluster.
@@ -132,6 +135,11 @@ struct Results {
 }
 
 impl Results {
+    fn log_state(&self) -> LogState {
+        let loads = self.clusters.iter().flat_map(|cluster| &cluster.loads);
+        loads.map(|load| load.log_state).min().unwrap_or(LogState::Unknown)
+    }
+
     /// The cluster with the fewest stores among those with the same `--shards`.
     fn base_of<'a>(&'a self, cluster: &'a ClusterResults) -> &'a ClusterResults {
         let alike = self.clusters.iter().filter(|other| other.shape.shards == cluster.shape.shards);
@@ -178,7 +186,12 @@ pub(crate) fn execute(args: &ClustersArgs) -> anyhow::Result<bool> {
         }
     }
     let clusters: Value = results.clusters.iter().map(|cluster| json_of(&results, cluster)).collect();
-    let json = json!({ "environment": environment.json(), "nodes": args.nodes, "clusters": clusters });
+    let json = json!({
+        "environment": environment.json(),
+        "log_state": results.log_state().name(),
+        "nodes": args.nodes,
+        "clusters": clusters,
+    });
     args.output.write(&json, |out| {
         text(out, args, &results)?;
         environment.busy().iter().try_for_each(|warning| writeln!(out, "\n{warning}"))
@@ -204,9 +217,16 @@ fn measure(args: &ClustersArgs, number: usize, shape: Shape) -> anyhow::Result<(
     let routed = routed_loads(generators, connections).into_iter().filter(|_| !args.stores.is_empty());
 
     let idle = idle_percent(&cluster, args.seconds)?;
+    if args.steady {
+        warm_up(&options_of(&cluster)).context("cannot warm up the logs")?;
+    }
     let run = |(name, load)| run_load(args, &cluster, name, load).context(name);
     let loads = loads(args.threads).into_iter().chain(routed).map(run).collect::<anyhow::Result<_>>()?;
     Ok((ClusterResults { shape, shards, threads: (stores + generators) as usize, idle, loads }, status))
+}
+
+fn options_of(cluster: &LocalCluster) -> Options {
+    options_for(std::slice::from_ref(&cluster.endpoint), None).timeout(CONNECT_MAX)
 }
 
 /// Runs one load against a cluster.
@@ -229,6 +249,7 @@ fn run_load(
     }
     let mut plan = Plan::for_own_server(&cluster.endpoint, &words)?;
 
+    let log_state = Logs::read(&options_of(cluster))?.state_since_creation();
     let before = Totals::read(cluster)?;
     let outcome = run::run(&mut plan)?;
     if let Some(failure) = outcome.measured.failures().next() {
@@ -262,6 +283,7 @@ fn run_load(
         was_generator_the_limit: was_generator_the_limit(&outcome.measured),
         steal_percent: outcome.measured.steal.map(|steal| steal.percent),
         usage,
+        log_state,
     })
 }
 
@@ -276,7 +298,7 @@ fn idle_percent(cluster: &LocalCluster, seconds: Duration) -> anyhow::Result<f64
 
 fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Result<()> {
     let (seconds, nodes) = (args.seconds.as_secs_f64(), counted(args.nodes, "node"));
-    writeln!(out, "{nodes} on this machine, {seconds} s per load; latencies in µs")?;
+    writeln!(out, "{nodes} on this machine, {seconds} s per load")?;
     if args.threads > 1 {
         writeln!(
             out,
@@ -290,14 +312,32 @@ fn text(out: &mut impl Write, args: &ClustersArgs, results: &Results) -> io::Res
     }
     row(out, results, "shards", |cluster| HumanCount(cluster.shards.into()).to_string())?;
     row(out, results, "CPU when idle, % of a core", |cluster| format!("{:.2}", cluster.idle))?;
-    for (position, load) in results.clusters.iter().take(1).flat_map(|cluster| &cluster.loads).enumerate() {
-        row(out, results, load.name, |cluster| {
-            let LoadResults { rate, p50_micros, p99_micros, .. } = cluster.loads[position];
-            format!("{}/s {p50_micros:.0} / {p99_micros:.0}", HumanCount(rate.round() as u64))
-        })?;
-    }
-    writeln!(out, "\neach cell: answers per second, p50 / p99")?;
+    text_of_loads(out, results)?;
     if args.stores.is_empty() { Ok(()) } else { text_of_speed_up(out, results) }
+}
+
+/// Prints a block for each load, with one figure per cell.
+fn text_of_loads(out: &mut impl Write, results: &Results) -> io::Result<()> {
+    let whole = |figure: f64| HumanCount(figure.round() as u64).to_string();
+    for (position, load) in results.clusters.iter().take(1).flat_map(|cluster| &cluster.loads).enumerate() {
+        writeln!(out, "\n{}", load.name)?;
+        row(out, results, "  per second", |cluster| whole(cluster.loads[position].rate))?;
+        row(out, results, "  p50 latency, µs", |cluster| whole(cluster.loads[position].p50_micros))?;
+        row(out, results, "  p99 latency, µs", |cluster| whole(cluster.loads[position].p99_micros))?;
+        if results.log_state() != LogState::Steady {
+            row(out, results, "  state of the logs", |cluster| cluster.loads[position].log_state.name().to_owned())?;
+        }
+    }
+
+    writeln!(out)?;
+    match results.log_state() {
+        LogState::Steady => LogState::Steady.text(out),
+        _ => writeln!(
+            out,
+            "this run was too short for the steady state: loads marked \"fresh\" began before every store's log had \
+             wrapped,\nso a long-running cluster may be faster or slower; --steady warms the logs up first"
+        ),
+    }
 }
 
 fn text_of_speed_up(out: &mut impl Write, results: &Results) -> io::Result<()> {
@@ -359,7 +399,7 @@ fn row(
     cell: impl Fn(&ClusterResults) -> String,
 ) -> io::Result<()> {
     write!(out, "{name:<32}")?;
-    results.clusters.iter().try_for_each(|cluster| write!(out, " {:>29}", cell(cluster)))?;
+    results.clusters.iter().try_for_each(|cluster| write!(out, " {:>25}", cell(cluster)))?;
     writeln!(out)
 }
 
@@ -381,6 +421,7 @@ fn json_of(results: &Results, cluster: &ClusterResults) -> Value {
             "stores_cpu_wait_percent": load.usage.cpu_wait_percent,
             "log_writing_percent": load.usage.log_writing_percent,
             "log_bytes_per_second": load.usage.log_bytes_per_second,
+            "log_state": load.log_state.name(),
             "probable_limit": results.limit(cluster, position).map(Limit::name),
         })
     };
@@ -415,6 +456,7 @@ pub(crate) mod tests {
                 overloaded: if (stores, shards) == (8, 8) { 9 } else { 0 },
                 was_generator_the_limit: (stores, shards) == (8, 16),
                 steal_percent: Some(f64::from(stores)),
+                log_state: if stores == 8 { LogState::Fresh } else { LogState::Steady },
                 usage: Usage {
                     busy_percent: Some(180.0 / f64::from(stores)),
                     cpu_wait_percent: Some(0.0),
@@ -457,6 +499,23 @@ pub(crate) mod tests {
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains("busy, % 45 45 90 90") && words.contains("MB/s 190 75 100"), "{text}");
         assert!(text.contains("\ndisk: ") && !text.contains("\ncores: "), "{text}");
+    }
+
+    #[test]
+    fn cells_have_one_figure_and_a_run_is_too_short_if_any_log_had_not_wrapped() {
+        let words = |results: &Results| {
+            let mut text = Vec::new();
+            text_of_loads(&mut text, results).expect("a Vec");
+            String::from_utf8(text).expect("text").split_whitespace().collect::<Vec<_>>().join(" ")
+        };
+        let mut results = results();
+        let text = words(&results);
+        assert!(text.contains("logs steady steady steady steady fresh fresh") && text.contains("too short"), "{text}");
+
+        results.clusters.truncate(2);
+        let text = words(&results);
+        assert!(text.contains("top 100 per second 190 75 p50 latency, µs 1 1 p99 latency, µs 2 2"), "{text}");
+        assert!(text.ends_with(LogState::Steady.description()) && !text.contains("too short"), "{text}");
     }
 
     #[test]

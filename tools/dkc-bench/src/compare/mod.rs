@@ -191,9 +191,13 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         peers.push((who, RedisSettings::ask(&options_of(args, who), endpoint, deadline)?));
         servers.insert(who, Server::of_peer(args, who, endpoint)?);
     }
+    let prepare =
+        |who: Contestant| args.warm_up.prepare(&options_of(args, who).timeout(args.server.timeout)).context(who.name());
+    let mut log_state = prepare(Contestant::Dkc)?;
     if args.other.is_some() {
         let control = control::connect(&all, &options_of(args, Contestant::Other))?;
         servers.insert(Contestant::Other, Server::of_dkc(&all, &control));
+        log_state = log_state.min(prepare(Contestant::Other)?);
     }
     let welcome = || {
         let connection = control::connect(&all, &all.options)?;
@@ -235,6 +239,7 @@ pub(crate) fn execute(args: &CompareArgs) -> anyhow::Result<bool> {
         slice,
         has_values: args.values,
         steal,
+        log_state,
     };
     args.output.write(&report.json(), |out| report.text(out))?;
     Ok(is_clean)

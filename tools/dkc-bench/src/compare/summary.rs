@@ -6,6 +6,7 @@ use super::{Contestant, Load};
 use crate::results::environment::Environment;
 use crate::results::report::{describe_steal, micros};
 use crate::results::steal::Steal;
+use crate::steady_state::LogState;
 use hdrhistogram::Histogram;
 use indicatif::HumanCount;
 use serde_json::{Value, json};
@@ -193,6 +194,7 @@ pub(crate) struct Report<'a> {
     /// Whether dkc has replied to all increments with the new counts.
     pub(crate) has_values: bool,
     pub(crate) steal: Option<Steal>,
+    pub(crate) log_state: LogState,
 }
 
 impl Report<'_> {
@@ -206,6 +208,7 @@ impl Report<'_> {
     /// Those of the writer.
     pub(crate) fn text(&self, out: &mut impl Write) -> io::Result<()> {
         self.environment.text(out)?;
+        self.log_state.text(out)?;
         for (_, RedisSettings { product, version, appendonly, appendfsync }) in self.peers {
             let product = product.to_lowercase();
             write!(out, "{product} {version}: appendonly {appendonly}, appendfsync {appendfsync}")?;
@@ -270,6 +273,7 @@ impl Report<'_> {
             "rounds": self.rounds,
             "slice_seconds": self.slice.as_secs_f64(),
             "values": self.has_values,
+            "log_state": self.log_state.name(),
             "steal": self.steal.map(Steal::json),
             "loads": self.summary.tables.iter().map(|table| self.table_json(table)).collect::<Value>(),
         })
@@ -391,6 +395,7 @@ mod tests {
             slice: Duration::from_secs(1),
             has_values: false,
             steal: None,
+            log_state: LogState::Steady,
         };
         let json = report.json();
         assert_eq!((&json["redis"]["version"], &json["valkey"]["version"]), (&json!("8.8"), &json!("9.1")));
@@ -411,6 +416,7 @@ mod tests {
             slice: Duration::from_secs(1),
             has_values: false,
             steal: None,
+            log_state: LogState::Steady,
         };
         let mut text = Vec::new();
         report.text(&mut text).expect("a Vec takes everything");

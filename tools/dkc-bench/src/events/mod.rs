@@ -4,9 +4,12 @@
 
 mod server;
 
+use crate::load::tally::{histogram, record};
 use crate::process::redis_server;
 use crate::results::environment::Environment;
 use crate::results::output::Output;
+use crate::results::report::micros;
+use crate::steady_state::{LogState, WarmUpArgs};
 use anyhow::Context;
 use clap::value_parser;
 use dkc::types::limits::{EVENT_TTL_SECONDS_DEFAULT, EVENT_TTL_SECONDS_MAX};
@@ -59,6 +62,9 @@ pub(crate) struct EventsArgs {
     dir: PathBuf,
 
     #[command(flatten)]
+    warm_up: WarmUpArgs,
+
+    #[command(flatten)]
     output: Output,
 
     /// Further flags for dkc-server, such as --stores 1
@@ -98,6 +104,8 @@ struct Event {
 struct Row {
     name: String,
     per_second: f64,
+    /// The p50 and p99 latency of a batch.
+    latency_micros: [f64; 2],
     /// The growth of the memory for each id: as the server counts it, and resident.
     bytes_per_id: [f64; 2],
     /// From the end of the load until no id was left.
@@ -109,6 +117,7 @@ struct Case {
     keys: u64,
     rows: Vec<Row>,
     status: Option<Status>,
+    log_state: Option<LogState>,
 }
 
 /// Measures and reports.
@@ -121,9 +130,16 @@ pub(crate) fn execute(args: &EventsArgs) -> anyhow::Result<()> {
     let cases = cases.collect::<anyhow::Result<Vec<Case>>>()?;
     let environment = Environment::new(cases.iter().find_map(|case| case.status.as_ref()));
     let event_cases: Value = cases.iter().map(json_of).collect();
-    let json = json!({ "environment": environment.json(), "events": args.events, "event_cases": event_cases });
+    let log_state = cases.iter().filter_map(|case| case.log_state).min();
+    let json = json!({
+        "environment": environment.json(),
+        "log_state": log_state.map(LogState::name),
+        "events": args.events,
+        "event_cases": event_cases,
+    });
     args.output.write(&json, |out| {
         environment.text(out)?;
+        log_state.iter().try_for_each(|state| state.text(out))?;
         cases.iter().try_for_each(|case| text(out, args.events, case))
     })
 }
@@ -135,24 +151,29 @@ fn measure(args: &EventsArgs, contestants: &[Contestant], keys: u64) -> anyhow::
         // The keys exist before, so only ids make the memory grow.
         server.create((0..keys).map(key))?;
         let before = server.memory_bytes()?;
-        runs.push((server, before, Duration::ZERO));
+        runs.push((server, before, Duration::ZERO, histogram()));
     }
     for first in (0..args.events).step_by(TURN_EVENTS as usize) {
         let turn = events(first..args.events.min(first + TURN_EVENTS), keys);
-        for (server, _, time) in &mut runs {
-            let since = Instant::now();
-            let sent = turn.chunks(BATCH_EVENTS as usize).try_for_each(|batch| server.send(batch));
-            *time += since.elapsed();
-            sent.with_context(|| server.name.clone())?;
+        for (server, _, time, latency) in &mut runs {
+            for batch in turn.chunks(BATCH_EVENTS as usize) {
+                let since = Instant::now();
+                server.send(batch).with_context(|| server.name.clone())?;
+                let elapsed = since.elapsed();
+                *time += elapsed;
+                record(latency, elapsed);
+            }
         }
     }
-    let (loaded, mut case) = (Instant::now(), Case { keys, rows: Vec::new(), status: None });
-    for (server, before, time) in &mut runs {
+    let log_state = runs.iter().filter_map(|(server, ..)| server.log_state).min();
+    let (loaded, mut case) = (Instant::now(), Case { keys, rows: Vec::new(), status: None, log_state });
+    for (server, before, time, latency) in &mut runs {
         let (after, name) = (server.memory_bytes()?, server.name.clone());
         let bytes_per_id = [0, 1].map(|kind| after[kind].saturating_sub(before[kind]) as f64 / args.events as f64);
         verify(server, args.events, keys).with_context(|| name.clone())?;
         let per_second = args.events as f64 / time.as_secs_f64();
-        case.rows.push(Row { name, per_second, bytes_per_id, expired_after: None });
+        let latency_micros = [50.0, 99.0].map(|percent| micros(latency.value_at_percentile(percent)));
+        case.rows.push(Row { name, per_second, latency_micros, bytes_per_id, expired_after: None });
         case.status = case.status.or(server.status()?);
     }
     if args.expire.is_some() {
@@ -184,9 +205,16 @@ fn events(numbers: Range<u64>, keys: u64) -> Vec<Event> {
 fn text(out: &mut impl Write, events: u64, case: &Case) -> io::Result<()> {
     let (events, keys, batch) = (HumanCount(events), HumanCount(case.keys), HumanCount(BATCH_EVENTS));
     writeln!(out, "\n{events} events in batches of {batch}; keys: {keys}")?;
-    writeln!(out, "  {:<38} {:>10} {:>12} {:>9}", "", "events/s", "bytes an id", "resident")?;
-    for Row { name, per_second, bytes_per_id: [counted, resident], expired_after } in &case.rows {
+    writeln!(
+        out,
+        "  {:<38} {:>10} {:>12} {:>9} {:>13} {:>13}",
+        "", "events/s", "bytes per id", "resident", "batch p50 µs", "batch p99 µs"
+    )?;
+    for Row { name, per_second, latency_micros: [p50, p99], bytes_per_id: [counted, resident], expired_after } in
+        &case.rows
+    {
         write!(out, "  {name:<38} {:>10} {counted:>12.1} {resident:>9.1}", HumanCount(*per_second as u64).to_string())?;
+        write!(out, " {p50:>13.0} {p99:>13.0}")?;
         expired_after.iter().try_for_each(|time| write!(out, "  0 ids left {} s after the load", time.as_secs()))?;
         writeln!(out)?;
     }
@@ -198,6 +226,8 @@ fn json_of(case: &Case) -> Value {
         json!({
             "name": row.name,
             "per_second": row.per_second,
+            "p50_micros": row.latency_micros[0],
+            "p99_micros": row.latency_micros[1],
             "counted_bytes_per_id": row.bytes_per_id[0],
             "resident_bytes_per_id": row.bytes_per_id[1],
             "expired_after_seconds": row.expired_after.map(|time| time.as_secs_f64()),

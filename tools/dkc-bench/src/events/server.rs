@@ -6,6 +6,7 @@ use crate::compare::pipeline::Pipeline;
 use crate::compare::redis::product_of;
 use crate::process::{Folder, Process, dkc_server, start_durable_redis};
 use crate::reserved_address::ReservedAddress;
+use crate::steady_state::LogState;
 use anyhow::{Context, ensure};
 use dkc::client::blocking::Client;
 use dkc::client::{EventBatch, EventOptions};
@@ -48,6 +49,8 @@ enum Product {
 
 pub(super) struct Server {
     pub(super) name: String,
+    /// `None` for Redis.
+    pub(super) log_state: Option<LogState>,
     contestant: Contestant,
     ttl_seconds: u32,
     product: Product,
@@ -62,13 +65,16 @@ impl Server {
         let (folder, reserved) = (Folder::create(&args.dir)?, ReservedAddress::new()?);
         let address = reserved.address;
         let connect = |endpoint: &str| Pipeline::connect(&options_for(&[], None), endpoint, TIMEOUT);
+        let mut log_state = None;
         let (name, process, pipeline, product) = if matches!(contestant, Contestant::Dkc | Contestant::DkcRedis) {
             let mut command = Command::new(dkc_server(args.server.clone())?);
             command.args(["--listen", "127.0.0.1:0", "--admin-listen", &address.to_string(), "--data-dir"]);
             command.arg(folder.0.join("data")).args(&args.server_flags);
             let (process, endpoint) = Process::start(&mut command, &folder, "\nready ")?;
+            let options = options_for(std::slice::from_ref(&endpoint), None).timeout(TIMEOUT);
+            log_state = Some(args.warm_up.prepare(&options)?);
             let pipeline = connect(&endpoint)?;
-            let client = Box::new(Client::with_options(&options_for(&[endpoint], None).timeout(TIMEOUT)));
+            let client = Box::new(Client::with_options(&options));
             let name = if contestant == Contestant::Dkc { "dkc" } else { "dkc, DKC.INCR" };
             (name.to_owned(), process, pipeline, Product::Dkc { client, admin: address })
         } else {
@@ -79,7 +85,16 @@ impl Server {
             let each = if contestant == Contestant::Redis { "event" } else { "batch" };
             (format!("{product} {version}, a script per {each}"), process, pipeline, Product::Redis { script_sha })
         };
-        Ok(Server { name, contestant, ttl_seconds: args.ttl_seconds(), product, pipeline, process, _folder: folder })
+        Ok(Server {
+            name,
+            log_state,
+            contestant,
+            ttl_seconds: args.ttl_seconds(),
+            product,
+            pipeline,
+            process,
+            _folder: folder,
+        })
     }
 
     /// Creates keys with a count of 0.

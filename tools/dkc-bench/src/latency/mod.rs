@@ -19,6 +19,7 @@ use crate::args::parse_timeout;
 use crate::process::{dkc_server, redis_server};
 use crate::results::environment::Environment;
 use crate::results::output::Output;
+use crate::steady_state::{LogState, WarmUpArgs};
 use anyhow::ensure;
 use clap::{ValueEnum, value_parser};
 use dkc::types::limits::{LOCAL_NODES_MAX, NAMESPACES_MAX, SHARDS_MAX};
@@ -94,6 +95,9 @@ pub(crate) struct LatencyArgs {
     dir: PathBuf,
 
     #[command(flatten)]
+    warm_up: WarmUpArgs,
+
+    #[command(flatten)]
     output: Output,
 }
 
@@ -132,12 +136,15 @@ pub(crate) fn execute(args: &LatencyArgs) -> anyhow::Result<bool> {
     environment.busy().iter().for_each(|warning| crate::warn(warning));
 
     let mut cases = Vec::new();
+    let mut log_states = Vec::new();
     for &nodes in &args.nodes {
-        cases.extend(args.loads().iter().map(|&load| measure(args, &contestants, load, nodes)));
+        cases.extend(args.loads().iter().map(|&load| measure(args, &contestants, load, nodes, &mut log_states)));
     }
+    let log_state = log_states.into_iter().min();
 
     let json = json!({
         "environment": environment.json(),
+        "log_state": log_state.map(LogState::name),
         "shards": args.shards,
         "keys": args.keys,
         "sets": args.sets,
@@ -147,6 +154,7 @@ pub(crate) fn execute(args: &LatencyArgs) -> anyhow::Result<bool> {
     });
     args.output.write(&json, |out| {
         environment.text(out)?;
+        log_state.iter().try_for_each(|state| state.text(out))?;
         contestants.iter().try_for_each(|each| writeln!(out, "{}: {}", each.name, each.program.display()))?;
         table::text(out, &cases)
     })?;
@@ -154,7 +162,14 @@ pub(crate) fn execute(args: &LatencyArgs) -> anyhow::Result<bool> {
 }
 
 /// Measures all rounds of a case. A failure ends only the contestant's row, so that a long run keeps its other results.
-fn measure(args: &LatencyArgs, contestants: &[Contestant], load: Load, nodes: u8) -> Case {
+/// The state of each dkc server is added to `log_states`.
+fn measure(
+    args: &LatencyArgs,
+    contestants: &[Contestant],
+    load: Load,
+    nodes: u8,
+    log_states: &mut Vec<LogState>,
+) -> Case {
     let contestants: Vec<_> = contestants.iter().filter(|contestant| contestant.takes_part(load, nodes)).collect();
     let new_row = |contestant: &&Contestant| Row {
         name: contestant.name.clone(),
@@ -166,7 +181,13 @@ fn measure(args: &LatencyArgs, contestants: &[Contestant], load: Load, nodes: u8
         for (contestant, row) in contestants.iter().zip(&mut rows) {
             let Outcome::Measured(samples) = &mut row.outcome else { continue };
             crate::warn(&format!("{}, nodes {nodes}, round {round} of {}: {}", load.name(), args.rounds, row.name));
-            match Server::start(args, contestant, load, nodes).and_then(|server| load.measure(args, &server)) {
+            let measured = Server::start(args, contestant, load, nodes).and_then(|server| {
+                if !server.is_redis() {
+                    log_states.push(args.warm_up.prepare(&server.options())?);
+                }
+                load.measure(args, &server)
+            });
+            match measured {
                 Ok(sample) => samples.push(sample),
                 Err(error) => {
                     crate::warn(&format!("{error:#}"));
@@ -227,7 +248,7 @@ mod tests {
         assert!(redis.takes_part(Load::Expiry, 1) && !redis.takes_part(Load::Expiry, 3));
         assert_eq!(dkc.lacks(&args, Load::Expiry), None);
 
-        let case = measure(&args, &[dkc, redis], Load::Count, 1);
+        let case = measure(&args, &[dkc, redis], Load::Count, 1, &mut Vec::new());
         let skipped = json!([{ "name": "dkc", "skipped": "there is no missing/dkc; build it with the server" }]);
         assert_eq!(case.json()["contestants"], skipped);
     }

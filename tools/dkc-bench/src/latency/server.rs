@@ -10,6 +10,7 @@ use crate::plan::Plan;
 use crate::process::{Folder, Process, start_durable_redis};
 use crate::reserved_address::ReservedAddress;
 use anyhow::{Context, ensure};
+use dkc::client::Options;
 use dkc::client::blocking::Client;
 use dkc::types::limits::CHECKPOINT_LOG_BYTES_MIN;
 use std::fs;
@@ -131,8 +132,12 @@ impl Server {
         Ok(Plan { timeout: TIMEOUT, warmup: Duration::ZERO, ..plan })
     }
 
+    pub(super) fn options(&self) -> Options {
+        options_for(std::slice::from_ref(&self.endpoint), None).timeout(TIMEOUT)
+    }
+
     pub(super) fn client(&self) -> Client {
-        Client::with_options(&options_for(std::slice::from_ref(&self.endpoint), None).timeout(TIMEOUT))
+        Client::with_options(&self.options())
     }
 
     pub(super) fn pipeline(&self) -> anyhow::Result<Pipeline> {

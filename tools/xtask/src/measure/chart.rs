@@ -31,6 +31,10 @@ pub(crate) struct Flags {
     /// Instead, runs `dkc-bench latency` on one node, and draws benches/latency.svg.
     #[arg(long, conflicts_with_all = ["seconds", "rounds", "keys"])]
     latency: bool,
+    /// Measures a freshly started dkc, and leaves the chart as it is. By default, it is first warmed up
+    /// until every store's log has wrapped.
+    #[arg(long)]
+    fresh: bool,
     /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -51,11 +55,14 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         ensure!(status.context("cannot run dkc-bench")?.success(), "dkc-bench {} failed", args[0]);
         Ok(())
     };
+    let measure = |line: &str| bench(&line.split(' ').chain(flags.fresh.then_some("--fresh")).collect::<Vec<_>>());
+    // The published charts show the steady state.
+    let draw = |args: &[&str]| if flags.fresh { Ok(()) } else { bench(args) };
     if flags.latency {
         let latency =
             format!("latency --nodes 1 --loads {LATENCY_LOADS} --keys 1000000 --seconds 4 --save {LATENCY_RESULTS}");
-        bench(&latency.split(' ').collect::<Vec<_>>())?;
-        return bench(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
+        measure(&latency)?;
+        return draw(&["report", LATENCY_RESULTS, "-o", &std::path::absolute(LATENCY_CHART)?.to_string_lossy()]);
     }
 
     let data = empty_folder("chart/data")?;
@@ -67,8 +74,8 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         "compare --values --loads one,many,batches,top --seconds {seconds} --rounds {rounds} --keys {keys} \
          --endpoints {dkc} --redis {redis} --valkey {valkey} --save {RESULTS}"
     );
-    bench(&compare.split(' ').collect::<Vec<_>>())?;
+    measure(&compare)?;
     drop(servers);
-    bench(&["report", RESULTS, "--servers-only", "-o", &std::path::absolute(CHART)?.to_string_lossy()])?;
+    draw(&["report", RESULTS, "--servers-only", "-o", &std::path::absolute(CHART)?.to_string_lossy()])?;
     fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
 }

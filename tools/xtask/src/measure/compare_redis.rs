@@ -3,7 +3,7 @@
 //! All count on one thread, and make each increment durable on the same disk before they answer. They take turns, so
 //! that all meet the same noise.
 
-use crate::process::{cargo, output};
+use crate::process::{self, cargo, output};
 use crate::reserved_address::ReservedAddress;
 use crate::server::{Server, empty_folder};
 use anyhow::{Context, Result};
@@ -74,13 +74,15 @@ pub(crate) struct Flags {
     /// script.
     #[arg(long, value_name = "COMMAND,...", value_delimiter = ',', value_parser = ["INCRBY", "GET", "EVAL", "CL.THROTTLE", "SET", "ZINCRBY"])]
     only: Vec<String>,
-    /// Uses the `dkc-server` in this folder instead of building it.
+    /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Instead, runs `dkc-bench compare` on three nodes, beside Redis and Valkey with two replicas each. With --programs,
-    /// that folder needs `dkc-bench` too.
+    /// Instead, runs `dkc-bench compare` on three nodes, beside Redis and Valkey with two replicas each.
     #[arg(long, conflicts_with_all = ["requests", "only"])]
     replicated: bool,
+    /// Measures a freshly started dkc. By default, it is first warmed up until every store's log has wrapped.
+    #[arg(long)]
+    fresh: bool,
 }
 
 /// A running server of a comparison.
@@ -99,10 +101,10 @@ struct Turn {
 
 pub(crate) fn run(flags: &Flags) -> Result<()> {
     if flags.replicated {
-        return super::replicated::run(flags.programs.as_deref(), flags.rounds);
+        return super::replicated::run(flags.programs.as_deref(), flags.rounds, flags.fresh);
     }
     if flags.programs.is_none() {
-        cargo(&["build", "--release", "--bin", "dkc-server", "--target-dir", "target"])?;
+        cargo(&["build", "--release", "--target-dir", "target"])?;
     }
     let programs = flags.programs.as_deref().unwrap_or(Path::new("target/release"));
     let folder = empty_folder("compare-redis")?;
@@ -111,6 +113,12 @@ pub(crate) fn run(flags: &Flags) -> Result<()> {
         contestants.push(start_peer("valkey-server", &folder)?);
     } else {
         println!("valkey-server is not in PATH, so Valkey does not take part");
+    }
+    if flags.fresh {
+        println!("state of dkc: freshly started, without a warm-up of its log");
+    } else {
+        let warm_up = ["warm-up", "--endpoints", &contestants[0].server.address.to_string()];
+        process::run(&programs.join("dkc-bench").to_string_lossy(), &warm_up, &[("DKC_CREDENTIALS", "")])?;
     }
     let has_command = |load: &Load| flags.only.iter().any(|name| words(load.command).contains(&name.as_str()));
     let mut loads = LOADS.iter().filter(|load| flags.only.is_empty() || has_command(load));

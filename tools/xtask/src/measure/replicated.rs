@@ -18,7 +18,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// A stable p99 also needs many samples, because one stall delays the requests of all 50 connections.
 const ROUND_SECONDS: u32 = 60;
 
-pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
+pub(super) fn run(programs: Option<&Path>, rounds: u32, fresh: bool) -> Result<()> {
     if programs.is_none() {
         cargo(&["build", "--release", "--target-dir", "target"])?;
     }
@@ -26,9 +26,8 @@ pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
     let folder = empty_folder("replicated")?;
     let data = empty_folder("replicated/data")?;
 
-    // Each store leads one shard, as on a machine with many cores. By default, such a small cluster has four for each.
     let mut local = Command::new(programs.join("dkc-server"));
-    local.args(["local", "--shards", "3", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data.join("dkc"));
+    local.args(["local", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data.join("dkc"));
     let dkc = Server::start_local(&mut local, &data.join("dkc.log"))?;
     let redis = start_with_replicas("redis-server", &data)?;
     let valkey = start_with_replicas("valkey-server", &data)?;
@@ -45,7 +44,8 @@ pub(super) fn run(programs: Option<&Path>, rounds: u32) -> Result<()> {
     let disk = data.to_string_lossy();
     let results = folder.join("compare.json");
     let results = results.to_string_lossy();
-    let args: Vec<&str> = compare.split(' ').chain(["--dir", &disk, "--save", &results]).collect();
+    let mut args: Vec<&str> = compare.split(' ').chain(["--dir", &disk, "--save", &results]).collect();
+    args.extend(fresh.then_some("--fresh"));
     process::run(&programs.join("dkc-bench").to_string_lossy(), &args, &[])?;
 
     drop((dkc, redis, valkey));

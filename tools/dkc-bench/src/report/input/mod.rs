@@ -7,6 +7,7 @@ pub(super) mod speed_up;
 
 use crate::results::report::describe_steal;
 use crate::results::steal::Steal;
+use crate::steady_state::LogState;
 use anyhow::{Context, Result, bail, ensure};
 use comparison::Comparison;
 use field::Field;
@@ -72,6 +73,9 @@ impl Input {
         let json = serde_json::from_str(text).context("it is not one complete JSON object")?;
         let root = Field::root(&json);
         let mut origin = root.get("environment").present().map_or(Ok(Origin::unknown()), |field| Origin::of(&field))?;
+        if let Some(state) = root.get("log_state").present() {
+            origin.facts.push(("State of dkc", LogState::named(state.text()?).description().to_owned()));
+        }
         let has = |name| root.get(name).present().is_some();
         let content = if has("operations") {
             Content::Run(run::read(&root, &mut origin)?)
