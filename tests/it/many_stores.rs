@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use dkc::node_file::Node;
 use dkc::runtime::os::affinity::allowed_cpus;
@@ -16,6 +17,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::admin::metric;
 use crate::back_ends::{count_and_back_end, restricted};
+use crate::harness::faulty_disk::FaultyDisk;
 use crate::harness::raw::RawConnection;
 use crate::harness::server::{
     Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, command, run_dkc, stdout,
@@ -111,6 +113,22 @@ fn the_doctor_finds_the_usual_limits_enough_for_many_stores() {
     let text = String::from_utf8(output.unwrap().stdout).unwrap();
     for line in ["ok    locked memory", "ok    disk I/O        io_uring", "can have 768 client", "stores: 48"] {
         assert!(text.contains(line), "{text}");
+    }
+    assert!(text.contains("durable writes per second with 48 writers"), "{text}");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "no file is left");
+}
+
+#[test]
+#[ignore = "measures a disk for several seconds"]
+fn the_doctor_suggests_fewer_stores_only_if_their_writes_queue() {
+    let folder = tempfile::tempdir().unwrap();
+    let Some(disk) = FaultyDisk::mount(folder.path()) else { return };
+    for (iops, verdict) in [(500, "WARN"), (1_000_000, "ok")] {
+        disk.slow_down(iops * 4_096, Duration::from_millis(5));
+        let output = bare_command().args(["doctor", "--stores=16", "--data-dir"]).arg(disk.data_dir()).output();
+        let text = String::from_utf8(output.unwrap().stdout).unwrap();
+        let line = text.lines().find(|line| line.contains("disk IOPS")).expect(&text);
+        assert!(line.starts_with(verdict) && line.contains("`--stores ") == (verdict == "WARN"), "{text}");
     }
 }
 

@@ -1,10 +1,13 @@
 //! `dkc-server doctor`: checks whether this machine suits a server with the given settings.
 //!
-//! It is safe beside a running server: it takes no lock, binds no port, and writes only to a file without a name.
+//! It is safe beside a running server: it takes no lock, binds no port, and writes only to files without names. It does
+//! compete with that server for the disk, for a few seconds.
 
 mod build;
 mod finding;
 mod machine;
+mod scratch_log;
+mod shared_disk;
 mod storage;
 
 use crate::runtime::commands::output::print;
@@ -68,7 +71,12 @@ pub fn run(config: &Config) -> Result<(), ServeError> {
         report("mount options", storage::mount_options(mount));
     }
     report("disk space", storage::space(&directory, (!has_log).then_some(shape)));
-    report("durable writes", storage::durable_writes(&directory));
+    let writes = storage::durable_writes(&directory);
+    let can_write = !matches!(writes, Finding::Failed(_));
+    report("durable writes", writes);
+    if can_write && shape.stores > 1 {
+        report("disk IOPS", shared_disk::iops(&directory, shape.stores));
+    }
     if failed > 0 { Err(ServeError::ChecksFailed(failed)) } else { Ok(()) }
 }
 

@@ -1,19 +1,14 @@
 //! The checks of the file system and the disk.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{Mode, OFlags, fcntl_setfl};
-use rustix::io::Errno;
-
 use super::finding::{Finding, show_bytes};
+use super::scratch_log::ScratchLog;
 use crate::node_file::Shape;
 use crate::runtime::os::disk_space::{DiskSpace, NO_INODES};
-use crate::types::limits::WAL_BLOCK_BYTES;
-use crate::wal::AlignedBuffer;
 
 /// Less free space gets a warning, in percent. The alert `DkcDiskSpaceLow` has the same limit.
 const FREE_PERCENT_MIN: u64 = 10;
@@ -104,7 +99,7 @@ fn judge_space(DiskSpace { free_bytes, total_bytes, lacks_inodes }: DiskSpace, l
 }
 
 pub(super) fn durable_writes(directory: &Path) -> Finding {
-    match unnamed_file(directory).and_then(|file| time_writes(&file)) {
+    match ScratchLog::create(directory, WRITES_MAX).and_then(|log| time_writes(&log)) {
         Ok(times) => judge_writes(times),
         Err(error) => Finding::Failed(format!(
             "cannot write in {}: {error}; check the disk, and that this user may write there",
@@ -113,40 +108,13 @@ pub(super) fn durable_writes(directory: &Path) -> Finding {
     }
 }
 
-/// A file that the kernel deletes when it is closed, however the process ends.
-fn unnamed_file(directory: &Path) -> io::Result<File> {
-    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
-    let mode = Mode::RUSR | Mode::WUSR;
-    match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
-        Err(Errno::OPNOTSUPP) => {
-            let path = directory.join(format!(".dkc-doctor-{}", std::process::id()));
-            let file = rustix::fs::open(&path, flags | OFlags::CREATE | OFlags::EXCL, mode)?;
-            fs::remove_file(&path)?;
-            Ok(file.into())
-        }
-        opened => Ok(opened?.into()),
-    }
-}
-
-/// Writes as the log does: one block after another, over zeros that are durable already. Returns at least one time.
-fn time_writes(file: &File) -> io::Result<Vec<Duration>> {
-    // The log probes O_DIRECT with one block, and works without it. A larger write may fit larger sectors by chance.
-    let _ = fcntl_setfl(file, OFlags::DIRECT);
-    if file.write_all_at(&AlignedBuffer::zeroed(WAL_BLOCK_BYTES), 0).is_err() {
-        fcntl_setfl(file, OFlags::empty())?;
-    }
-    file.write_all_at(&AlignedBuffer::zeroed(WRITES_MAX * WAL_BLOCK_BYTES), 0)?;
-    file.sync_all()?;
-
-    let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
-    // Some disks skip blocks of zeros.
-    block.fill(0xa5);
+/// Returns at least one time.
+fn time_writes(log: &ScratchLog) -> io::Result<Vec<Duration>> {
     let mut times = Vec::new();
     let began = Instant::now();
     while times.is_empty() || (times.len() < WRITES_MAX && began.elapsed() < MEASURE_TIME_MAX) {
         let since = Instant::now();
-        file.write_all_at(&block, (times.len() * WAL_BLOCK_BYTES) as u64)?;
-        file.sync_data()?;
+        log.write_block(times.len())?;
         times.push(since.elapsed());
     }
     Ok(times)
