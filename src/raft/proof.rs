@@ -1,4 +1,4 @@
-//! The rules that keep a Raft group correct, and what shows that each is kept: scripts (`tests/raft/scripts`), other
+//! The rules that keep a Raft group correct, and what shows that each is kept: scripts (`tests/quick/raft/scripts`), other
 //! tests, and injected bugs that tests have to find (`src/mutant.rs`). A test reads this table and checks that
 //! everything it names exists.
 //!

@@ -1,21 +1,11 @@
 //! `--io`: which disk back end a server uses, also where `tests/restrict` takes features of Linux away.
 
-use std::path::Path;
-use std::process::Command;
-
 use dkc::runtime::server::checks::uring_back_ends;
 
 use crate::admin::metric;
-use crate::harness::server::{Server, await_that, bare_command, bare_command_of, command, run_dkc, stdout};
+use crate::harness::server::{Server, await_that, bare_command, command, restricted, run_dkc, stdout};
 
 const FALLBACK: &str = "using threads for disk I/O";
-
-pub(crate) fn restricted(mode: &str, inner: &Command) -> Command {
-    let mut command = bare_command_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/restrict/run"));
-    command.env_remove("DKC_IO").env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
-    command.arg(mode).arg(inner.get_program()).args(inner.get_args());
-    command
-}
 
 /// Increments a counter. Returns its count, and the back end that `dkc status` and the metric agree on.
 pub(crate) fn count_and_back_end(server: &Server) -> (i64, String) {

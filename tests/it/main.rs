@@ -1,4 +1,4 @@
-//! The integration tests, in one binary: real processes, sockets and disks, and short runs of the simulator.
+//! The integration tests beyond the quick tier, in one binary: real processes, sockets and disks.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start processes and read clocks")]
 
 mod admin;
@@ -20,6 +20,5 @@ mod readme;
 mod released;
 mod resizing;
 mod security;
-mod sim;
 mod start;
 mod upgrade;

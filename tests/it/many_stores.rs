@@ -16,11 +16,11 @@ use dkc::runtime::server::checks::uring_back_ends;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::admin::metric;
-use crate::back_ends::{count_and_back_end, restricted};
+use crate::back_ends::count_and_back_end;
 use crate::harness::faulty_disk::FaultyDisk;
 use crate::harness::raw::RawConnection;
 use crate::harness::server::{
-    Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, command, run_dkc, stdout,
+    Server, TEST_TIMEOUT, await_that, bare_command, bare_command_of, command, restricted, run_dkc, stdout,
 };
 
 /// Connects a Redis client. `None` if the server refuses it.
@@ -122,10 +122,13 @@ fn the_doctor_finds_the_usual_limits_enough_for_many_stores() {
 #[ignore = "measures a disk for several seconds"]
 fn the_doctor_suggests_fewer_stores_only_if_their_writes_queue() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(disk) = FaultyDisk::mount(folder.path()) else { return };
     for (iops, verdict) in [(500, "WARN"), (1_000_000, "ok")] {
-        disk.slow_down(iops * 4_096, Duration::from_millis(5));
-        let output = bare_command().args(["doctor", "--stores=16", "--data-dir"]).arg(disk.data_dir()).output();
+        let mut output = None;
+        FaultyDisk::mount_with(folder.path(), |disk| {
+            disk.slow_down(iops * 4_096, Duration::from_millis(5));
+            output = Some(bare_command().args(["doctor", "--stores=16", "--data-dir"]).arg(folder.path()).output());
+        });
+        let Some(output) = output else { return };
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
         let line = text.lines().find(|line| line.contains("disk IOPS")).expect(&text);
         assert!(line.starts_with(verdict) && line.contains("`--stores ") == (verdict == "WARN"), "{text}");

@@ -10,12 +10,11 @@ use dkc::types::error::ErrorCode;
 use dkc::wire::client::Reply;
 
 use crate::admin::{get, metric};
-use crate::back_ends::restricted;
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::options;
 use crate::harness::raw::{RawConnection, increment, top};
 use crate::harness::redis_client::RedisClient;
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, run_dkc};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, command, restricted, run_dkc};
 
 fn assert_warns(status: &Output, warning: &str) {
     let text = String::from_utf8_lossy(&status.stdout);

@@ -342,7 +342,7 @@ impl Cluster {
         let older = self.older.as_deref().filter(|_| self.runs_older.contains(&number));
         let mut command = older.map_or_else(bare_command, bare_command_of);
         if let Some(mode) = self.restriction {
-            command = crate::back_ends::restricted(mode, &command);
+            command = super::server::restricted(mode, &command);
         }
         if older.is_none() && !self.checkpoints {
             // A node that joins asks for checkpoints, whatever the other setting.

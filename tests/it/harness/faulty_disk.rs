@@ -54,9 +54,14 @@ pub(crate) struct FaultyDisk {
 impl FaultyDisk {
     /// Mounts a disk, if that is allowed. `path` is an empty directory that is needed only during the call.
     pub(crate) fn mount(path: &Path) -> Option<FaultyDisk> {
+        FaultyDisk::mount_with(path, |_| ())
+    }
+
+    /// The same, and calls `visit` while the disk is visible at `path`. Programs that resolve symbolic links need that.
+    pub(crate) fn mount_with(path: &Path, visit: impl FnOnce(&FaultyDisk)) -> Option<FaultyDisk> {
         let shared = Arc::new(SharedFiles { files: Mutex::new(Files::new()), is_set: Condvar::new() });
-        match serve(path, Arc::clone(&shared)) {
-            Ok(root) => Some(FaultyDisk { shared, root }),
+        match serve(path, shared, visit) {
+            Ok(disk) => Some(disk),
             Err(error) => {
                 dkc::skip::skip(format!("cannot mount disks with faults ({error}); this needs root and /dev/fuse"));
                 None
@@ -82,22 +87,23 @@ impl FaultyDisk {
     }
 }
 
-/// Mounts the file system, opens its root, and unmounts it from the path again. Returns the root.
-fn serve(path: &Path, shared: Arc<SharedFiles>) -> io::Result<File> {
+/// Mounts the file system, opens its root, calls `visit`, and unmounts it from the path again.
+fn serve(path: &Path, shared: Arc<SharedFiles>, visit: impl FnOnce(&FaultyDisk)) -> io::Result<FaultyDisk> {
     let device: OwnedFd = OpenOptions::new().read(true).write(true).open("/dev/fuse")?.into();
     let user = rustix::process::getuid().as_raw();
     let options = format!("fd={},rootmode=40755,user_id={user},group_id=0,max_read=1048576", device.as_raw_fd());
     let options = CString::new(options).expect("no zero");
     mount("none", path, "fuse", MountFlags::NOSUID | MountFlags::NODEV, Some(options.as_c_str()))?;
-    let files = FuseFiles { shared, timer: Timer::start() };
+    let files = FuseFiles { shared: Arc::clone(&shared), timer: Timer::start() };
     let session = Session::from_fd(files, device, SessionACL::Owner, Config::default());
     // The session ends when no process has a file of the disk open any more.
     let root = session.and_then(|session| {
         std::thread::Builder::new().name("faulty-disk".into()).spawn(move || session.run())?;
         File::open(path)
     });
+    let disk = root.map(|root| FaultyDisk { shared, root }).inspect(visit);
     unmount(path, UnmountFlags::DETACH)?;
-    root
+    disk
 }
 
 enum Content {

@@ -1,11 +1,10 @@
-//! What the tests run on: servers, clusters, clients, proxies and disks.
+//! What the tests run on: servers, clusters, clients, proxies and disks. `tests/quick` includes it too.
 
 pub(crate) mod cluster;
 pub(crate) mod faulty_disk;
 pub(crate) mod hosts;
 pub(crate) mod loop_disk;
 pub(crate) mod operator;
-pub(crate) mod probe;
 pub(crate) mod proxy;
 pub(crate) mod raw;
 pub(crate) mod redis_client;
@@ -13,4 +12,5 @@ pub(crate) mod server;
 pub(crate) mod slow_link;
 pub(crate) mod time_zones;
 pub(crate) mod timer;
+pub(crate) mod tls;
 pub(crate) mod writers;

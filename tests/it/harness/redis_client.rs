@@ -79,3 +79,9 @@ pub(crate) fn array<W: AsRef<[u8]>>(words: impl IntoIterator<Item = W>) -> Vec<u
     }
     [format!("*{count}\r\n").into_bytes(), bytes].concat()
 }
+
+/// Repeats the commands, each time with another number for `#`.
+pub(crate) fn repeated(commands: &str, count: usize) -> Vec<Vec<u8>> {
+    let all = (1..).flat_map(|number: u32| commands.split(", ").map(move |one| one.replace('#', &number.to_string())));
+    all.take(count).map(|command| array(command.split(' '))).collect()
+}

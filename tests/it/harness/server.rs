@@ -162,6 +162,14 @@ pub(crate) fn bare_command_of(program: &Path) -> Command {
     command
 }
 
+/// Runs a command under `tests/restrict`, which takes features of Linux away.
+pub(crate) fn restricted(mode: &str, inner: &Command) -> Command {
+    let mut command = bare_command_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/restrict/run"));
+    command.env_remove("DKC_IO").env("TMPDIR", env!("CARGO_TARGET_TMPDIR"));
+    command.arg(mode).arg(inner.get_program()).args(inner.get_args());
+    command
+}
+
 impl Server {
     /// Starts a server and waits until it serves.
     pub(crate) fn start(data_dir: &Path, args: &[&str]) -> Server {
@@ -340,6 +348,7 @@ fn tool(name: &str) -> PathBuf {
         }
         assert!(cargo.status().expect("cargo runs").success(), "building the tools failed");
     });
+    assert_ne!(env!("CARGO_CRATE_NAME"), "quick", "the quick tier must not build {name}; move this test to tests/it");
     if let Some(program) = given_program(name) {
         return program;
     }

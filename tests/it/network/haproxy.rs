@@ -16,7 +16,7 @@ use crate::faults::balancer_check::{CHECK, WATCH};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::server::{TEST_TIMEOUT, await_that, stdout};
-use crate::security::harness::{Keys, TlsStream};
+use crate::harness::tls::{Keys, TlsStream};
 
 const GUIDE: &str = include_str!("../../../docs/redis.md");
 const PROXY: &str = "127.0.0.1:6379";

@@ -15,8 +15,8 @@ use crate::harness::faulty_disk::FaultyDisk;
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, bare_command_of};
+use crate::harness::tls::{self as secure, Keys};
 use crate::resizing::grow::is_settled;
-use crate::security::harness::{self as secure, Keys};
 
 pub(super) const ALL: [usize; 3] = [0, 1, 2];
 /// The default of `dkc-server new-cluster`.

@@ -108,7 +108,7 @@ fn a_node_gets_more_stores_in_place_unless_its_successor_would_be_stranded() {
         (rebuild(&hosts, 2, "--stores 2").env("DKC_STORES", "1"), "DKC_STORES=1 in the environment would keep"),
         (&mut rebuild(&hosts, 2, "--stores 2 --wal-segment 64MiB"), "does not match"),
         (&mut rebuild(&hosts, 2, "--stores 2 --memory-max 1024GiB"), "the kernel may kill"),
-        (&mut crate::back_ends::restricted("few-files", &inner), "ulimit -n"),
+        (&mut crate::harness::server::restricted("few-files", &inner), "ulimit -n"),
         (&mut rebuild(&hosts, 2, "--stores 2"), "have passed"),
     ] {
         let refusal = failure(&run(command));

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use dkc::client::Credentials;
 
-use super::harness::{Keys, TlsStream, metrics, sum};
 use crate::admin::get;
 use crate::harness::server::{Server, await_that, bare_command, dkc, run_dkc, stdout};
+use crate::harness::tls::{Keys, TlsStream, metrics, sum};
 
 #[test]
 fn a_token_needs_the_right_monitor_and_ends_with_its_user() {

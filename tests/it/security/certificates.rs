@@ -8,8 +8,8 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use super::harness::{Keys, metrics, sum};
 use crate::harness::server::{Server, await_that, command};
+use crate::harness::tls::{Keys, metrics, sum};
 
 /// Whether a client that trusts only this certificate can connect to `db1` at the address.
 fn is_served(address: &str, certificate: &CertificateDer<'static>) -> bool {

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use dkc::client::blocking::Client;
 use dkc::types::user::Token;
 
-use super::harness::{Keys, forms, metrics, occurrences};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::{SECURE, options};
 use crate::harness::server::{await_that, bare_command, bare_command_of, dkc, stdout};
+use crate::harness::tls::{Keys, forms, metrics, occurrences};
 
 #[test]
 fn a_cluster_becomes_secure_node_by_node_while_a_client_counts() {

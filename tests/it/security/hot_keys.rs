@@ -7,11 +7,11 @@ use dkc::client::blocking::Client;
 use dkc::types::error::ErrorCode;
 use serde_json::{Value, json};
 
-use super::harness::{Keys, TlsStream};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::{SECURE, failure, options};
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::stdout;
+use crate::harness::tls::{Keys, TlsStream};
 
 fn start() -> Cluster {
     Cluster::with_login(Setup { stores: 2, shards: 6, flags: SECURE, ..Setup::default() })

@@ -3,10 +3,8 @@
 mod admin_port;
 mod certificates;
 mod cluster;
-pub(crate) mod harness;
 mod hot_keys;
 mod joining;
-mod ports;
 mod redis_logins;
 mod rotation;
 mod stale_addresses;

@@ -1,10 +1,10 @@
 //! Teams that share a secure cluster through Redis clients. Each login selects its team's namespace.
 
-use super::harness::{Keys, TlsStream};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::stdout;
+use crate::harness::tls::{Keys, TlsStream};
 
 /// A fixed window, as rate limiters send it.
 const WINDOW: &str =

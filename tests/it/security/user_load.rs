@@ -3,11 +3,11 @@
 use dkc::client::blocking::{Client, Connection};
 use dkc::types::user::Token;
 
-use super::harness::{Keys, TlsStream, metrics};
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::options;
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{await_that, stdout};
+use crate::harness::tls::{Keys, TlsStream, metrics};
 
 const STORES: u16 = 2;
 

@@ -7,11 +7,11 @@ use dkc::client::blocking::Connection;
 use dkc::client::{Credentials, Options};
 use dkc::types::error::ErrorCode;
 
-use super::harness::{Keys, TlsStream};
 use crate::harness::cluster::Cluster;
 use crate::harness::operator::SECURE;
 use crate::harness::redis_client::RedisClient;
 use crate::harness::server::{Server, TEST_TIMEOUT, await_that, stdout};
+use crate::harness::tls::{Keys, TlsStream};
 
 fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()

@@ -124,7 +124,7 @@ fn test() -> Result<Outcome> {
 
 /// The tests of the simulator that are too slow for the default suite.
 fn simulator() -> Result<Outcome> {
-    cargo(&["test", "--workspace", "--test", "it", "--", "--ignored", "sim::"])?;
+    cargo(&["test", "--workspace", "--test", "quick", "--", "--ignored", "sim::"])?;
     Ok(Outcome::Passed)
 }
 

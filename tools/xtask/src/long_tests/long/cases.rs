@@ -14,8 +14,8 @@ type Sizes = &'static [(&'static str, u64)];
 const SIZES: [(&str, Sizes); 7] = [
     ("clients::outsiders::numbered_", &[("DKC_INCREMENTS", 100_000)]),
     ("faults::catch_up::", &[("DKC_CATCH_UP_SECONDS", 60)]),
-    ("faults::failover::", &[("DKC_FAILOVERS", 100)]),
-    ("faults::kill::", &[("DKC_KILLS", 50)]),
+    ("failover::", &[("DKC_FAILOVERS", 100)]),
+    ("kill::", &[("DKC_KILLS", 50)]),
     ("faults::killed_checkpoints::", &[("DKC_KILLS", 20)]),
     (
         "freed_memory::",
@@ -89,7 +89,7 @@ fn list(executable: &Executable, selection: &str) -> Result<Vec<String>> {
 
 /// An upgrade test runs once for each release, any other test once.
 fn of_test(executable: &Executable, test: &str, sizes: Sizes) -> Vec<Case> {
-    let starts_servers = executable.name == "it" && !test.starts_with("sim::");
+    let starts_servers = ["it", "quick"].contains(&executable.name.as_str()) && !test.starts_with("sim::");
     let common: &[Need] = if starts_servers { &[Need::Packages, Need::Programs] } else { &[] };
     let case = |name: &str, needs: &[Need]| Case {
         name: name.into(),

@@ -4,7 +4,7 @@
 use dkc::raft::{Envelope, Message};
 use dkc::types::ids::{Index, Micros, ReplicaId, Term};
 
-use crate::cluster::{Cluster, configuration};
+use super::cluster::{Cluster, configuration};
 
 /// Replicas 1 to `voters`, whose logs have these terms.
 fn cluster(voters: u64, logs: &[&[u64]]) -> Cluster {

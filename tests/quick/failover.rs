@@ -3,17 +3,17 @@
 //!
 //! Short by default; `cargo xtask long failover::` measures (variable `DKC_FAILOVERS`). All nodes share the disk
 //! of this machine, so each result also says how slow that disk was meanwhile. Nodes with a
-//! [`FaultyDisk`](super::faulty_disk::FaultyDisk) have disks in memory.
+//! [`FaultyDisk`](crate::harness::faulty_disk::FaultyDisk) have disks in memory.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::faulty_disk::Fault;
-use crate::harness::probe::DiskProbe;
 use crate::harness::proxy::LinkFault;
 use crate::harness::server::{TEST_TIMEOUT, variable};
 use crate::harness::writers::{KEYS, Writers};
+use crate::probe::DiskProbe;
 
 /// Longer than a leader waits for its disk before it steps down.
 const STANDS_STILL: Duration = Duration::from_secs(3);

@@ -33,7 +33,7 @@ use dkc::raft::configuration::Change;
 use dkc::types::ids::{Micros, ReplicaId, Revision};
 use goldenscript::{Command, Context, Runner};
 
-use crate::cluster::{Cluster, Node, configuration, configuration_text, envelope_text, location};
+use super::cluster::{Cluster, Node, configuration, configuration_text, envelope_text, location};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

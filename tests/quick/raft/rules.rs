@@ -19,7 +19,7 @@ use dkc::types::ids::{
 use dkc::types::limits::{AGE_QUESTION_MICROS_MAX, GROUP_UNCOMMITTED_BYTES_MAX, RAFT_HEARTBEAT_MICROS};
 use dkc::types::location::StoreLocation;
 
-use crate::cluster::configuration;
+use super::cluster::configuration;
 
 /// Runs a test, and again with an injected bug, with which it has to fail.
 fn notices(name: &str, test: fn()) {
@@ -127,7 +127,7 @@ impl One {
 /// A leader of the voters 1, 2 and 3, with the learner 4.
 fn leader_with_learner() -> One {
     let mut one = One::established(&[1, 2, 3]);
-    one.change(&Change::Add(crate::cluster::location(4)));
+    one.change(&Change::Add(super::cluster::location(4)));
     [2, 3, 4].into_iter().for_each(|replica| one.receive(replica, 1, appended(2)));
     one
 }
@@ -472,7 +472,7 @@ fn check_table(path: &str, letters: &[(char, u32)]) -> String {
         let mut named = 0;
         for proof in proofs.split('`').skip(1).step_by(2) {
             named += 1;
-            let script = root.join("tests/raft/scripts").join(proof);
+            let script = root.join("tests/quick/raft/scripts").join(proof);
             let is_mutant = mutant::all().any(|mutant| mutant.name == proof);
             let is_test = tests.contains(&format!("fn {proof}("));
             assert!(script.exists() || is_mutant || is_test, "{rule}: there is no {proof}");
@@ -493,7 +493,8 @@ fn check_table(path: &str, letters: &[(char, u32)]) -> String {
 fn every_proof_that_the_core_names_exists() {
     let letters = [('A', 17), ('B', 13), ('D', 8), ('E', 11), ('F', 10), ('G', 8), ('H', 7), ('I', 6), ('L', 12)];
     let essay = check_table("src/raft/proof.rs", &letters);
-    let scripts = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft/scripts")).expect("scripts");
+    let scripts =
+        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/quick/raft/scripts")).expect("scripts");
     for script in scripts {
         let name = script.expect("an entry").file_name().into_string().expect("a plain name");
         assert!(essay.contains(&format!("`{name}`")), "the table does not name {name}");

@@ -1,7 +1,8 @@
 //! Scripts for the Raft core. Each file in `scripts` is a scenario, and its name says what it shows.
 //!
 //! A script consists of blocks: comments (`#`) and commands, then `---`, then the expected output.
-//! `UPDATE_GOLDENFILES=1 cargo test --test raft` writes the output again; read the difference before you commit it.
+//! `UPDATE_GOLDENFILES=1 cargo test --workspace --test quick raft::` writes the output again;
+//! read the difference before you commit it.
 //! Commands are listed in [`commands`]. A command in parentheses runs without output, and one after `!` has to fail.
 //! Output is to be read like this:
 //!
@@ -18,12 +19,8 @@
 //!
 //! [`cluster`] is what the scripts control: replicas, their logs and a network, in which nothing happens by itself.
 
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test that reads the repository's files")]
-
 mod cluster;
 mod commands;
-#[path = "../environment.rs"]
-mod environment;
 mod paper;
 mod rules;
 
@@ -34,7 +31,7 @@ use commands::Script;
 
 #[test]
 fn scripts_say_what_happens() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/raft/scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/quick/raft/scripts");
     let mut paths: Vec<_> =
         fs::read_dir(folder).expect("scripts").map(|entry| entry.expect("an entry").path()).collect();
     paths.sort();

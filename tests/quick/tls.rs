@@ -14,10 +14,10 @@ use dkc::types::user::Token;
 use dkc::wire::client::{Encoder, Hello, PROTOCOL_VERSION, Reply, decode_reply};
 use dkc::wire::frame::{Decoder, Frame};
 
-use super::harness::{Keys, TlsStream, metrics, sum};
 use crate::harness::raw::{self, RawConnection};
 use crate::harness::redis_client::{RedisClient, array};
 use crate::harness::server::{ReservedAddress, Server, await_that};
+use crate::harness::tls::{Keys, TlsStream, metrics, sum};
 
 /// The record of a TLS 1.2 ClientHello with one cipher suite (ECDHE-ECDSA-AES128-GCM-SHA256) and one signature algorithm.
 fn tls_1_2_hello() -> Vec<u8> {
