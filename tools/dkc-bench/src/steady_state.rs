@@ -13,14 +13,14 @@ use anyhow::Context;
 use dkc::client::Options;
 use dkc::client::blocking::{Client, survey_with};
 use dkc::types::ids::{NodeId, ShardId, StoreId};
-use dkc::types::limits::KEY_BYTES_MAX;
+use dkc::types::limits::{KEY_BYTES_MAX, WAL_SEGMENTS_AHEAD};
 use dkc::types::plural::counted;
 use dkc::wire::client::Status;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-/// The warm-up gives up after this time, or when it has sent this much per store. Default settings need under 1 GiB.
+/// The warm-up gives up after this time, or when it has sent this much per store. Default settings need about 1 GiB.
 const TIME_MAX: Duration = Duration::from_secs(600);
 const STORE_BYTES_MAX: u64 = 4 << 30;
 const BATCH_KEYS: u64 = 512;
@@ -114,14 +114,18 @@ impl Logs {
 
     /// The state of a cluster that has never been restarted.
     pub(crate) fn state_since_creation(&self) -> LogState {
-        self.state_since(&Logs(BTreeMap::new()))
+        self.state_since(&Logs(BTreeMap::new()), 0)
     }
 
-    /// A log has wrapped when it has advanced by as many segments as it has files.
-    fn state_since(&self, before: &Logs) -> LogState {
+    /// A log has wrapped when it has advanced by as many segments as it has files, plus `margin`.
+    fn state_since(&self, before: &Logs, margin: u64) -> LogState {
         let states = self.0.iter().map(|(store, log)| {
             let first = before.0.get(store).map_or(FIRST_SEGMENT, |log| log.segment.max(FIRST_SEGMENT));
-            if log.segment.saturating_sub(first) >= log.files.into() { LogState::Steady } else { LogState::Fresh }
+            if log.segment.saturating_sub(first) >= u64::from(log.files) + margin {
+                LogState::Steady
+            } else {
+                LogState::Fresh
+            }
         });
         states.min().unwrap_or(LogState::Unknown)
     }
@@ -159,8 +163,10 @@ fn repeat_until_wrapped(
     let began = Instant::now();
     let mut sent_bytes = 0;
     loop {
+        // Spare segments count as files only once they are ready. Without a margin for them, a log that has just wrapped
+        // could look fresh again a moment later.
         let logs = step()?;
-        if logs.state_since(before) == LogState::Steady {
+        if logs.state_since(before, WAL_SEGMENTS_AHEAD as u64) == LogState::Steady {
             return Ok(LogState::Steady);
         }
 
@@ -216,7 +222,20 @@ mod tests {
             segment += 1;
             Ok(logs(&[segment]))
         });
-        assert_eq!((state.ok(), segment), (Some(LogState::Steady), 510));
+        assert_eq!((state.ok(), segment), (Some(LogState::Steady), 512));
+    }
+
+    #[test]
+    fn a_log_stays_steady_when_its_spare_segments_become_ready_after_the_warm_up() {
+        let mut segment = FIRST_SEGMENT;
+        let step = || {
+            segment += 1;
+            Ok(logs(&[segment]))
+        };
+        repeat_until_wrapped(&logs(&[FIRST_SEGMENT]), Duration::MAX, step).expect("no step fails");
+        let mut later = logs(&[segment]);
+        later.0.values_mut().for_each(|log| log.files += WAL_SEGMENTS_AHEAD as u32);
+        assert_eq!(later.state_since_creation(), LogState::Steady);
     }
 
     #[test]
