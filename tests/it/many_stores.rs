@@ -125,8 +125,8 @@ fn the_doctor_suggests_fewer_stores_only_if_their_writes_queue() {
     for (iops, verdict) in [(500, "WARN"), (1_000_000, "ok")] {
         let mut output = None;
         FaultyDisk::mount_with(folder.path(), |disk| {
-            disk.slow_down(iops * 4_096, Duration::from_millis(5));
-            output = Some(bare_command().args(["doctor", "--stores=16", "--data-dir"]).arg(folder.path()).output());
+            disk.slow_down(iops * 4_096, Duration::from_millis(20));
+            output = Some(bare_command().args(["doctor", "--stores=64", "--data-dir"]).arg(folder.path()).output());
         });
         let Some(output) = output else { return };
         let text = String::from_utf8(output.unwrap().stdout).unwrap();

@@ -76,7 +76,8 @@ fn judge(stores: u16, mut measure: impl FnMut(u16) -> io::Result<Trial>) -> io::
 
     let found = format!("{:.0} durable writes per second with {stores} writers", trial.iops);
     if !trial.is_limited_by_disk(baseline) {
-        let remark = if trial.is_limited_by_cpu() { "; the CPUs were the limit" } else { "" };
+        let remark =
+            if trial.is_limited_by_cpu() { "; the CPUs were too busy to find the limit of the disk" } else { "" };
         return Ok(Finding::Passed(format!("{found}{remark}")));
     }
 
@@ -185,7 +186,9 @@ mod tests {
             let disk_wait = Duration::from_micros(50 * u64::from(writers));
             Ok(Trial { iops: 4e3, disk_wait, cpu_time: 4 * disk_wait })
         };
-        assert!(matches!(judge(64, busy), Ok(Finding::Passed(text)) if text.ends_with("the CPUs were the limit")));
+        assert!(
+            matches!(judge(64, busy), Ok(Finding::Passed(text)) if text.ends_with("the CPUs were too busy to find the limit of the disk"))
+        );
     }
 
     #[test]
