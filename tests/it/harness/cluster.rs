@@ -514,6 +514,7 @@ impl Cluster {
     }
 
     /// Waits until a node has stopped by itself.
+    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) fn await_end(&mut self, number: usize) -> ExitStatus {
         let node = self.nodes[number].as_mut().expect("it runs");
         let since = Instant::now();
@@ -643,6 +644,7 @@ impl Cluster {
     }
 
     /// Whether a running node reports a full disk.
+    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) fn is_disk_full(&self, number: usize) -> bool {
         self.connect(number).status().expect("it answers").stores.iter().any(|store| store.disk_full)
     }

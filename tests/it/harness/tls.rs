@@ -18,6 +18,7 @@ use crate::harness::server::{Server, TEST_TIMEOUT, await_that};
 
 /// What follows from the secret in a data directory.
 pub(crate) struct Keys {
+    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) cluster: ClusterId,
     pub(crate) secret: [u8; 16],
     pub(crate) connector: Connector,

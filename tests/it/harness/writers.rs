@@ -78,6 +78,7 @@ impl Writers {
     }
 
     /// The longest time without an answer for any key, from the fault until all keys are answered again.
+    #[allow(dead_code, reason = "only tests/quick uses it")]
     pub(crate) fn longest_wait(&self, happens: impl FnOnce()) -> Duration {
         // A wait is the time between two answers. In a new cluster the first answer may come only after the fault.
         self.await_answers_after(Instant::now());
