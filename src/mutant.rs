@@ -9,6 +9,7 @@ mod buckets;
 mod compression;
 mod events;
 mod id_backups;
+mod log_reuse;
 mod network;
 mod partial_failures;
 mod quotas;
@@ -20,6 +21,7 @@ pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
 pub use compression::COMPRESSION;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
+pub use log_reuse::LOG_REUSE;
 pub use network::{NETWORK, SICK_NODES};
 pub use partial_failures::PARTIAL_FAILURES;
 pub use quotas::QUOTAS;
@@ -799,6 +801,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         BUDGET,
         COMPRESSION,
         ID_BACKUPS,
+        LOG_REUSE,
         QUOTAS,
         PARTIAL_FAILURES,
         CAUGHT_BY_TESTS,

@@ -197,6 +197,7 @@ impl Core {
     /// requests under way, so there are few rounds.
     pub fn run(&mut self, now: Micros, host: &mut impl Host) {
         let here = self.store.location();
+        self.store.set_log_level(host.adopted_level());
         let mut has_read = false;
         loop {
             let mut front = self.gateway.take_output();

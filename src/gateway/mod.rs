@@ -297,7 +297,10 @@ impl Gateway {
         match &broadcast {
             Broadcast::Cluster(state) => self.cluster_changed(state),
             Broadcast::Leader(shard, leader) => self.leader_changed(*shard, *leader),
-            Broadcast::UsersSaved(_) | Broadcast::SessionsExpired(_) | Broadcast::SessionsEnded(_) => {}
+            Broadcast::UsersSaved(_)
+            | Broadcast::SessionsExpired(_)
+            | Broadcast::SessionsEnded(_)
+            | Broadcast::DiskFull => {}
         }
         if let Some(input) = broadcast.into_input() {
             store.step(now, input);

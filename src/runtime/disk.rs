@@ -384,8 +384,8 @@ impl Disk {
             // A new segment is filled with zeros and synced under a temporary name, and then gets its final name.
             DiskAction::Zero { epoch, recycle, bytes } => {
                 self.files.remove(&epoch);
-                if let Some(freed) = recycle {
-                    self.files.remove(&freed);
+                if let Some(freed) = &recycle {
+                    self.files.remove(&freed.epoch);
                 }
                 LogStep::zero(epoch, recycle, bytes)
             }

@@ -7,15 +7,20 @@
 mod bit_rot;
 mod files;
 mod names;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use crate::store::checkpoint::{FileAction, FileDone, FileOp};
 use crate::store::input::Input;
-use crate::types::ids::{Micros, SegmentEpoch};
+use crate::store::scrub::ScrubFile;
+use crate::types::ids::{Micros, SegmentEpoch, StoreId};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::Prng;
+use crate::wal::sector::{Sector, inspect};
+use crate::wal::segment::SegmentEnd;
 use crate::wal::{
     AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, FileInfo, SegmentDir, segment_file_name,
     unfinished_file_name,
@@ -165,6 +170,15 @@ impl SimDisk {
         MemoryDir { files: files(&copy.log), checkpoints: files(&copy.checkpoints), ..MemoryDir::default() }
     }
 
+    /// Whether the block after the end of a log has a sector of the file's previous use.
+    pub(super) fn has_stale_sector_at(&self, store: StoreId, end: SegmentEnd) -> bool {
+        let file = self.content(&ScrubFile::Segment(end.epoch)).unwrap_or_default();
+        let sectors = (0..).zip(file.chunks_exact(WAL_SECTOR_BYTES)).skip(end.offset as usize / WAL_SECTOR_BYTES);
+        let mut block = sectors.take(WAL_BLOCK_BYTES / WAL_SECTOR_BYTES);
+        self.flipped.is_none()
+            && block.any(|(number, sector)| inspect(sector, store, end.epoch, number) == Sector::Foreign)
+    }
+
     pub(super) fn submit(&mut self, op: DiskOp, due: Micros) {
         let pending_write = match &op.action {
             DiskAction::Write { epoch, offset, buffer } => {
@@ -284,8 +298,12 @@ impl SimDisk {
                 if self.full && recycle.is_none() {
                     return (Err(DiskError::Full), None);
                 }
+                let keep = recycle.as_ref().map_or(0..0, |old| old.keep.start as usize..old.keep.end as usize);
                 let id = match recycle {
-                    Some(old) => self.log.rename(&segment_file_name(old), &name).expect("a freed segment exists"),
+                    Some(old) => {
+                        self.undo_rot_in_stamps(old.epoch);
+                        self.log.rename(&segment_file_name(old.epoch), &name).expect("a freed segment exists")
+                    }
                     None => {
                         self.next_file += 1;
                         self.log.link(name, self.next_file);
@@ -294,8 +312,11 @@ impl SimDisk {
                 };
                 let file = Rc::make_mut(self.files.entry(id).or_default());
                 // What the recycled file held stays durable until the zeros are durable.
-                file.live = vec![0; bytes as usize];
-                file.dirty = (0..bytes as usize / WAL_SECTOR_BYTES).collect();
+                file.live.resize(bytes as usize, 0);
+                for zeroed in [0..keep.start, keep.end..bytes as usize] {
+                    file.dirty.extend(zeroed.start / WAL_SECTOR_BYTES..zeroed.end / WAL_SECTOR_BYTES);
+                    file.live[zeroed].fill(0);
+                }
             }
             DiskAction::SyncFile { epoch } => {
                 let id = self.log.file(&unfinished_file_name(epoch)).expect("what is synced was made");
@@ -389,7 +410,7 @@ impl SimDisk {
         if file.live.is_empty() {
             return;
         }
-        // Mostly where something has been written.
+        // Mostly where something has been written, which includes the stale sectors of a recycled segment.
         let used = file.live.iter().rposition(|&byte| byte != 0).map_or(file.live.len(), |last| last + 1);
         let reach = if self.prng.chance(3, 4) { used } else { file.live.len() };
         let mut byte = self.prng.below(reach as u64) as usize;

@@ -28,6 +28,8 @@ pub enum Input {
     Disk(DiskDone),
     /// An operation on a checkpoint's file has finished.
     Checkpoint(FileDone),
+    /// A store of this node lacks disk space. It is repeated with each retry that fails.
+    DiskFull,
     /// The meta shard has expired all sessions up to this id. May be late, repeated or lost: a later one includes it.
     SessionsExpired(SessionId),
     /// Sessions in these ranges, which are ascending, have ended. May be late, repeated or lost: it is sent again.

@@ -344,6 +344,7 @@ impl Store {
         let Recovery { mut replicas, opened, kept, retained, leftovers, next_number, peak_bytes } =
             recovery::recover(&config, &pool, dir, opened_before, now, progress)?;
         let mut wal = Wal::new(identity, config.wal, &opened.log);
+        wal.set_level(config.adopted_level);
         let mut scheduler = CheckpointScheduler::new(identity, config.checkpoints, next_number, leftovers, now);
 
         // The log needs only the entries after the kept checkpoints.
@@ -463,11 +464,16 @@ impl Store {
             Input::RunLongReads => self.run_long_reads(),
             Input::Idle => self.run_background_jobs(),
             Input::Checkpoint(done) => {
+                self.announce_full_disk(&done.result);
                 self.checkpoint_file(done);
                 self.checkpoints.suspend_log_if_lost(&mut self.wal, &self.replicas);
             }
             Input::Part(request) => self.part(request),
-            Input::Disk(done) => self.disk(done),
+            Input::Disk(done) => {
+                self.announce_full_disk(&done.result);
+                self.disk(done);
+            }
+            Input::DiskFull => self.wal.shrink_pool(self.now),
             Input::Cluster(state) => self.learn_cluster(state),
             Input::UsersSaved(revision) => self.cluster.saved_users = self.cluster.saved_users.max(revision),
             Input::Peer(from, message) => self.peer(from, message),
@@ -486,6 +492,13 @@ impl Store {
             Input::Drain => self.drain(),
         }
         self.handle_own_messages();
+    }
+
+    /// The stores of a node share a disk. If one lacks space, all give up log files that only wait for reuse.
+    fn announce_full_disk(&mut self, result: &Result<(), DiskError>) {
+        if *result == Err(DiskError::Full) {
+            self.output.broadcast(Broadcast::DiskFull);
+        }
     }
 
     /// What the runtime has to do about everything stepped since the last call.
@@ -576,6 +589,12 @@ impl Store {
     #[must_use]
     pub fn location(&self) -> StoreLocation {
         self.cluster.here
+    }
+
+    /// Sets the format level that the node has saved durably, which decides the format of the log. The cluster's level
+    /// would not do: it can be ahead of the node file, which is what keeps older programs from starting.
+    pub fn set_log_level(&mut self, adopted: FormatLevel) {
+        self.wal.set_level(adopted);
     }
 
     /// Sets the clock of this node. It may jump.

@@ -141,6 +141,8 @@ pub enum Broadcast {
     SessionsEnded(Arc<[SessionRange]>),
     /// A shard has this leader.
     Leader(ShardId, StoreLocation),
+    /// A disk operation of a store has failed for lack of space.
+    DiskFull,
 }
 
 impl Broadcast {
@@ -152,6 +154,7 @@ impl Broadcast {
             Broadcast::SessionsExpired(session) => Some(Input::SessionsExpired(session)),
             Broadcast::SessionsEnded(ranges) => Some(Input::SessionsEnded(ranges)),
             Broadcast::UsersSaved(revision) => Some(Input::UsersSaved(revision)),
+            Broadcast::DiskFull => Some(Input::DiskFull),
             Broadcast::Leader(..) => None,
         }
     }

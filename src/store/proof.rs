@@ -18,7 +18,7 @@
 //! | C7 | a split of the shard cancels its checkpoint under way | `checkpoint-outlives-its-shard` |
 //! | W1 | what a start accepts is made durable before anything is built on it | `accepted-log-not-made-durable` |
 //! | W2 | each start of a process begins a new segment, whose header fixes the end of what came before | `dead-files-recycled` `header-not-awaited` |
-//! | W3 | only a write that is provably torn is truncated | `tail-cut-whatever-is-wrong` `every_tear_of_the_last_write_keeps_what_was_acknowledged` `every_flipped_byte_is_refused_or_harmless` |
+//! | W3 | only a write that is provably torn is truncated: it lacks a sector, which is zero or has exactly a stamp of the file's previous use; no flipped bit can cause that | `tail-cut-whatever-is-wrong` `close-stamps-kept` `near-stamp-is-blank` `any-stamp-is-blank` `scan-ends-at-head` `every_tear_of_the_last_write_keeps_what_was_acknowledged` `every_flipped_byte_is_refused_or_harmless` |
 //! | W4 | a segment's header repeats what must outlive the segments before it | `headers-forget-checkpoints` `released_segments_are_recycled_and_votes_survive_them` |
 //! | W5 | durable is what was written whole and synced; any failure stops the log | `failed-writes-ignored` `a_failed_write_latches_the_log_for_good` |
 //! | W6 | a full disk has room left for what must be logged, and for a checkpoint | `reserve-given-away` `parents-keep-two-checkpoints` `a_full_disk_is_no_end` |

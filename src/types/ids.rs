@@ -215,8 +215,10 @@ impl FormatLevel {
     pub const THROTTLES: FormatLevel = FormatLevel(9);
     /// The cluster state can have memory quotas.
     pub const QUOTAS: FormatLevel = FormatLevel(10);
+    /// The log reuses segment files without zero-filling them.
+    pub const LOG_REUSE: FormatLevel = FormatLevel(11);
     /// The highest level that this program knows.
-    pub const NEWEST: FormatLevel = FormatLevel(10);
+    pub const NEWEST: FormatLevel = FormatLevel(11);
 }
 
 impl NamespaceId {

@@ -475,6 +475,9 @@ pub const WAL_SEGMENTS_MIN: u64 = 3;
 pub const WAL_SEGMENTS_AHEAD: usize = 2;
 /// Pause before a log segment that could not be prepared, because the disk was full, is tried again.
 pub const WAL_PREPARE_RETRY_MICROS: u64 = 1_000_000;
+/// After a store has lacked disk space, all logs of its node keep only [`WAL_SEGMENTS_AHEAD`] files for reuse for this
+/// long. It outlasts the backoff of the operation that has failed.
+pub const WAL_POOL_SHRUNK_MICROS: u64 = 2 * CHECKPOINT_RETRY_MICROS_MAX;
 /// How many zeros are written at a time while a segment is prepared, so that a log write never waits for much more.
 pub const WAL_ZERO_BYTES_MAX: usize = 1 << 20;
 /// How many disk operations of a store may be in flight. The log needs two, one write and one step of preparing a
@@ -529,7 +532,8 @@ pub const CHECKPOINTS_PER_LOG: u64 = 2;
 /// After most keys of a store were deleted, new checkpoints remove them from the disk once the state has kept its size
 /// for this time.
 pub const PURGE_WAIT_MICROS: u64 = 60_000_000;
-/// The time between the purges of two stores of a node. A disk that writes 30 MB/s fills a store's two segments in it.
+/// The time between the purges of two stores of a node. A purge zero-fills up to four segments, which a disk of
+/// 60 MB/s does in this time.
 pub const PURGE_TURN_MICROS: u64 = 5_000_000;
 /// All stores of a node have had their turn after this time. With many stores, the turns are closer together.
 pub const PURGE_TURNS_MICROS_MAX: u64 = 300_000_000;

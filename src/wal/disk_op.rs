@@ -2,6 +2,8 @@
 //!
 //! The runtime performs them. Their order is decided here and nowhere else.
 
+use std::ops::Range;
+
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
 
@@ -32,12 +34,12 @@ pub enum DiskAction {
         buffer: AlignedBuffer,
     },
     /// Prepare a segment: make an unfinished file of `bytes` zeros, fully allocated. It is a new file, or the freed
-    /// segment `recycle`, renamed and overwritten. Not yet durable.
+    /// segment `recycle`, renamed and overwritten except for the range that it keeps. Not yet durable.
     Zero {
         /// Epoch of the new segment.
         epoch: SegmentEpoch,
         /// Segment whose file is reused.
-        recycle: Option<SegmentEpoch>,
+        recycle: Option<Recycled>,
         /// Length of the file.
         bytes: u64,
     },
@@ -63,6 +65,16 @@ pub enum DiskAction {
         /// Epoch of the file.
         epoch: SegmentEpoch,
     },
+}
+
+/// A freed segment whose file becomes a new one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recycled {
+    /// The freed segment.
+    pub epoch: SegmentEpoch,
+    /// The bytes that need no zero-filling, in whole blocks. If the file is missing or has another length, a new one
+    /// replaces it, and nothing is kept.
+    pub keep: Range<u64>,
 }
 
 /// File name of a published segment.

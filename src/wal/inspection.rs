@@ -25,7 +25,7 @@ use crate::types::limits::{STORES_MAX, WAL_BLOCK_BYTES, WAL_SECTOR_BYTES, WAL_SE
 /// What a segment's first write contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Beginning {
-    /// Zeros: the segment was prepared and never used.
+    /// Blank: the segment was prepared and never used.
     Unused,
     /// A header that was not written completely.
     Torn,
@@ -92,8 +92,15 @@ pub fn beginning(dir: &mut dyn SegmentDir, epoch: SegmentEpoch, bytes: u64) -> R
 
     // Without the header, the largest sizes that fit the file are assumed. Cluster and node are not checked.
     let write_bytes_max = whole.min(WAL_WRITE_BYTES_MAX as u64) as usize;
-    let config = WalConfig { segment_bytes: whole, write_bytes_max, keeps_all: false };
+    let mut config = WalConfig { segment_bytes: whole, write_bytes_max, keeps_all: false };
+
+    // Stale stamps are only known to differ from the new ones of their own store. So if the store has to be guessed,
+    // only the zeroed head is read.
     let store = store_of(dir, epoch)?;
+    if store.is_none() {
+        config.segment_bytes = whole.min(config.head_bytes());
+    }
+    let store = store.unwrap_or(StoreId(0));
     let identity = WalIdentity { cluster: ClusterId(0), node: NodeId(0), store };
     Ok(match LogReader::new(dir, identity, config).first_write_unchecked(epoch)? {
         FirstWrite::Blank => Beginning::Unused,
@@ -102,8 +109,8 @@ pub fn beginning(dir: &mut dyn SegmentDir, epoch: SegmentEpoch, bytes: u64) -> R
     })
 }
 
-/// The store whose stamp the first block carries; store 0 if there is no valid stamp.
-fn store_of(dir: &mut dyn SegmentDir, epoch: SegmentEpoch) -> Result<StoreId, RecoveryError> {
+/// The store whose stamp the first block carries, if it has a valid one.
+fn store_of(dir: &mut dyn SegmentDir, epoch: SegmentEpoch) -> Result<Option<StoreId>, RecoveryError> {
     let mut block = AlignedBuffer::zeroed(WAL_BLOCK_BYTES);
     dir.read(epoch, 0, &mut block).map_err(|error| refusal(RecoveryCase::Io, epoch, 0, error.to_string()))?;
     // Any sector of a torn header may be missing.
@@ -111,7 +118,7 @@ fn store_of(dir: &mut dyn SegmentDir, epoch: SegmentEpoch) -> Result<StoreId, Re
         let mut sectors = (0..).zip(block.chunks_exact(WAL_SECTOR_BYTES));
         sectors.any(|(number, sector)| matches!(inspect(sector, *store, epoch, number), Sector::Start | Sector::Within))
     };
-    Ok((0..STORES_MAX as u16).map(StoreId).find(stamped).unwrap_or(StoreId(0)))
+    Ok((0..STORES_MAX as u16).map(StoreId).find(stamped))
 }
 
 /// The log's owner and its sizes according to a header. The sizes are checked before memory is allocated for them.
@@ -196,7 +203,7 @@ fn end_by_successor(dir: &mut dyn SegmentDir, segment: &SegmentView) -> Result<O
 mod tests {
     use crate::types::ids::{Index, Lsn, Micros, ShardId, Term};
     use crate::wal::inspection::*;
-    use crate::wal::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard, small_log};
+    use crate::wal::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, small_log};
     use crate::wal::record::{Chain, RecordHeader, RecordKind};
     use crate::wal::sector::{disk_bytes, spread};
     use crate::wal::{GroupState, LogSummary, segment_file_name};
@@ -281,20 +288,25 @@ mod tests {
     /// yields records that were not written.
     #[test]
     fn every_flipped_byte_is_told_or_harmless() {
-        let (mut dir, records, _) = small_log();
-        dir.files.retain(|name, _| *name == segment_file_name(FIRST));
-        for place in 0..10 * WAL_BLOCK_BYTES {
-            let mut damaged = dir.clone();
-            damaged.file(FIRST)[place] ^= 0x41;
-            let segment = segment_of(&mut damaged, FIRST);
-            let mut found = Vec::new();
-            let mut visit = |_: RecordPosition, record: Record| {
-                found.push(record);
-                Ok(())
-            };
-            match read_segment(&mut damaged, &segment, &mut visit) {
-                Ok(recovered) => assert!(found == records && !recovered.junk.is_empty(), "byte {place}"),
-                Err(_) => assert_eq!(found, records[..found.len()], "byte {place}"),
+        for log in FILE_USES.map(SmallLog::new).map(SmallLog::first_segment_only) {
+            let SmallLog { dir, records, .. } = log.clone();
+            for place in 0..10 * WAL_BLOCK_BYTES {
+                let mut damaged = dir.clone();
+                damaged.file(log.epoch)[place] ^= 0x41;
+                let segment = segment_of(&mut damaged, log.epoch);
+                let mut found = Vec::new();
+                let mut visit = |_: RecordPosition, record: Record| {
+                    found.push(record);
+                    Ok(())
+                };
+                match read_segment(&mut damaged, &segment, &mut visit) {
+                    Ok(recovered) => {
+                        let is_stale = log.epoch > SegmentEpoch(1) && place as u64 >= recovered.end.offset;
+                        let is_unchecked = is_stale && place % WAL_SECTOR_BYTES >= crate::wal::sector::STAMP_BYTES;
+                        assert!(found == records && recovered.junk.is_empty() == is_unchecked, "byte {place}");
+                    }
+                    Err(_) => assert_eq!(found, records[..found.len()], "byte {place}"),
+                }
             }
         }
     }

@@ -5,8 +5,9 @@
 //! stream      records, each at an LSN, chained by checksums                      record
 //! writes      group commit: all that is pending in one write, with one fsync     writer
 //! sectors     512 bytes on disk, each with a stamp that is valid at its offset   sector
-//! segments    files of fixed size, zeroed and synced before use, each with a     segment
-//!             header that fixes the end of the one before
+//! segments    files of fixed size, allocated and synced before use, each with    segment
+//!             a header that fixes the end of the one before
+//! recycling   freed files become new segments, mostly without zero-filling       writer/recycler
 //! recovery    what is read back after a crash: a table of cases                  recovery
 //! merging     at a start: almost empty segments of dead processes become one     writer/merge
 //! tolerant    what is left of a damaged log, for salvage                         tolerant
@@ -44,12 +45,14 @@ mod merge_tests;
 #[cfg(test)]
 mod recovery_tests;
 #[cfg(test)]
+mod reuse_tests;
+#[cfg(test)]
 mod writer_tests;
 
 pub use checkpoint_refs::{CheckpointFile, CheckpointPair, CheckpointRef};
 pub use disk_op::{
-    AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, DiskOpId, parse_segment_file_name, segment_file_name,
-    unfinished_file_name,
+    AlignedBuffer, DiskAction, DiskDone, DiskError, DiskOp, DiskOpId, Recycled, parse_segment_file_name,
+    segment_file_name, unfinished_file_name,
 };
 pub use record::Record;
 pub use recovery::{LogSummary, RecordPosition, Recovered, RecoveryError, recover};
@@ -58,6 +61,7 @@ pub use segment::{GroupState, WAL_FORMAT};
 pub use segment_dir::{FileInfo, SegmentDir};
 pub use writer::{LastEntry, UsedSegment, Wal};
 
+use crate::mutant::mutant;
 use crate::types::ids::{ClusterId, NodeId, StoreId};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_WRITE_BYTES_MAX};
 
@@ -88,6 +92,12 @@ impl WalConfig {
     #[must_use]
     pub fn with_segments_of(segment_bytes: u64) -> WalConfig {
         WalConfig { segment_bytes, write_bytes_max: WAL_WRITE_BYTES_MAX, keeps_all: false }
+    }
+
+    /// The bytes at the start of a spare segment that are always zeroed: the largest header, and the block after it,
+    /// which shows that no write has followed. The header's size is not known yet when a segment is prepared.
+    fn head_bytes(self) -> u64 {
+        (self.write_bytes_max + if mutant!("head-too-short") { 0 } else { WAL_BLOCK_BYTES }) as u64
     }
 
     fn check(self) {

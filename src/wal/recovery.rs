@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | no segment, and the store was never opened | `NeverOpened` | start empty |
 //! | no segment, but the store was opened before | `LogMissing` | refuse |
-//! | the newest segment is all zero: prepared, never used | `Prepared` | remove it, continue with the one before |
+//! | the newest segment is blank: prepared, never used | `Prepared` | remove it, continue with the one before |
 //! | the newest segment's header is torn | `TornHeader` | the same: nothing follows a header that is not durable |
-//! | the log of the newest used segment ends where zeros begin | `CleanEnd` | keep all |
+//! | the log of the newest used segment ends where blank sectors begin | `CleanEnd` | keep all |
 //! | its last write lacks sectors, nothing else is wrong | `TornTail` | drop that write: it was never acknowledged |
 //! | there is junk in unused space (`writes`) | as without it | ignore it; name the segment in [`Recovered::junk`] |
 //! | a file does not have the length of a segment | `WrongSize` | refuse |
@@ -23,12 +23,13 @@
 //!
 //! A header names the segment before it. Files between the two were merged into the later one, and are removed.
 //!
-//! Sectors tell a torn write from a damaged one. Segments are zeroed durably before use and every sector of a write is
-//! stamped, so a sector that did not reach the disk is all zero. A complete write with invalid content was damaged
-//! after it was written, and may have been acknowledged, so it is never dropped.
+//! Sectors tell a torn write from a damaged one. Every sector of a write is stamped, so a sector that did not reach the
+//! disk is still *blank*: all zero, or stamped by the previous use of a recycled file. A complete write with invalid
+//! content was damaged after it was written, and may have been acknowledged, so it is never dropped.
 //!
-//! Two losses cannot be detected from the log alone: that its newest segment *file* vanished, and that a disk returns
-//! zeros for the whole of its last write. Replication protects against both.
+//! Two losses cannot be detected from the log alone: that its newest segment *file* vanished, and that sectors of its
+//! last write read as blank again. In a recycled file only the stamp makes a sector blank, so random damage to that
+//! stamp has this effect about once in 2³⁰ cases. One flipped bit never has. Replication protects against both losses.
 //!
 //! Before anything recovered is used, the newest segment is made durable again ([`SegmentDir::make_durable`]): its last
 //! write may have been in the page cache only. The segments before it were durable before its header was written.
@@ -50,8 +51,8 @@ use crate::types::ids::{ClusterId, EntryId, Index, Lsn, NodeId, ReplicaId, Segme
 use crate::types::limits::WAL_BLOCK_BYTES;
 use crate::wal::{CheckpointPair, DiskError};
 pub(super) use window::Window;
-pub(super) use writes::FoundWrite;
 use writes::SeenSector;
+pub(super) use writes::{FoundWrite, UnusedSpace};
 
 /// A row of the table above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -329,6 +330,8 @@ pub(super) struct LogReader<'a> {
     pub(super) identity: WalIdentity,
     pub(super) config: WalConfig,
     pub(super) window: Window,
+    /// What the unused sectors of the loaded segment hold.
+    pub(super) unused: UnusedSpace,
     /// The sectors of the write that is being classified, and the number of the first.
     seen: Vec<SeenSector>,
     first_seen: u64,
@@ -351,6 +354,7 @@ impl<'a> LogReader<'a> {
             identity,
             config,
             window: Window::new(),
+            unused: UnusedSpace::Unknown,
             seen: Vec::new(),
             first_seen: 0,
             stream: Vec::new(),
@@ -460,7 +464,10 @@ impl<'a> LogReader<'a> {
                 return Err(refusal(RecoveryCase::Foreign, epoch, 0, what));
             }
 
-            if header.oldest > epoch || header.oldest == SegmentEpoch(0) || header.previous.epoch >= epoch {
+            let names_earlier_ones = (SegmentEpoch(1)..=epoch).contains(&header.oldest)
+                && header.previous.epoch < epoch
+                && u64::from(header.reuse_distance) < epoch.0;
+            if !names_earlier_ones {
                 let what = "the header names segments that cannot precede it".to_string();
                 return Err(refusal(RecoveryCase::HeaderUnreadable, epoch, 0, what));
             }
@@ -472,10 +479,10 @@ impl<'a> LogReader<'a> {
     /// whole segment is read.
     pub(super) fn first_write_unchecked(&mut self, epoch: SegmentEpoch) -> Result<FirstWrite, RecoveryError> {
         let mut chain = Chain { store: self.identity.store, epoch, crc: 0 };
-        self.load(epoch, self.config.write_bytes_max as u64)?;
+        self.load(epoch, self.config.write_bytes_max as u64, UnusedSpace::Unknown)?;
         let mut write = self.classify_write(epoch, 0, &mut chain)?;
-        if !matches!(write, FoundWrite::Whole(_)) {
-            self.load(epoch, self.config.segment_bytes)?;
+        if !matches!(write, FoundWrite::Whole(_)) && !mutant!("scan-ends-at-head") {
+            self.load(epoch, self.config.segment_bytes, UnusedSpace::Unknown)?;
             write = self.classify_write(epoch, 0, &mut chain)?;
         }
         let offset = match write {
@@ -542,7 +549,7 @@ impl<'a> LogReader<'a> {
         if limit < offset || limit > self.config.segment_bytes || !limit.is_multiple_of(WAL_BLOCK_BYTES as u64) {
             return Err(end_moved(limit, "the next segment names an impossible end of this segment"));
         }
-        self.load(epoch, limit)?;
+        self.load(epoch, limit, UnusedSpace::of(epoch, &segment.header))?;
 
         // Only the last write of the log may be torn. Before a fixed end, every write must be complete.
         let mut chain = Chain { store: self.identity.store, epoch, crc };

@@ -1,6 +1,7 @@
-//! A test for each row of recovery's table, then every flipped byte and every truncation of a small log.
+//! A test for each row of recovery's table, then every flipped byte and every truncation of a small log. The
+//! tests of torn and damaged writes run in a new file, and in a file's third use.
 
-use super::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard, small_log};
+use super::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, sector_at, small_log};
 use super::record::RECORD_HEADER_BYTES;
 use super::recovery::{FirstWrite, LogReader, Recovered, RecoveryCase, RecoveryError, SegmentWithHeader, Window};
 use super::sector::SECTOR_DATA_BYTES;
@@ -15,16 +16,6 @@ const FIRST: SegmentEpoch = SegmentEpoch(1);
 
 fn refused(dir: &mut MemoryDir) -> RecoveryCase {
     dir.recover(true).expect_err("the log is refused").case
-}
-
-/// Offsets of the writes of `small_log`: the header, then one write for each record.
-fn write_offsets(dir: &mut MemoryDir) -> Vec<usize> {
-    let file = dir.file(FIRST).clone();
-    let starts = |number: usize| {
-        let sector = &file[number * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES];
-        super::sector::inspect(sector, IDENTITY.store, FIRST, number as u64) == super::sector::Sector::Start
-    };
-    (0..file.len() / WAL_SECTOR_BYTES).filter(|&number| starts(number)).map(|n| n * WAL_SECTOR_BYTES).collect()
 }
 
 #[test]
@@ -72,29 +63,36 @@ fn torn_header() {
 
 #[test]
 fn clean_end() {
-    let (mut dir, records, ends) = small_log();
-    let (recovered, found) = dir.recover(true).unwrap();
-    assert_eq!((recovered.case, found, recovered.lsn), (RecoveryCase::CleanEnd, records, ends[4]));
-    assert_eq!(dir.made_durable, [(FIRST, recovered.end.offset)], "what was accepted is made durable before use");
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { mut dir, records, ends, .. } = log.clone();
+        let (recovered, found) = dir.recover(true).unwrap();
+        assert_eq!((recovered.case, found, recovered.lsn), (RecoveryCase::CleanEnd, records, ends[4]));
+        assert_eq!(
+            dir.made_durable,
+            [(log.epoch, recovered.end.offset)],
+            "what was accepted is made durable before use"
+        );
+    }
 }
 
 #[test]
 fn torn_tail() {
-    let (dir, records, ends) = small_log();
-    let last = *write_offsets(&mut dir.clone()).last().unwrap();
-    let sectors = 2 * WAL_BLOCK_BYTES / WAL_SECTOR_BYTES;
-    for missing in 0..sectors {
-        let mut torn = dir.clone();
-        torn.file(FIRST)[last + missing * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES].fill(0);
-        let (recovered, found) = torn.recover(true).unwrap();
-        assert_eq!((recovered.case, &found[..]), (RecoveryCase::TornTail, &records[..4]), "sector {missing}");
-        assert_eq!((recovered.lsn, recovered.end.offset), (ends[3], last as u64));
-        // The log continues in a new segment, and the torn bytes are never read again.
-        let (mut wal, _) = torn.open();
-        wal.append(Shard { shard: ShardId(1), last: 3 }.entry(1, 40));
-        torn.drive(&mut wal, Micros(0));
-        let (recovered, found) = torn.recover(true).unwrap();
-        assert_eq!((recovered.case, found.len()), (RecoveryCase::CleanEnd, 5));
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { records, ends, .. } = log.clone();
+        let last = *log.offsets().last().unwrap();
+        let sectors = 2 * WAL_BLOCK_BYTES / WAL_SECTOR_BYTES;
+        for missing in 0..sectors {
+            let mut torn = log.without([sector_at(last + missing * WAL_SECTOR_BYTES)]);
+            let (recovered, found) = torn.recover(true).unwrap();
+            assert_eq!((recovered.case, &found[..]), (RecoveryCase::TornTail, &records[..4]), "sector {missing}");
+            assert_eq!((recovered.lsn, recovered.end.offset), (ends[3], last as u64));
+            // The log continues in a new segment, and the torn bytes are never read again.
+            let (mut wal, _) = torn.open();
+            wal.append(Shard { shard: ShardId(1), last: 3 }.entry(1, 40));
+            torn.drive(&mut wal, Micros(0));
+            let (recovered, found) = torn.recover(true).unwrap();
+            assert_eq!((recovered.case, found.len()), (RecoveryCase::CleanEnd, 5));
+        }
     }
 }
 
@@ -173,41 +171,50 @@ fn chain_broken_or_end_moved() {
 
 #[test]
 fn sector_foreign() {
-    let (dir, ..) = small_log();
-    let offsets = write_offsets(&mut dir.clone());
-    // A misdirected write: a sector of the log at a wrong offset.
-    let last_block = offsets[5] + 3 * WAL_BLOCK_BYTES - WAL_SECTOR_BYTES;
-    for (from, to) in [(offsets[1], offsets[2]), (offsets[4], offsets[4] + WAL_SECTOR_BYTES), (offsets[1], last_block)]
-    {
-        let mut misdirected = dir.clone();
-        let file = misdirected.file(FIRST);
-        file.copy_within(from..from + WAL_SECTOR_BYTES, to);
-        assert_eq!(refused(&mut misdirected), RecoveryCase::SectorForeign);
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { dir, .. } = log.clone();
+        let offsets = log.offsets();
+        // A misdirected write: a sector of the log at a wrong offset.
+        let last_block = offsets[5] + 3 * WAL_BLOCK_BYTES - WAL_SECTOR_BYTES;
+        for (from, to) in
+            [(offsets[1], offsets[2]), (offsets[4], offsets[4] + WAL_SECTOR_BYTES), (offsets[1], last_block)]
+        {
+            let mut misdirected = dir.clone();
+            let file = misdirected.file(log.epoch);
+            file.copy_within(from..from + WAL_SECTOR_BYTES, to);
+            assert_eq!(refused(&mut misdirected), RecoveryCase::SectorForeign);
+        }
     }
 }
 
 #[test]
 fn junk_in_unused_space_is_ignored() {
-    let (dir, records, _) = small_log();
-    let end = write_offsets(&mut dir.clone())[5] + 2 * WAL_BLOCK_BYTES;
-    for (epoch, from) in [(FIRST, end + WAL_BLOCK_BYTES), (SegmentEpoch(2), WAL_BLOCK_BYTES), (SegmentEpoch(3), 50_000)]
-    {
-        let mut damaged = dir.clone();
-        damaged.file(epoch)[from..].fill(0x5a);
-        let (recovered, found) = damaged.recover(true).unwrap();
-        assert_eq!((recovered.case, &found, recovered.junk), (RecoveryCase::CleanEnd, &records, [epoch].into()));
-        let (mut wal, _) = damaged.open();
-        wal.append(Shard { shard: ShardId(1), last: 4 }.entry(1, 40));
-        damaged.drive(&mut wal, Micros(0));
-        let (recovered, found) = damaged.recover(true).unwrap();
-        assert_eq!((found.len(), recovered.junk.len()), (6, 0), "the next segment fixes the end");
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { dir, records, .. } = log.clone();
+        let end = log.offsets()[5] + 2 * WAL_BLOCK_BYTES;
+        // After the head of a spare segment, junk cannot be told from stale sectors.
+        let spare = log.epoch.next();
+        for (epoch, from, is_reported) in
+            [(log.epoch, end + WAL_BLOCK_BYTES, true), (spare, WAL_BLOCK_BYTES, true), (spare.next(), 50_000, false)]
+        {
+            let mut damaged = dir.clone();
+            damaged.file(epoch)[from..].fill(0x5a);
+            let (recovered, found) = damaged.recover(true).unwrap();
+            assert_eq!((recovered.case, &found), (RecoveryCase::CleanEnd, &records));
+            assert!(recovered.junk.into_iter().eq(is_reported.then_some(epoch)));
+            let (mut wal, _) = damaged.open();
+            wal.append(Shard { shard: ShardId(1), last: 4 }.entry(1, 40));
+            damaged.drive(&mut wal, Micros(0));
+            let (recovered, found) = damaged.recover(true).unwrap();
+            assert_eq!((found.len(), recovered.junk.len()), (6, 0), "the next segment fixes the end");
+        }
     }
 }
 
 #[test]
 fn one_flipped_bit_in_unused_space_is_ignored_even_in_the_first_block() {
     let (dir, records, _) = small_log();
-    let end = write_offsets(&mut dir.clone())[5] + 2 * WAL_BLOCK_BYTES;
+    let end = dir.writes[5].offset + 2 * WAL_BLOCK_BYTES;
     for (epoch, first) in [(FIRST, end), (SegmentEpoch(2), 0)] {
         for offset in [0, 3, 4, 511, 512, 4_095, 4_096] {
             let mut damaged = dir.clone();
@@ -217,43 +224,54 @@ fn one_flipped_bit_in_unused_space_is_ignored_even_in_the_first_block() {
     }
 }
 
+#[test]
+fn several_bits_in_the_zeroed_block_after_the_end_are_refused() {
+    let (mut dir, ..) = small_log();
+    let end = dir.writes[5].offset + 2 * WAL_BLOCK_BYTES;
+    dir.file(FIRST)[end + 3_000] = 0x5a;
+    assert_eq!(refused(&mut dir), RecoveryCase::SectorForeign);
+}
+
 /// Junk may be all that is left of an acknowledged write.
 #[test]
 fn junk_that_may_hide_a_write_is_refused() {
-    let (dir, ..) = small_log();
-    let offsets = write_offsets(&mut dir.clone());
-    let damaged = |zeros: std::ops::Range<usize>, junk: std::ops::Range<usize>| {
-        let mut damaged = dir.clone();
-        damaged.file(FIRST)[zeros].fill(0);
-        damaged.file(FIRST)[junk].fill(0x5a);
-        refused(&mut damaged)
-    };
-    let (fourth, last, end) = (offsets[4], offsets[5], offsets[5] + 2 * WAL_BLOCK_BYTES);
-    assert_eq!(damaged(0..0, last..end), RecoveryCase::SectorForeign, "the last write is overwritten");
-    assert_eq!(damaged(last..end, last + 3_000..last + 3_001), RecoveryCase::SectorForeign, "with almost only zeros");
-    assert_eq!(damaged(fourth..fourth + 512, last..end), RecoveryCase::SectorForeign, "the one before looks torn");
-    assert_eq!(damaged(fourth + 512..last, last..end), RecoveryCase::SectorForeign, "or lacks its later sectors");
-    assert_eq!(damaged(offsets[3]..fourth, fourth..last), RecoveryCase::BytesBeyondEnd, "a write follows the junk");
+    for log in FILE_USES.map(SmallLog::new) {
+        let offsets = log.offsets();
+        let damaged = |lost: std::ops::Range<usize>, junk: std::ops::Range<usize>| {
+            let mut damaged = log.without([lost]);
+            damaged.file(log.epoch)[junk].fill(0x5a);
+            refused(&mut damaged)
+        };
+        let (fourth, last, end) = (offsets[4], offsets[5], offsets[5] + 2 * WAL_BLOCK_BYTES);
+        assert_eq!(damaged(0..0, last..end), RecoveryCase::SectorForeign, "the last write is overwritten");
+        assert_eq!(damaged(last..end, last + 3_072..last + 3_074), RecoveryCase::SectorForeign, "or is almost blank");
+        assert_eq!(damaged(fourth..fourth + 512, last..end), RecoveryCase::SectorForeign, "the one before looks torn");
+        assert_eq!(damaged(fourth + 512..last, last..end), RecoveryCase::SectorForeign, "or lacks its later sectors");
+        assert_eq!(damaged(offsets[3]..fourth, fourth..last), RecoveryCase::BytesBeyondEnd, "a write follows the junk");
+    }
 }
 
 #[test]
 fn write_unreadable() {
-    let (mut dir, ..) = small_log();
-    let last = *write_offsets(&mut dir).last().unwrap();
-    // The last write is complete, so it may have been acknowledged: a flipped bit in it must not be mistaken for a torn
-    // write.
-    dir.file(FIRST)[last + 100] ^= 1;
-    assert_eq!(refused(&mut dir), RecoveryCase::WriteUnreadable);
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { mut dir, .. } = log.clone();
+        let last = *log.offsets().last().unwrap();
+        // The last write is complete, so it may have been acknowledged: a flipped bit in it must not be mistaken for a torn
+        // write.
+        dir.file(log.epoch)[last + 100] ^= 1;
+        assert_eq!(refused(&mut dir), RecoveryCase::WriteUnreadable);
+    }
 }
 
 #[test]
 fn bytes_beyond_end() {
-    // The disk lost a sector of a write that is not the last one. Other writes start after it, so it is not torn.
-    let (dir, ..) = small_log();
-    for lost in write_offsets(&mut dir.clone()).into_iter().rev().skip(1) {
-        let mut holed = dir.clone();
-        holed.file(FIRST)[lost..lost + WAL_SECTOR_BYTES].fill(0);
-        assert_eq!(refused(&mut holed), RecoveryCase::BytesBeyondEnd, "write at {lost}");
+    for log in FILE_USES.map(SmallLog::new) {
+        // The disk lost a sector of a write that is not the last one. Other writes start after it, so it is not torn.
+
+        for lost in log.offsets().into_iter().rev().skip(1) {
+            let mut holed = log.without([sector_at(lost)]);
+            assert_eq!(refused(&mut holed), RecoveryCase::BytesBeyondEnd, "write at {lost}");
+        }
     }
 }
 
@@ -409,27 +427,38 @@ fn io() {
 /// acknowledged. Only damage to padding and unused space is accepted.
 #[test]
 fn every_flipped_byte_is_refused_or_harmless() {
-    let (mut dir, records, _) = small_log();
-    dir.files.retain(|name, _| *name == segment_file_name(FIRST));
-    let used = write_offsets(&mut dir).last().unwrap() + 2 * WAL_BLOCK_BYTES;
-    let mut refusals = 0;
-    for offset in 0..used + WAL_BLOCK_BYTES {
-        for flip in [0x01, 0x80, 0xff].into_iter().take(if offset % 7 == 0 { 3 } else { 1 }) {
-            let mut damaged = dir.clone();
-            damaged.file(FIRST)[offset] ^= flip;
-            match damaged.recover(true) {
-                Ok((recovered, found)) => assert!(found == records && !recovered.junk.is_empty(), "byte {offset}"),
-                Err(error) => {
-                    assert!(error.is_damage(), "byte {offset}: {error}");
-                    refusals += usize::from(flip == 0x01);
+    for log in FILE_USES.map(SmallLog::new).map(SmallLog::first_segment_only) {
+        let SmallLog { dir, records, .. } = log.clone();
+        let used = log.offsets().last().unwrap() + 2 * WAL_BLOCK_BYTES;
+        let is_reused = log.epoch > SegmentEpoch(1);
+        let mut refusals = 0;
+        for offset in 0..used + WAL_BLOCK_BYTES {
+            for flip in [0x01, 0x80, 0xff].into_iter().take(if offset % 7 == 0 { 3 } else { 1 }) {
+                let mut damaged = dir.clone();
+                damaged.file(log.epoch)[offset] ^= flip;
+                match damaged.recover(true) {
+                    Ok((recovered, found)) => {
+                        let is_stale_data = is_reused && offset >= used;
+                        assert!(found == records && recovered.junk.is_empty() == is_stale_data, "byte {offset}");
+                    }
+                    Err(error) => {
+                        assert!(error.is_damage(), "byte {offset}: {error}");
+                        refusals += usize::from(flip == 0x01);
+                    }
                 }
             }
         }
+        let header = RECORD_HEADER_BYTES + SegmentHeader::payload_bytes(usize::from(is_reused));
+        let streams = records.iter().map(Record::stream_bytes).chain([header]).map(|bytes| WRITE_START_BYTES + bytes);
+        let with_stamps = |bytes: usize| bytes + 4 * bytes.div_ceil(SECTOR_DATA_BYTES);
+        // The stale stamps in the block after the end must be intact too.
+        let stale_stamps = usize::from(is_reused) * 4 * WAL_BLOCK_BYTES / WAL_SECTOR_BYTES;
+        assert_eq!(
+            refusals,
+            streams.map(with_stamps).sum::<usize>() + stale_stamps,
+            "the bytes of records, and their stamps"
+        );
     }
-    let header = RECORD_HEADER_BYTES + SegmentHeader::payload_bytes(0);
-    let streams = records.iter().map(Record::stream_bytes).chain([header]).map(|bytes| WRITE_START_BYTES + bytes);
-    let with_stamps = |bytes: usize| bytes + 4 * bytes.div_ceil(SECTOR_DATA_BYTES);
-    assert_eq!(refusals, streams.map(with_stamps).sum::<usize>(), "the bytes of records, and their stamps");
 }
 
 #[test]
@@ -446,33 +475,38 @@ fn a_file_cut_at_any_length_is_refused() {
 /// After a crash, any subset of the last write's sectors can be on disk. Acknowledged records must all be there.
 #[test]
 fn every_tear_of_the_last_write_keeps_what_was_acknowledged() {
-    let (dir, records, _) = small_log();
-    let last = *write_offsets(&mut dir.clone()).last().unwrap();
-    let sectors = 2 * WAL_BLOCK_BYTES / WAL_SECTOR_BYTES;
-    for arrived in 0..1u32 << sectors {
-        if arrived.count_ones() > 3 && arrived.count_ones() < sectors as u32 - 2 {
-            continue;
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { records, .. } = log.clone();
+        let last = *log.offsets().last().unwrap();
+        let sectors = 2 * WAL_BLOCK_BYTES / WAL_SECTOR_BYTES;
+        for arrived in 0..1u32 << sectors {
+            if arrived.count_ones() > 3 && arrived.count_ones() < sectors as u32 - 2 {
+                continue;
+            }
+            let missing = (0..sectors).filter(|sector| arrived & (1 << sector) == 0);
+            let mut torn = log.without(missing.map(|sector| sector_at(last + sector * WAL_SECTOR_BYTES)));
+            let (recovered, found) = torn.recover(true).unwrap();
+            assert!(recovered.junk.is_empty(), "sectors {arrived:b}");
+            let expected = if arrived.count_ones() == sectors as u32 { 5 } else { 4 };
+            assert_eq!(found, records[..expected], "sectors {arrived:b}");
         }
-        let mut torn = dir.clone();
-        for sector in (0..sectors).filter(|sector| arrived & (1 << sector) == 0) {
-            torn.file(FIRST)[last + sector * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES].fill(0);
-        }
-        let (_, found) = torn.recover(true).unwrap();
-        let expected = if arrived.count_ones() == sectors as u32 { 5 } else { 4 };
-        assert_eq!(found, records[..expected], "sectors {arrived:b}");
     }
 }
 
-/// Reads the first segment to its end, through a window of this size.
-fn read_through(dir: &mut MemoryDir, window_bytes: u64) -> Result<(Recovered, Vec<Record>), RecoveryError> {
+/// Reads a segment to its end, through a window of this size.
+fn read_through(
+    dir: &mut MemoryDir,
+    epoch: SegmentEpoch,
+    window_bytes: u64,
+) -> Result<(Recovered, Vec<Record>), RecoveryError> {
     let mut reader = LogReader::new(dir, IDENTITY, CONFIG);
     reader.window = Window::of_size(window_bytes);
     let mut records = Vec::new();
-    let FirstWrite::Header(header, after_header) = reader.first_write(FIRST)? else {
+    let FirstWrite::Header(header, after_header) = reader.first_write(epoch)? else {
         return Ok((Recovered::starting_with(&SegmentHeader::default()), records));
     };
     let mut recovered = Recovered::starting_with(&header);
-    let segment = SegmentWithHeader { epoch: FIRST, header: *header, after_header };
+    let segment = SegmentWithHeader { epoch, header: *header, after_header };
     reader.replay_segment(&segment, None, &mut recovered, &mut |_, record| {
         records.push(record);
         Ok(())
@@ -483,30 +517,38 @@ fn read_through(dir: &mut MemoryDir, window_bytes: u64) -> Result<(Recovered, Ve
 /// Each sector of the segment in turn is lost, gets a flipped bit, or is overwritten.
 #[test]
 fn the_size_of_the_window_changes_no_outcome() {
-    let (dir, ..) = small_log();
-    let damages: [fn(&mut [u8]); 3] = [|sector| sector.fill(0), |sector| sector[9] ^= 1, |sector| sector.fill(7)];
-    let mut cases = Vec::new();
-    for offset in (0..CONFIG.segment_bytes as usize).step_by(WAL_SECTOR_BYTES) {
-        for damage in damages {
-            let mut damaged = dir.clone();
-            damage(&mut damaged.file(FIRST)[offset..][..WAL_SECTOR_BYTES]);
-            let whole = read_through(&mut damaged, CONFIG.segment_bytes);
-            for blocks in [1, 3] {
-                assert_eq!(read_through(&mut damaged, blocks * WAL_BLOCK_BYTES as u64), whole, "byte {offset}");
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { dir, .. } = log.clone();
+        let damages: [fn(&mut [u8]); 3] = [|sector| sector.fill(0), |sector| sector[9] ^= 1, |sector| sector.fill(7)];
+        let mut cases = Vec::new();
+        for offset in (0..CONFIG.segment_bytes as usize).step_by(WAL_SECTOR_BYTES) {
+            for damage in damages {
+                let mut damaged = dir.clone();
+                damage(&mut damaged.file(log.epoch)[offset..][..WAL_SECTOR_BYTES]);
+                let whole = read_through(&mut damaged, log.epoch, CONFIG.segment_bytes);
+                for blocks in [1, 3] {
+                    assert_eq!(
+                        read_through(&mut damaged, log.epoch, blocks * WAL_BLOCK_BYTES as u64),
+                        whole,
+                        "byte {offset}"
+                    );
+                }
+                cases.push(whole.map_or_else(|error| error.case, |(recovered, _)| recovered.case));
             }
-            cases.push(whole.map_or_else(|error| error.case, |(recovered, _)| recovered.case));
         }
-    }
-    for case in [RecoveryCase::CleanEnd, RecoveryCase::TornTail, RecoveryCase::BytesBeyondEnd] {
-        assert!(cases.contains(&case), "{case:?}");
+        for case in [RecoveryCase::CleanEnd, RecoveryCase::TornTail, RecoveryCase::BytesBeyondEnd] {
+            assert!(cases.contains(&case), "{case:?}");
+        }
     }
 }
 
 #[test]
 fn a_write_in_the_last_window_shows_that_the_log_was_lost_and_not_torn() {
-    let (mut dir, ..) = small_log();
-    let offset = CONFIG.segment_bytes - WAL_BLOCK_BYTES as u64;
-    super::sector::spread(&[1], &mut dir.file(FIRST)[offset as usize..], IDENTITY.store, FIRST, offset);
-    let error = read_through(&mut dir, WAL_BLOCK_BYTES as u64).expect_err("the log is refused");
-    assert_eq!((error.case, error.offset), (RecoveryCase::BytesBeyondEnd, offset));
+    for log in FILE_USES.map(SmallLog::new) {
+        let SmallLog { mut dir, .. } = log.clone();
+        let offset = CONFIG.segment_bytes - WAL_BLOCK_BYTES as u64;
+        super::sector::spread(&[1], &mut dir.file(log.epoch)[offset as usize..], IDENTITY.store, log.epoch, offset);
+        let error = read_through(&mut dir, log.epoch, WAL_BLOCK_BYTES as u64).expect_err("the log is refused");
+        assert_eq!((error.case, error.offset), (RecoveryCase::BytesBeyondEnd, offset));
+    }
 }

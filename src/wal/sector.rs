@@ -8,12 +8,13 @@
 //!
 //! The stamp is computed from the sector's offset and from whether a write starts with it.
 //!
-//! A disk writes a sector whole or not at all, and a segment is zeroed durably before use. So after a crash, a sector
-//! of an unfinished write is either all zero (it never reached the disk) or begins with the one stamp that is valid at
-//! this offset (it did). Anything else, such as a flipped bit, a misdirected write or a stale block, is corruption and
-//! not a torn write (rule W3). Padding at the end of a write is stamped too, so every sector of a write can be checked.
-//! Only one write is in flight at a time, so if another write starts after a missing sector, that sector was lost and
-//! not torn.
+//! A disk writes a sector whole or not at all. Before a segment is used, each of its sectors is durably *blank*: all
+//! zero, or *stale*, which means that it has a stamp of the file's previous use. So after a crash, a sector of an
+//! unfinished write is either blank (it never reached the disk) or begins with the one stamp that is valid at this
+//! offset (it did). Anything else, such as a flipped bit, a misdirected write or a block of a still earlier use, is
+//! corruption and not a torn write (rule W3). Padding at the end of a write is stamped too, so every sector of a write
+//! can be checked. Only one write is in flight at a time, so if another write starts after a missing sector, that
+//! sector was lost and not torn.
 
 use super::record::u32_at;
 use crate::types::ids::{SegmentEpoch, StoreId};
@@ -21,14 +22,14 @@ use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::mix;
 
 /// Bytes of a sector's stamp.
-const STAMP_BYTES: usize = 4;
+pub const STAMP_BYTES: usize = 4;
 /// Stream bytes a sector carries.
 pub const SECTOR_DATA_BYTES: usize = WAL_SECTOR_BYTES - STAMP_BYTES;
 
 /// State of one sector on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sector {
-    /// All zero: never written since the segment was prepared.
+    /// Never written since the segment was prepared: all zero, or stale in a reused file.
     Blank,
     /// Carries the stamp for its offset, as the first sector of a write.
     Start,
@@ -45,6 +46,25 @@ pub enum Sector {
 fn stamp(store: StoreId, epoch: SegmentEpoch, sector: u64, starts: bool) -> u32 {
     let stamp = mix(mix(epoch.0 ^ (u64::from(store.0) << 48)) ^ sector) as u32;
     (if starts { !stamp } else { stamp }) | 1
+}
+
+/// Whether a file can keep the stamps of the segment `old` while it is the segment `new`. At every sector, each old
+/// stamp must differ from each new one in at least two bits. Otherwise a stale sector could pass for a written one, or
+/// one flipped bit could make an acknowledged write look torn. One file of 64 MiB in 256 fails this test.
+#[must_use]
+pub fn stamps_are_distinct(store: StoreId, old: SegmentEpoch, new: SegmentEpoch, segment_bytes: u64) -> bool {
+    let has_two_bits = |bits: u32| bits & bits.wrapping_sub(1) != 0;
+    (0..segment_bytes / WAL_SECTOR_BYTES as u64).all(|sector| {
+        let old = stamp(store, old, sector, false);
+        has_two_bits(old ^ stamp(store, new, sector, false)) && has_two_bits(old ^ stamp(store, new, sector, true))
+    })
+}
+
+/// In how many bits a sector's stamp differs from the nearer of the two that the segment `epoch` can have there.
+#[must_use]
+pub fn stamp_distance(sector: &[u8], store: StoreId, epoch: SegmentEpoch, number: u64) -> u32 {
+    let distance = |starts| (u32_at(sector, 0) ^ stamp(store, epoch, number, starts)).count_ones();
+    distance(true).min(distance(false))
 }
 
 /// Disk bytes of a write that carries `stream_bytes`.
@@ -86,7 +106,8 @@ pub fn gather(disk: &[u8], stream: &mut Vec<u8>) {
     }
 }
 
-/// Classifies one sector by its stamp; `number` is its position in the segment.
+/// Classifies one sector by its stamp; `number` is its position in the segment. Only the segment's header tells
+/// which stamps are stale, so here they are foreign.
 #[must_use]
 pub fn inspect(sector: &[u8], store: StoreId, epoch: SegmentEpoch, number: u64) -> Sector {
     let found = u32_at(sector, 0);

@@ -7,8 +7,8 @@
 //!   8  u128  cluster                  24  u64  node
 //!  32  u64   segment bytes            40  u64  bytes of a write, at most
 //!  48  u64   previous segment's epoch 56  u64  where in it the log ended
-//!  64  u32   chain there, u32 zero    72  u64  oldest epoch still needed
-//!  80  u64   LSN at the start of this segment
+//!  64  u32   chain there              68  u32  reuse distance; zero below format level 11
+//!  72  u64   oldest epoch needed      80  u64  LSN at the start of this segment
 //!  88  groups, 184 bytes each, ascending by shard:
 //!        u32 shard, u32 zero, u64 replica, u64 flags (1 removed, 2 split), u64 term, u64 vote, u64 commit,
 //!        u64 first index still in the log, u64 last index, u64 its term,
@@ -105,6 +105,9 @@ pub struct SegmentHeader {
     pub write_bytes_max: u64,
     /// Where the log ended before this segment.
     pub previous: SegmentEnd,
+    /// This segment's epoch minus that of the file's previous use, whose sectors may remain in unused space. 0 if the
+    /// whole file was zeroed.
+    pub reuse_distance: u32,
     /// Segments below this epoch are no longer needed.
     pub oldest: SegmentEpoch,
     /// Position of the stream at this segment's start.
@@ -120,6 +123,12 @@ impl SegmentHeader {
         FIXED_BYTES + groups * GROUP_BYTES
     }
 
+    /// The segment whose stale sectors remain in the file, if this is the header of the segment `epoch`.
+    #[must_use]
+    pub fn previous_use(&self, epoch: SegmentEpoch) -> Option<SegmentEpoch> {
+        epoch.0.checked_sub(self.reuse_distance.into()).map(SegmentEpoch).filter(|previous| *previous < epoch)
+    }
+
     /// The payload, in the layout at the top of this file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -133,7 +142,7 @@ impl SegmentHeader {
             self.write_bytes_max,
             self.previous.epoch.0,
             self.previous.offset,
-            u64::from(self.previous.chain),
+            u64::from(self.previous.chain) | u64::from(self.reuse_distance) << 32,
             self.oldest.0,
             self.start.0,
         ] {
@@ -174,7 +183,6 @@ impl SegmentHeader {
 
         // The length is right, so no read below is out of bounds.
         let number = |at| u64_at(bytes, at);
-        let narrow = |at| u32::try_from(number(at)).map_err(|_| "a 32-bit field of the segment header is too large");
         let groups = bytes[FIXED_BYTES..]
             .chunks_exact(GROUP_BYTES)
             .map(|group| {
@@ -205,7 +213,8 @@ impl SegmentHeader {
             node: NodeId(number(24)),
             segment_bytes: number(32),
             write_bytes_max: number(40),
-            previous: SegmentEnd { epoch: SegmentEpoch(number(48)), offset: number(56), chain: narrow(64)? },
+            previous: SegmentEnd { epoch: SegmentEpoch(number(48)), offset: number(56), chain: u32_at(bytes, 64) },
+            reuse_distance: u32_at(bytes, 68),
             oldest: SegmentEpoch(number(72)),
             start: Lsn(number(80)),
             groups,
@@ -225,6 +234,7 @@ mod tests {
             segment_bytes: 1 << 26,
             write_bytes_max: 1 << 21,
             previous: SegmentEnd { epoch: SegmentEpoch(3), offset: 8_192, chain: 0xdead_beef },
+            reuse_distance: 3,
             oldest: SegmentEpoch(2),
             start: Lsn(99),
             groups: (0..3)
@@ -232,6 +242,7 @@ mod tests {
                 .collect(),
         };
         let bytes = header.encode();
+        assert_eq!(bytes[64..72], [0xef, 0xbe, 0xad, 0xde, 3, 0, 0, 0]);
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header.clone()));
         for len in 0..bytes.len() {
             assert!(SegmentHeader::decode(&bytes[..len]).is_err());

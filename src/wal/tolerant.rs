@@ -15,11 +15,12 @@
 //! (rule W2) and segments that were merged into a later one, even if headers are damaged.
 //!
 //! If [`recovery`](super::recovery) accepts a log, this reader returns the same records and no gap. It shares the limit
-//! of recovery: a last write that reads as zeros looks like one that never happened.
+//! of recovery: a last write that reads as blank looks like one that never happened. If the newest segment is in a
+//! recycled file and its header is lost, stale sectors cannot be told from overwritten ones, so the end counts as damaged.
 
 use super::disk_op::{AlignedBuffer, parse_segment_file_name};
 use super::record::{Chain, RECORD_HEADER_BYTES, RecordHeader, RecordKind, u32_at, u64_at};
-use super::recovery::{FirstWrite, FoundWrite, LogReader, parse_record};
+use super::recovery::{FirstWrite, FoundWrite, LogReader, UnusedSpace, parse_record};
 use super::sector::{Sector, disk_bytes, gather, is_zero};
 use super::segment::{GroupState, SegmentHeader};
 use super::writer::WRITE_START_BYTES;
@@ -294,6 +295,7 @@ impl<'d> Scanner<'d> {
         let mut offset = 0;
         let mut ends_cleanly = true;
         let length = self.reader.window.bytes.len();
+        self.reader.unused = UnusedSpace::Unknown;
         while offset < length {
             let mut probe = chain;
             if is_newest
@@ -309,7 +311,13 @@ impl<'d> Scanner<'d> {
             let next_start = (offset..length).step_by(WAL_BLOCK_BYTES).skip(1).find(is_start).unwrap_or(length);
             let end = next_start.min(offset + self.reader.config.write_bytes_max);
             gather(&self.reader.window.bytes[offset..end], &mut self.stream);
-            let complete = scan_write(&self.stream, is_start(&offset), &mut chain, visit);
+            let is_stamped = is_start(&offset);
+            let complete = scan_write(&self.stream, is_stamped, &mut chain, &mut |item| {
+                if let Item::Header(header) = &item {
+                    self.reader.unused = UnusedSpace::of(epoch, header);
+                }
+                visit(item);
+            });
             ends_cleanly = complete.is_some();
             offset = complete.map_or(next_start, |stream_bytes| offset + disk_bytes(stream_bytes));
         }

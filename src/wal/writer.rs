@@ -10,6 +10,8 @@
 //! header, which is durable before any record follows. A failed write or sync poisons the log for good: the store
 //! stops, and nothing is retried on the same file.
 //!
+//! A recycled file needs only a few of those zeros (`recycler`).
+//!
 //! A full disk is only noticed while a segment is being prepared. The last prepared segment is kept as a reserve:
 //! [`Wal::accepts`] returns false before increments would use it.
 //!
@@ -20,6 +22,7 @@
 
 mod abandon;
 mod merge;
+mod recycler;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,9 +33,10 @@ use super::sector::{disk_bytes, spread, stream_capacity};
 use super::segment::{GroupState, SegmentEnd, SegmentHeader};
 use super::{WalConfig, WalIdentity};
 use crate::mutant::mutant;
-use crate::types::ids::{EntryId, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
+use crate::types::ids::{EntryId, FormatLevel, Index, Lsn, Micros, ReplicaId, SegmentEpoch, ShardId, Term};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_PREPARE_RETRY_MICROS, WAL_SEGMENTS_AHEAD};
 use crate::wal::{CheckpointPair, DiskDone, DiskError};
+use recycler::Recycler;
 
 /// Stream bytes of the `WriteStart` record that begins every write.
 pub(super) const WRITE_START_BYTES: usize = RECORD_HEADER_BYTES + 8;
@@ -56,17 +60,15 @@ pub struct Wal {
     previous: SegmentEnd,
     /// Published segments that hold records that are still needed, oldest first, the current one last.
     segments: VecDeque<UsedSegment>,
-    /// First segment of this process. Files of earlier processes are never reused, only removed: a write that was in
-    /// flight when such a process died may still reach them.
-    first_own: SegmentEpoch,
     /// How many segments have been freed since the start.
     freed_count: u64,
-    /// Segments that are no longer needed, whose files can be recycled.
-    freed: VecDeque<SegmentEpoch>,
-    /// Segments that are no longer needed and will be removed.
-    to_remove: VecDeque<SegmentEpoch>,
+    recycler: Recycler,
+    /// No program below this format level will read the log.
+    level: FormatLevel,
     /// The newest segment that has to leave the log because of damage or a purge (`abandon.rs`).
     abandoned: Option<SegmentEpoch>,
+    /// Spare segments up to this epoch may hold deleted keys, so each is abandoned as soon as it begins.
+    purge_through: Option<SegmentEpoch>,
     /// For each group, the index up to which its entries are no longer needed.
     released: BTreeMap<ShardId, Index>,
     prepared: VecDeque<SegmentEpoch>,
@@ -198,11 +200,11 @@ impl Wal {
             current: None,
             previous: recovered.end,
             segments: recovered.segments.iter().cloned().collect(),
-            first_own: recovered.end.epoch.next(),
             freed_count: 0,
-            freed: VecDeque::new(),
-            to_remove: VecDeque::new(),
+            recycler: Recycler::new(identity.store, config),
+            level: FormatLevel::FIRST,
             abandoned: None,
+            purge_through: None,
             released: recovered.groups.iter().map(|(&shard, group)| (shard, group.released())).collect(),
             prepared: VecDeque::new(),
             next_epoch: recovered.end.epoch.next(),
@@ -218,6 +220,16 @@ impl Wal {
             spare_buffer: None,
             stream: Vec::new(),
         }
+    }
+
+    /// Lets the log use the formats of a level. The node must have saved durably that no older program may start.
+    pub fn set_level(&mut self, level: FormatLevel) {
+        self.level = level;
+    }
+
+    /// Removes most of the files that wait for reuse, because a store on this disk lacks space.
+    pub fn shrink_pool(&mut self, now: Micros) {
+        self.recycler.shrink(now);
     }
 
     /// Appends a record. It is durable once [`Wal::durable`] has reached the returned position.
@@ -334,7 +346,7 @@ impl Wal {
     /// Number of segment files, including prepared and freed ones.
     #[must_use]
     pub fn segment_files(&self) -> usize {
-        self.segments.len() + self.prepared.len() + self.freed.len() + self.to_remove.len()
+        self.segments.len() + self.prepared.len() + self.recycler.pooled_files() + self.recycler.to_remove.len()
     }
 
     /// Bytes of a segment file.
@@ -421,12 +433,12 @@ impl Wal {
             return;
         }
         match self.write.take_if(|write| write.op == done.id) {
-            Some(write) => self.write_done(&write, done.result),
+            Some(write) => self.write_done(now, &write, done.result),
             None => self.preparation_done(now, done.id, done.result),
         }
     }
 
-    fn write_done(&mut self, write: &WriteUnderWay, result: Result<(), DiskError>) {
+    fn write_done(&mut self, now: Micros, write: &WriteUnderWay, result: Result<(), DiskError>) {
         // After a failed write or sync, nobody knows what the disk holds. A retry could succeed without the data.
         if let Err(error) = result
             && !mutant!("failed-writes-ignored")
@@ -442,16 +454,13 @@ impl Wal {
             self.has_durable_segment = true;
             while let Some(segment) = self.segments.pop_front_if(|segment| segment.epoch < oldest) {
                 self.freed_count += 1;
-                let own = segment.epoch >= self.first_own || mutant!("dead-files-recycled");
-                let reusable = own && self.freed.len() < WAL_SEGMENTS_AHEAD && Some(segment.epoch) > self.abandoned;
-                let queue = if reusable { &mut self.freed } else { &mut self.to_remove };
-                queue.push_back(segment.epoch);
+                self.recycler.free(segment.epoch, Some(segment.epoch) <= self.abandoned);
             }
+            self.recycler.trim(now, self.segments.len());
 
             // Older files may still wait for recycling. In a quiet log they would keep their deleted keys.
             if let Some(abandoned) = self.abandoned.take_if(|abandoned| *abandoned < oldest) {
-                let older = self.freed.partition_point(|epoch| *epoch < abandoned);
-                self.to_remove.extend(self.freed.drain(..older));
+                self.recycler.remove_before(abandoned);
             }
         }
     }
@@ -465,6 +474,11 @@ impl Wal {
             Preparation::Removing { op, epoch } if op == id => return self.removal_done(now, epoch, result),
             _ => unreachable!("the end of an operation that is not under way"),
         };
+
+        // If it was the rename that failed, a recycled file still has its old name.
+        if let (PrepareStep::Zero { recycle }, Err(_)) = (step, &result) {
+            self.recycler.to_remove.extend(recycle);
+        }
 
         match (step, result) {
             (PrepareStep::Discard, _) => {
@@ -508,10 +522,6 @@ impl Wal {
         if step == PrepareStep::SyncDir || !self.has_durable_segment {
             return self.poison(why);
         }
-        if let PrepareStep::Zero { recycle } = step {
-            // It may still have its old name.
-            self.to_remove.extend(recycle);
-        }
         self.directory_fault = Some(why);
         self.prepare(epoch, PrepareStep::Discard, DiskAction::Discard { epoch });
     }
@@ -519,7 +529,7 @@ impl Wal {
     fn removal_done(&mut self, now: Micros, epoch: SegmentEpoch, result: Result<(), DiskError>) {
         if let Err(error) = result {
             self.directory_fault = Some(format!("removing segment {epoch} failed: {error}"));
-            self.to_remove.push_front(epoch);
+            self.recycler.to_remove.push_front(epoch);
             self.preparation = Preparation::Waiting { until: now.plus(WAL_PREPARE_RETRY_MICROS) };
             return;
         }
@@ -561,16 +571,19 @@ impl Wal {
         }
 
         // On a full disk, first remove old segments, then prepare new ones.
-        let makes_room = self.disk_full && self.freed.is_empty() && !self.to_remove.is_empty();
+        let makes_room = self.disk_full && self.recycler.pooled_files() == 0 && !self.recycler.to_remove.is_empty();
         if self.prepared.len() < WAL_SEGMENTS_AHEAD && !makes_room {
+            // During a purge, stale sectors would carry deleted keys into the new segment.
+            let may_keep =
+                (self.level >= FormatLevel::LOG_REUSE || mutant!("reuse-before-level")) && self.abandoned.is_none();
             let epoch = self.next_epoch;
-            let recycle = self.freed.pop_front();
+            let recycle = self.recycler.take_for(epoch, may_keep);
             self.prepare(
                 epoch,
-                PrepareStep::Zero { recycle },
+                PrepareStep::Zero { recycle: recycle.as_ref().map(|file| file.epoch) },
                 DiskAction::Zero { epoch, recycle, bytes: self.config.segment_bytes },
             );
-        } else if let Some(epoch) = self.to_remove.pop_front() {
+        } else if let Some(epoch) = self.recycler.to_remove.pop_front() {
             let op = self.push_op(DiskAction::Remove { epoch });
             self.preparation = Preparation::Removing { op, epoch };
         }
@@ -626,10 +639,9 @@ impl Wal {
     /// Ends the current segment, and begins the prepared segment `epoch` with a write of its header.
     fn write_header(&mut self, epoch: SegmentEpoch) {
         // The header names the end of the segment before, so that recovery can tell a complete segment from a cut one.
-        let previous = self.current.take().map_or(self.previous, |current| SegmentEnd {
-            epoch: current.epoch,
-            offset: current.offset,
-            chain: current.chain,
+        let previous = self.current.take().map_or(self.previous, |CurrentSegment { epoch, offset, chain }| {
+            self.recycler.note_end(epoch, offset);
+            SegmentEnd { epoch, offset, chain }
         });
         if let Some(full) = self.segments.back_mut() {
             *full = UsedSegment::ending(full.epoch, full.end, &self.groups);
@@ -643,6 +655,7 @@ impl Wal {
             segment_bytes: self.config.segment_bytes,
             write_bytes_max: self.config.write_bytes_max as u64,
             previous,
+            reuse_distance: self.recycler.begin_segment(epoch),
             oldest,
             start: self.submitted,
             groups: self.groups.iter().map(in_header).collect(),
@@ -659,6 +672,12 @@ impl Wal {
         self.current = Some(CurrentSegment { epoch, offset: 0, chain: chain.crc });
         self.segments.push_back(UsedSegment { epoch, end: self.submitted, last: Vec::new() });
         self.submit_write(Some(oldest));
+
+        // Only now: before a segment is part of the log, it has no entries to release. So abandoning it earlier would
+        // free all segments before it, needed or not.
+        if Some(epoch) <= self.purge_through {
+            self.abandon(epoch);
+        }
     }
 
     /// Starts a write of pending records to the current segment.

@@ -146,7 +146,7 @@ fn files_of_a_dead_process_are_removed_and_never_used_again() {
             wal.take_ops(NOW, &mut ops);
             for op in ops.drain(..) {
                 match op.action {
-                    DiskAction::Zero { recycle: Some(old), .. } => assert!(old > SegmentEpoch(1)),
+                    DiskAction::Zero { recycle: Some(ref old), .. } => assert!(old.epoch > SegmentEpoch(1)),
                     DiskAction::Remove { epoch } => removed.push(epoch),
                     _ => {}
                 }

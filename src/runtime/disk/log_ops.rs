@@ -14,10 +14,13 @@
 //! Discard             Discard ──► done
 //! ```
 //!
+//! `Fill` skips the range that a recycled file keeps. After `Clear` the file is new, and all of it is filled.
+//!
 //! While a log of the node is in use, `Pause` steps may come before each `Fill` (`fill_pace`).
 
 use std::ffi::CString;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -29,10 +32,11 @@ use super::fill_pace::FillPace;
 use super::open_file::OpenFile;
 use super::sync_method::SyncMethod;
 use super::syscall::{Submission, Syscall};
+use crate::mutant::mutant;
 use crate::runtime::disk::segment_dir::disk_error;
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::WAL_BLOCK_BYTES;
-use crate::wal::{AlignedBuffer, DiskError, segment_file_name, unfinished_file_name};
+use crate::wal::{AlignedBuffer, DiskError, Recycled, segment_file_name, unfinished_file_name};
 
 /// Why an action cannot be started.
 pub(super) struct Refusal {
@@ -114,10 +118,11 @@ impl Append {
 }
 
 /// The unfinished segment file that a chain of steps makes.
-#[derive(Clone, Copy)]
 pub(super) struct NewSegment {
     pub(super) epoch: SegmentEpoch,
     pub(super) bytes: u64,
+    /// The bytes that are not filled with zeros.
+    keep: Range<u64>,
 }
 
 /// One request to the kernel, with all memory that it refers to.
@@ -144,18 +149,20 @@ pub(super) enum LogStep {
 pub(super) enum LogProgress {
     /// Another step follows.
     Next(LogStep),
-    /// A segment file of zeros was made, and is open.
+    /// A blank segment file was made, and is open.
     Made(SegmentEpoch, Rc<OpenFile>),
     /// The operation has ended.
     Done(Result<(), DiskError>),
 }
 
 impl LogStep {
-    pub(super) fn zero(epoch: SegmentEpoch, recycle: Option<SegmentEpoch>, bytes: u64) -> LogStep {
-        let blank = NewSegment { epoch, bytes };
+    pub(super) fn zero(epoch: SegmentEpoch, recycle: Option<Recycled>, bytes: u64) -> LogStep {
+        let blank = |keep| NewSegment { epoch, bytes, keep };
         match recycle {
-            Some(freed) => LogStep::Recycle { from: published(freed), to: unfinished(epoch), blank },
-            None => LogStep::Clear { name: unfinished(epoch), blank },
+            Some(freed) => {
+                LogStep::Recycle { from: published(freed.epoch), to: unfinished(epoch), blank: blank(freed.keep) }
+            }
+            None => LogStep::Clear { name: unfinished(epoch), blank: blank(0..0) },
         }
     }
 
@@ -171,16 +178,22 @@ impl LogStep {
         LogStep::Discard { name: published(epoch) }
     }
 
-    /// The step that continues to fill a file at an offset.
-    fn fill(file: Rc<OpenFile>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogStep {
+    /// Continues to fill a file at an offset, or ends if nothing is left to fill.
+    fn fill(file: Rc<OpenFile>, offset: u64, blank: NewSegment, site: &mut LogDirHandle) -> LogProgress {
+        let offset = if blank.keep.contains(&offset) { blank.keep.end } else { offset };
+        if offset >= blank.bytes {
+            return LogProgress::Made(blank.epoch, file);
+        }
+
+        let end = if offset < blank.keep.start { blank.keep.start } else { blank.bytes };
         let now = Instant::now();
-        match site.pace.next_piece(now, blank.bytes) {
+        LogProgress::Next(match site.pace.next_piece(now, blank.bytes) {
             Some(piece) => {
-                let bytes = (blank.bytes - offset).min(piece.min(site.zeros.len()) as u64) as u32;
+                let bytes = (end - offset).min(piece.min(site.zeros.len()) as u64) as u32;
                 LogStep::Fill { file, offset, bytes, zeros: site.zeros.clone(), blank }
             }
             None => LogStep::Pause { file, offset, time: site.pace.next_pause(now), blank },
-        }
+        })
     }
 
     /// The system call of this step.
@@ -221,7 +234,8 @@ impl LogStep {
                 LogProgress::Next(LogStep::Clear { name: to, blank })
             }
             (LogStep::Clear { name, blank }, answer) if is_gone(&answer) => {
-                LogProgress::Next(LogStep::Open { name, create: true, blank })
+                let keep = if mutant!("new-file-keeps") { blank.keep } else { 0..0 };
+                LogProgress::Next(LogStep::Open { name, create: true, blank: NewSegment { keep, ..blank } })
             }
             (LogStep::Open { name, create, blank }, Ok(number)) => {
                 let file = opened(number);
@@ -232,21 +246,18 @@ impl LogStep {
                 if create && !file.status.has_room(blank.bytes) {
                     return LogProgress::Done(Err(DiskError::Full));
                 }
-                LogProgress::Next(LogStep::fill(Rc::new(file), 0, blank, site))
+                LogStep::fill(Rc::new(file), 0, blank, site)
             }
 
             // Filling the file with zeros. io_uring reports the end of a sleep as an error.
-            (LogStep::Pause { file, offset, blank, .. }, _) => {
-                LogProgress::Next(LogStep::fill(file, offset, blank, site))
-            }
+            (LogStep::Pause { file, offset, blank, .. }, _) => LogStep::fill(file, offset, blank, site),
             (LogStep::Fill { file, offset, blank, .. }, Ok(count)) => {
                 // A short write is no error here. The next write continues at the last block boundary, or gets
                 // the error.
                 let whole_blocks = u64::from(count) / WAL_BLOCK_BYTES as u64 * WAL_BLOCK_BYTES as u64;
-                match offset + whole_blocks {
-                    end if end >= blank.bytes => LogProgress::Made(blank.epoch, file),
-                    end if end > offset => LogProgress::Next(LogStep::fill(file, end, blank, site)),
-                    _ => LogProgress::Done(Err(DiskError::Failed(format!("{what}: only {count} bytes were written")))),
+                match whole_blocks {
+                    0 => LogProgress::Done(Err(DiskError::Failed(format!("{what}: only {count} bytes were written")))),
+                    _ => LogStep::fill(file, offset + whole_blocks, blank, site),
                 }
             }
 

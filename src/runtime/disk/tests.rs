@@ -1,5 +1,7 @@
 //! Tests of the disk with the real kernel and file system. They use io_uring if it works, unless `DKC_IO` is `threads`.
 
+mod reuse;
+
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,7 +16,7 @@ use crate::store::checkpoint::{CheckpointDir, FileAction, RESERVE_FILE_NAME};
 use crate::types::disk_io::DiskIo;
 use crate::types::ids::{CheckpointNumber, ShardId, StoreId};
 use crate::types::limits::{APPEND_TRIAL_EVERY_MIN, WAL_BLOCK_BYTES, WAL_SEGMENT_BYTES_MIN, WAL_WRITE_BYTES_MAX};
-use crate::wal::{CheckpointFile, SegmentDir};
+use crate::wal::{CheckpointFile, Recycled, SegmentDir};
 
 const SEGMENT_BYTES: u64 = WAL_SEGMENT_BYTES_MIN + WAL_BLOCK_BYTES as u64;
 
@@ -30,7 +32,10 @@ impl Bench {
     fn new(directory: &LogDirectory) -> Bench {
         let wants_threads = std::env::var("DKC_IO").is_ok_and(|io| io == "threads");
         let ring = BackEnd::new(DiskIo::Uring, &[]).ok().filter(|_| !wants_threads);
-        let back_end = ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads, &[]).expect("threads start"));
+        Bench::with(directory, ring.unwrap_or_else(|| BackEnd::new(DiskIo::Threads, &[]).expect("threads start")))
+    }
+
+    fn with(directory: &LogDirectory, back_end: BackEnd) -> Bench {
         let pace = FillPace::new(fill_pace::NodeFillPace::new(1), StoreId(0));
         let disk = Disk::open(directory, back_end, pace).expect("a handle");
         let epoll = Epoll::new().expect("a descriptor");
@@ -100,7 +105,7 @@ impl Bench {
     }
 
     /// Makes a segment of zeros, published and durable.
-    fn make(&mut self, epoch: SegmentEpoch, recycle: Option<SegmentEpoch>, bytes: u64) {
+    fn make(&mut self, epoch: SegmentEpoch, recycle: Option<Recycled>, bytes: u64) {
         self.succeed(DiskAction::Zero { epoch, recycle, bytes });
         self.succeed(DiskAction::SyncFile { epoch });
         self.succeed(DiskAction::Publish { epoch });
@@ -195,7 +200,7 @@ fn a_recycled_segment_keeps_its_file_and_loses_its_content() {
     bench.succeed(DiskAction::Write { epoch: first, offset: 0, buffer });
     let inode_before = inode(&directory, "0000000000000001.wal");
 
-    bench.make(second, Some(first), SEGMENT_BYTES);
+    bench.make(second, Some(Recycled { epoch: first, keep: 0..0 }), SEGMENT_BYTES);
     assert_eq!(inode(&directory, "0000000000000002.wal"), inode_before);
     assert_eq!(inode(&directory, "0000000000000001.wal"), None);
     assert!(contents(&mut directory, second, SEGMENT_BYTES).iter().all(|&byte| byte == 0));
@@ -208,7 +213,11 @@ fn recycling_makes_the_right_length_and_can_be_tried_again() {
     let mut bench = Bench::new(&directory);
     bench.make(SegmentEpoch(1), None, 2 * SEGMENT_BYTES);
     // The configured segment size was larger before.
-    let zero = || DiskAction::Zero { epoch: SegmentEpoch(2), recycle: Some(SegmentEpoch(1)), bytes: SEGMENT_BYTES };
+    let zero = || DiskAction::Zero {
+        epoch: SegmentEpoch(2),
+        recycle: Some(Recycled { epoch: SegmentEpoch(1), keep: 0..0 }),
+        bytes: SEGMENT_BYTES,
+    };
     bench.succeed(zero());
     // Segment 1 is gone now, and its successor exists unfinished.
     bench.succeed(zero());

@@ -2,16 +2,23 @@
 //! can tell those from writes that did not happen.
 
 use crate::sim::host::MemoryDir;
+use crate::types::ids::StoreId;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::types::prng::Prng;
+use crate::wal::sector::{Sector, inspect};
 use crate::wal::segment::SegmentEnd;
 use crate::wal::{parse_segment_file_name, segment_file_name};
 
 /// Damages up to three places, and sometimes every checkpoint. The log ends at `end`.
-pub(super) fn inflict(dir: &mut MemoryDir, end: SegmentEnd, prng: &mut Prng) {
-    // Junk could complete a torn write, whose records are not in the true log.
+pub(super) fn inflict(dir: &mut MemoryDir, store: StoreId, end: SegmentEnd, prng: &mut Prng) {
+    // Junk could complete a torn write, whose records are not in the true log. Stale sectors stay.
     if let Some(newest) = dir.files.get_mut(&segment_file_name(end.epoch)) {
-        newest[end.offset as usize..].fill(0);
+        let sectors = (0..).zip(newest.chunks_exact_mut(WAL_SECTOR_BYTES));
+        for (number, sector) in sectors.skip(end.offset as usize / WAL_SECTOR_BYTES) {
+            if inspect(sector, store, end.epoch, number) != Sector::Foreign {
+                sector.fill(0);
+            }
+        }
     }
     for _ in 0..=prng.below(3) {
         let is_log = dir.checkpoints.is_empty() || prng.chance(3, 4);

@@ -88,7 +88,7 @@ impl Drill<'_> {
             let store = WalIdentity { cluster, node: id, store: StoreId(number) };
             let mut truth = TrueStore::read(&mut dir, store, wal, self.ledger)?;
             if self.damages_files {
-                damage::inflict(&mut dir, truth.end, &mut self.prng);
+                damage::inflict(&mut dir, store.store, truth.end, &mut self.prng);
                 truth.note_damage(&mut dir, store, wal);
             }
             let pool = &Pool::borrowed();

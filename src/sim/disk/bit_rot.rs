@@ -8,6 +8,9 @@ use std::rc::Rc;
 use super::SimDisk;
 use super::names::FileId;
 use crate::store::scrub::ScrubFile;
+use crate::types::ids::SegmentEpoch;
+use crate::types::limits::WAL_SECTOR_BYTES;
+use crate::wal::sector::STAMP_BYTES;
 
 /// A flipped bit that the store has not repaired.
 #[derive(Clone, Debug)]
@@ -47,6 +50,15 @@ impl SimDisk {
 
     pub(super) fn undo_rot(&mut self) {
         std::mem::take(&mut self.rotten).iter().for_each(|bit| self.flip(bit));
+    }
+
+    /// A segment is recycled before its rot was found. Rot in stale data stays, and must be harmless. Rot in a stale
+    /// stamp is unrepaired damage that a restart may refuse, so it is restored while the file still has its name.
+    pub(super) fn undo_rot_in_stamps(&mut self, epoch: SegmentEpoch) {
+        let is_in_stamp =
+            |bit: &mut RottenBit| bit.file == ScrubFile::Segment(epoch) && bit.byte % WAL_SECTOR_BYTES < STAMP_BYTES;
+        let bits: Vec<RottenBit> = self.rotten.extract_if(.., is_in_stamp).collect();
+        bits.iter().for_each(|bit| self.flip(bit));
     }
 
     /// Does nothing if the file was recycled or removed.

@@ -65,10 +65,13 @@ impl MemoryDir {
                 if self.full && recycle.is_none() {
                     return (Err(DiskError::Full), None);
                 }
+                let mut file = vec![0; bytes as usize];
                 if let Some(old) = recycle {
-                    self.files.remove(&segment_file_name(old)).expect("a freed segment exists");
+                    let content = self.files.remove(&segment_file_name(old.epoch)).expect("a freed segment exists");
+                    let keep = old.keep.start as usize..old.keep.end as usize;
+                    file[keep.clone()].copy_from_slice(&content[keep]);
                 }
-                self.files.insert(unfinished_file_name(epoch), vec![0; bytes as usize]);
+                self.files.insert(unfinished_file_name(epoch), file);
             }
             DiskAction::Publish { epoch } => {
                 let file = self.files.remove(&unfinished_file_name(epoch)).expect("an unfinished segment exists");

@@ -2,6 +2,8 @@
 //! [`Server`] puts sockets in front of them, for tests of clients.
 
 #[cfg(test)]
+mod busy_log;
+#[cfg(test)]
 mod client;
 mod cluster;
 mod core_host;
@@ -11,6 +13,8 @@ mod ports;
 mod server;
 mod store;
 
+#[cfg(test)]
+pub(crate) use busy_log::BusyLog;
 pub use cluster::{ClusterHost, SentMessage, location};
 pub use core_host::{CoreHost, SECRET, gateway_config};
 pub use memory_dir::{LogWrite, MemoryDir};

@@ -32,7 +32,9 @@ impl DiskQueue {
     pub(in crate::sim) fn submit(&mut self, now: Micros, action: &DiskAction) -> Micros {
         match action {
             DiskAction::Write { buffer, .. } => self.transfer(now, buffer.len() as u64).plus(self.speed.sync_micros),
-            DiskAction::Zero { bytes, .. } => self.transfer(now, *bytes),
+            DiskAction::Zero { bytes, recycle, .. } => {
+                self.transfer(now, bytes - recycle.as_ref().map_or(0, |old| old.keep.end - old.keep.start))
+            }
             DiskAction::SyncFile { .. } | DiskAction::SyncDir => self.transfer(now, 0).plus(self.speed.sync_micros),
             DiskAction::Publish { .. } | DiskAction::Discard { .. } | DiskAction::Remove { .. } => now,
         }

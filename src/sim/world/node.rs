@@ -370,6 +370,10 @@ impl World {
         for op in output.disk {
             self.report.recycled +=
                 u64::from(matches!(op.action, DiskAction::Zero { recycle: Some(_), .. } | DiskAction::Remove { .. }));
+            if matches!(&op.action, DiskAction::Zero { recycle: Some(old), .. } if !old.keep.is_empty()) {
+                self.check_level(node, FormatLevel::LOG_REUSE, "a reused segment")?;
+                self.report.reused += 1;
+            }
             let due = self.nodes[node].disk_queue.submit(self.now, &op.action);
             self.nodes[node].disks[store].submit(op, due);
         }
@@ -691,6 +695,7 @@ impl World {
             if let Ok(read) = read.as_ref().map(|read| &read.groups) {
                 released.extend(records[before..].iter().filter(|record| is_released(read, record)).cloned());
             }
+            let ends_in_stale = read.as_ref().is_ok_and(|read| disk.has_stale_sector_at(config.store, read.end));
             let opened = Store::open(config.clone(), Pool::borrowed(), disk, opened_before, now, &mut |_| {});
             if disk.has_crashed() {
                 self.report.deaths_in_recovery += 1;
@@ -726,6 +731,8 @@ impl World {
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;
+            self.report.starts_in_reused += u64::from(ends_in_stale);
+            self.report.torn_in_reused += u64::from(ends_in_stale && found.log.case == RecoveryCase::TornTail);
             if !is_alone {
                 self.ledger.add_replayed(&store, &records[before..])?;
             }
@@ -811,6 +818,9 @@ fn gateway_config(config: &StoreConfig, addresses: Vec<StoreAddress>, first_gene
 
 /// Every checkpoint in force must be readable, unless one of its bits was flipped.
 fn check_restored(store: usize, found: &RecoveryReport, flipped: bool) -> Result<(), String> {
+    if let Some(note) = found.log.junk_notes().next().filter(|_| !flipped) {
+        return Err(format!("store {store} warns although nothing was damaged: {note}"));
+    }
     match found.shards.iter().flat_map(|shard| &shard.rejected).next() {
         Some((_, error)) if !flipped => Err(format!("store {store} rejects what nothing has damaged: {error}")),
         _ => Ok(()),

@@ -6,7 +6,7 @@
 //! So a purge is due when the state has shrunk to half of its peak, and has then kept its size for a while. A state
 //! that grows again, as after the end of a short period, needs no purge.
 //!
-//! A purge writes about twice the state that is left, and fills two new log segments with zeros. The stores of a node
+//! A purge writes about twice the state that is left, and zero-fills up to four log segments. The stores of a node
 //! share a disk, and a clear shrinks all of them at once. So they take turns: each waits a fixed time longer than the
 //! store before it.
 //!

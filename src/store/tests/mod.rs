@@ -14,6 +14,7 @@ mod idle;
 mod idle_sessions;
 mod install;
 mod leaders;
+mod log_reuse;
 mod moved_node;
 mod scan;
 mod scrub;

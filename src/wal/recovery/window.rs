@@ -1,7 +1,7 @@
 //! The part of a segment that recovery has in memory. All stores of a node start at once, so none reads a whole
 //! segment.
 
-use super::{LogReader, RecoveryError, io};
+use super::{LogReader, RecoveryError, UnusedSpace, io};
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
 use crate::wal::AlignedBuffer;
@@ -45,7 +45,8 @@ impl Window {
 
 impl LogReader<'_> {
     /// Begins to read the first `limit` bytes of a segment.
-    pub(super) fn load(&mut self, epoch: SegmentEpoch, limit: u64) -> Result<(), RecoveryError> {
+    pub(super) fn load(&mut self, epoch: SegmentEpoch, limit: u64, unused: UnusedSpace) -> Result<(), RecoveryError> {
+        self.unused = unused;
         self.window.limit = limit;
         self.move_window(epoch, 0)
     }

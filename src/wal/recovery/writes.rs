@@ -11,13 +11,18 @@
 //! A write fills whole blocks, and begins where the previous one ends. So if the block after the last write is blank,
 //! no write has followed. If that block holds anything else, it may be an acknowledged write that was overwritten.
 //!
+//! In a recycled file, stale sectors are blank too. Only their stamps are checked. A stale stamp with a flipped bit is
+//! not tolerated in the blank block, because it may as well be the stamp of a write with a flipped bit.
+//!
 //! The write of a dead process may reach the disk between two reads. So one classification reads no sector twice.
 
 use super::{LogReader, RecoveryCase, RecoveryError, refusal};
+use crate::mutant::mutant;
 use crate::types::ids::SegmentEpoch;
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::record::{Chain, RecordKind, u64_at};
-use crate::wal::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero};
+use crate::wal::record::{Chain, RecordKind, u32_at, u64_at};
+use crate::wal::sector::{SECTOR_DATA_BYTES, Sector, disk_bytes, inspect, is_zero, stamp_distance};
+use crate::wal::segment::SegmentHeader;
 use crate::wal::writer::WRITE_START_BYTES;
 
 const BLOCK_SECTORS: u64 = (WAL_BLOCK_BYTES / WAL_SECTOR_BYTES) as u64;
@@ -32,12 +37,32 @@ pub(in crate::wal) enum FoundWrite {
     Whole(u64),
 }
 
+/// What the sectors of a segment held before it was used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::wal) enum UnusedSpace {
+    /// No header has been read: zeros in the head, and possibly stale sectors of any epoch after it.
+    Unknown,
+    /// Only zeros.
+    Zeros,
+    /// Zeros, and stale sectors of this epoch.
+    Stale(SegmentEpoch),
+}
+
+impl UnusedSpace {
+    /// What the header of the segment `epoch` says.
+    pub(in crate::wal) fn of(epoch: SegmentEpoch, header: &SegmentHeader) -> UnusedSpace {
+        header.previous_use(epoch).map_or(UnusedSpace::Zeros, UnusedSpace::Stale)
+    }
+}
+
 /// What was read in a sector.
 #[derive(Clone, Copy)]
 pub(super) struct SeenSector {
     kind: Sector,
-    /// Whether it is blank except for one flipped bit.
+    /// Whether it is zero except for one flipped bit.
     has_one_bit: bool,
+    /// Whether one flipped bit separates it from a zero or stale sector. The next read may find it blank.
+    is_almost_blank: bool,
 }
 
 impl LogReader<'_> {
@@ -74,7 +99,7 @@ impl LogReader<'_> {
             let seen = self.see(epoch, number)?;
             match seen.kind {
                 Sector::Within => {}
-                Sector::Foreign if number >= padding && !seen.has_one_bit => _ = self.junk.insert(epoch),
+                Sector::Foreign if number >= padding && !seen.is_almost_blank => _ = self.junk.insert(epoch),
                 Sector::Foreign | Sector::Start => return Err(foreign(epoch, number)),
                 Sector::Blank => return self.check_last_write(epoch, first + 1, end).map(|()| FoundWrite::Torn),
             }
@@ -131,7 +156,9 @@ impl LogReader<'_> {
                 Sector::Blank => continue,
                 Sector::Within if number < end => continue,
                 Sector::Foreign if number >= end + BLOCK_SECTORS || seen.has_one_bit => {
-                    self.junk.insert(epoch);
+                    if !self.may_be_stale(number) {
+                        self.junk.insert(epoch);
+                    }
                     continue;
                 }
                 Sector::Start | Sector::Within => RecoveryCase::BytesBeyondEnd,
@@ -141,6 +168,13 @@ impl LogReader<'_> {
             return Err(refusal(case, epoch, number * WAL_SECTOR_BYTES as u64, what));
         }
         Ok(())
+    }
+
+    /// Whether a foreign sector may be a stale one that cannot be recognized without the header.
+    fn may_be_stale(&self, number: u64) -> bool {
+        self.unused == UnusedSpace::Unknown
+            && number * WAL_SECTOR_BYTES as u64 >= self.config.head_bytes()
+            && !mutant!("stale-is-junk")
     }
 
     fn sectors(&self) -> u64 {
@@ -160,8 +194,26 @@ impl LogReader<'_> {
     fn read_sector(&mut self, epoch: SegmentEpoch, number: u64) -> Result<SeenSector, RecoveryError> {
         self.load_sector(epoch, number)?;
         let kind = self.sector(epoch, number);
-        let bits = || self.window.sector(number).iter().map(|byte| byte.count_ones()).sum::<u32>();
-        Ok(SeenSector { kind, has_one_bit: kind == Sector::Foreign && bits() == 1 })
+        let mut seen = SeenSector { kind, has_one_bit: false, is_almost_blank: false };
+        if kind != Sector::Foreign {
+            return Ok(seen);
+        }
+
+        let sector = self.window.sector(number);
+        let bits_from_stale = match self.unused {
+            UnusedSpace::Stale(_) if mutant!("any-stamp-is-blank") => Some(0),
+            UnusedSpace::Stale(previous) => Some(stamp_distance(sector, self.identity.store, previous, number)),
+            UnusedSpace::Unknown | UnusedSpace::Zeros => None,
+        };
+        if bits_from_stale == Some(0) || (bits_from_stale == Some(1) && mutant!("near-stamp-is-blank")) {
+            return Ok(SeenSector { kind: Sector::Blank, ..seen });
+        }
+
+        // Most sectors of a spare segment get here. Their stamp is enough to rule them out.
+        seen.has_one_bit =
+            u32_at(sector, 0).count_ones() <= 1 && sector.iter().map(|byte| byte.count_ones()).sum::<u32>() == 1;
+        seen.is_almost_blank = seen.has_one_bit || bits_from_stale == Some(1);
+        Ok(seen)
     }
 
     /// Appends the stream bytes of a sector inside the window to `stream`.
@@ -169,7 +221,7 @@ impl LogReader<'_> {
         self.stream.extend_from_slice(&self.window.sector(number)[WAL_SECTOR_BYTES - SECTOR_DATA_BYTES..]);
     }
 
-    /// Classifies a sector inside the window.
+    /// Classifies a sector inside the window by the stamps of its own segment.
     pub(in crate::wal) fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
         inspect(self.window.sector(number), self.identity.store, epoch, number)
     }

@@ -3,7 +3,7 @@
 use super::{Found, LogDamage, TolerantLog};
 use crate::types::ids::{Micros, SegmentEpoch, ShardId};
 use crate::types::limits::{WAL_BLOCK_BYTES, WAL_SECTOR_BYTES};
-use crate::wal::memory_dir::{CONFIG, IDENTITY, MemoryDir, Shard, small_log};
+use crate::wal::memory_dir::{CONFIG, FILE_USES, IDENTITY, MemoryDir, Shard, SmallLog, sector_at, small_log};
 use crate::wal::{AlignedBuffer, DiskError, FileInfo, Record, SegmentDir, segment_file_name};
 
 const FIRST: SegmentEpoch = SegmentEpoch(1);
@@ -27,93 +27,128 @@ fn without(records: &[Record], lost: std::ops::Range<usize>) -> Vec<Option<Recor
     all
 }
 
-/// A log with three entries in each write.
-fn log_of(writes: usize) -> (MemoryDir, Vec<Record>) {
-    let mut dir = MemoryDir::default();
-    let (mut wal, _) = dir.open();
+/// Logs with three entries in each write: in new files, and in files that are in their third use.
+fn logs_of(writes: usize) -> [SmallLog; 2] {
     let mut shard = Shard { shard: ShardId(1), last: 0 };
-    let mut records = vec![shard.hard_state(1)];
-    wal.append(records[0].clone());
-    dir.drive(&mut wal, Micros(0));
-    for _ in 0..writes {
-        for bytes in [20, 600, 30] {
-            records.push(shard.entry(1, bytes));
-            wal.append(records[records.len() - 1].clone());
-        }
-        dir.drive(&mut wal, Micros(0));
+    let mut all = vec![vec![shard.hard_state(1)]];
+    all.extend((0..writes).map(|_| [20, 600, 30].map(|bytes| shard.entry(1, bytes)).to_vec()));
+    FILE_USES.map(|file_use| SmallLog::of_writes(file_use, &all))
+}
+
+/// The first block whose damage is handled alike in both logs. A reused file's header has a test of its own.
+fn first_common_block(log: &SmallLog) -> usize {
+    usize::from(log.epoch > FIRST)
+}
+
+#[test]
+fn without_the_newest_header_stale_sectors_count_as_a_damaged_end() {
+    let [_, log] = logs_of(3);
+    for offset in 0..WAL_SECTOR_BYTES {
+        let mut damaged = log.dir.clone();
+        damaged.file(log.epoch)[offset] ^= 1 << (offset % 8);
+        let (all, damage) = read(&mut damaged);
+        assert_eq!(all.into_iter().flatten().collect::<Vec<_>>(), log.records, "byte {offset}");
+        assert_eq!(damage.is_end_damaged, damage.is_start_damaged, "byte {offset}");
     }
-    (dir, records)
+    let (all, damage) = read(&mut BadBlock(log.dir, log.epoch, 0));
+    assert_eq!((all.into_iter().flatten().collect::<Vec<_>>(), damage.is_end_damaged), (log.records, true));
+}
+
+#[test]
+fn a_torn_last_write_is_left_out_and_is_no_damage() {
+    for log in logs_of(3) {
+        for missing in (4 * WAL_BLOCK_BYTES..5 * WAL_BLOCK_BYTES).step_by(WAL_SECTOR_BYTES) {
+            let expected = (without(&log.records[..7], 0..0), LogDamage::default());
+            assert_eq!(read(&mut log.without([sector_at(missing)])), expected, "byte {missing}");
+        }
+    }
 }
 
 #[test]
 fn a_log_that_recovery_accepts_has_the_same_records_and_no_gap() {
-    let (mut dir, _) = log_of(40);
-    let last = *dir.writes.last().unwrap();
-    dir.file(last.epoch)[last.offset + WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES].fill(0);
-    dir.file(last.epoch.next())[9_000..].fill(7);
-    let (all, damage) = read(&mut dir);
-    assert_eq!((all, damage), (without(&dir.recover(true).unwrap().1, 0..0), LogDamage::default()));
+    for log in logs_of(40) {
+        let SmallLog { mut dir, .. } = log.clone();
+        let last = *dir.writes.last().unwrap();
+        dir.file(last.epoch)[last.offset + WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES].fill(0);
+        dir.file(last.epoch.next())[9_000..].fill(7);
+        let (all, damage) = read(&mut dir);
+        assert_eq!((all, damage), (without(&dir.recover(true).unwrap().1, 0..0), LogDamage::default()));
+    }
 }
 
 #[test]
 fn a_flipped_bit_loses_one_record_at_most_and_leaves_a_gap() {
-    let (mut dir, records) = log_of(2);
-    dir.files.retain(|name, _| *name == segment_file_name(FIRST));
-    let mut lost_bytes = 0;
-    for offset in (0..4).flat_map(|write| write * WAL_BLOCK_BYTES..write * WAL_BLOCK_BYTES + 900) {
-        let mut damaged = dir.clone();
-        damaged.file(FIRST)[offset] ^= 1 << (offset % 8);
-        let (all, damage) = read(&mut damaged);
-        let gap = all.iter().position(Option::is_none).filter(|&gap| gap < records.len());
-        let expected = without(&records, gap.map_or(0..0, |gap| gap..gap + 1));
-        // A damaged length of the last write leaves open whether more records followed.
-        assert_eq!(all[..records.len()], expected, "byte {offset}");
-        assert_eq!(damage.may_lack_records(), all.contains(&None), "byte {offset}");
-        lost_bytes += usize::from(gap.is_some());
+    for log in logs_of(2).map(SmallLog::first_segment_only) {
+        let SmallLog { dir, records, .. } = log.clone();
+        let mut lost_bytes = 0;
+        for offset in
+            (first_common_block(&log)..4).flat_map(|write| write * WAL_BLOCK_BYTES..write * WAL_BLOCK_BYTES + 900)
+        {
+            let mut damaged = dir.clone();
+            damaged.file(log.epoch)[offset] ^= 1 << (offset % 8);
+            let (all, damage) = read(&mut damaged);
+            let gap = all.iter().position(Option::is_none).filter(|&gap| gap < records.len());
+            let expected = without(&records, gap.map_or(0..0, |gap| gap..gap + 1));
+            // A damaged length of the last write leaves open whether more records followed.
+            assert_eq!(all[..records.len()], expected, "byte {offset}");
+            assert_eq!(damage.may_lack_records(), all.contains(&None), "byte {offset}");
+            lost_bytes += usize::from(gap.is_some());
+        }
+        assert_eq!(lost_bytes, records.iter().map(Record::stream_bytes).sum::<usize>(), "other bytes lose nothing");
     }
-    assert_eq!(lost_bytes, records.iter().map(Record::stream_bytes).sum::<usize>(), "other bytes lose nothing");
 }
 
 #[test]
 fn a_destroyed_first_sector_loses_its_write() {
-    for junk in [0, 0x5a] {
-        let (mut dir, records) = log_of(3);
-        dir.file(FIRST)[3 * WAL_BLOCK_BYTES..][..WAL_SECTOR_BYTES].fill(junk);
-        let (all, damage) = read(&mut dir);
-        assert_eq!(all, without(&records, 4..7));
-        let gap_bytes = records[4..7].iter().map(Record::stream_bytes).sum::<usize>() as u64;
-        assert_eq!(damage, LogDamage { gaps: 1, gap_bytes, ..LogDamage::default() });
+    for log in logs_of(3) {
+        for junk in [0, 0x5a] {
+            let SmallLog { mut dir, records, .. } = log.clone();
+            dir.file(log.epoch)[3 * WAL_BLOCK_BYTES..][..WAL_SECTOR_BYTES].fill(junk);
+            let (all, damage) = read(&mut dir);
+            assert_eq!(all, without(&records, 4..7));
+            let gap_bytes = records[4..7].iter().map(Record::stream_bytes).sum::<usize>() as u64;
+            assert_eq!(damage, LogDamage { gaps: 1, gap_bytes, ..LogDamage::default() });
+        }
     }
 }
 
 #[test]
 fn an_overwritten_last_write_is_a_gap_of_unknown_size() {
-    let (mut dir, records) = log_of(3);
-    dir.file(FIRST)[4 * WAL_BLOCK_BYTES..][..WAL_BLOCK_BYTES].fill(0x5a);
-    assert_eq!(read(&mut dir), (without(&records, 7..10), LogDamage { is_end_damaged: true, ..LogDamage::default() }));
+    for log in logs_of(3) {
+        let SmallLog { mut dir, records, .. } = log.clone();
+        dir.file(log.epoch)[4 * WAL_BLOCK_BYTES..][..WAL_BLOCK_BYTES].fill(0x5a);
+        assert_eq!(
+            read(&mut dir),
+            (without(&records, 7..10), LogDamage { is_end_damaged: true, ..LogDamage::default() })
+        );
+    }
 }
 
 #[test]
 fn a_missing_segment_is_a_gap() {
-    // The first segment has the hard state and 14 writes, the second one 15, the third one the rest.
-    let (dir, records) = log_of(40);
-    for (epoch, lost) in [(1, 0..43), (2, 43..88), (3, 88..121)] {
-        let mut damaged = dir.clone();
-        damaged.files.remove(&segment_file_name(SegmentEpoch(epoch)));
-        assert_eq!(read(&mut damaged).0, without(&records, lost), "segment {epoch}");
+    for log in logs_of(40) {
+        // The first segment has the hard state and 14 writes, the second one 15, the third one the rest.
+        let SmallLog { dir, records, .. } = log.clone();
+        for (epoch, lost) in [(1, 0..43), (2, 43..88), (3, 88..121)] {
+            let mut damaged = dir.clone();
+            damaged.files.remove(&segment_file_name(SegmentEpoch(log.epoch.0 + epoch - 1)));
+            assert_eq!(read(&mut damaged).0, without(&records, lost), "segment {epoch}");
+        }
+        assert_eq!(read(&mut MemoryDir::default()).0, [None]);
     }
-    assert_eq!(read(&mut MemoryDir::default()).0, [None]);
 }
 
 #[test]
 fn a_destroyed_header_loses_no_record() {
-    let (dir, records) = log_of(40);
-    for epoch in 1..=3 {
-        let mut damaged = dir.clone();
-        damaged.file(SegmentEpoch(epoch))[..WAL_BLOCK_BYTES].fill(0x5a);
-        let (all, damage) = read(&mut damaged);
-        assert_eq!(all.into_iter().flatten().collect::<Vec<_>>(), records, "segment {epoch}");
-        assert_eq!((damage.gaps, damage.lost_headers), (0, u64::from(epoch > 1)), "segment {epoch}");
+    for log in logs_of(40) {
+        let SmallLog { dir, records, .. } = log.clone();
+        for epoch in 1..=3 {
+            let mut damaged = dir.clone();
+            damaged.file(SegmentEpoch(log.epoch.0 + epoch - 1))[..WAL_BLOCK_BYTES].fill(0x5a);
+            let (all, damage) = read(&mut damaged);
+            assert_eq!(all.into_iter().flatten().collect::<Vec<_>>(), records, "segment {epoch}");
+            assert_eq!((damage.gaps, damage.lost_headers), (0, u64::from(epoch > 1)), "segment {epoch}");
+        }
     }
 }
 
@@ -134,21 +169,23 @@ fn a_late_write_is_left_out_even_if_the_next_header_is_damaged() {
 
 #[test]
 fn merged_segments_that_were_not_removed_are_read_once() {
-    let (mut dir, mut records) = log_of(1);
-    let (mut wal, _) = dir.open();
-    records.push(Shard { shard: ShardId(1), last: 3 }.entry(1, 77));
-    wal.append(records[4].clone());
-    dir.drive(&mut wal, Micros(0));
-    let (mut wal, _) = dir.open();
-    let unmerged = dir.files.clone();
-    wal.merge_segments(&mut dir, true).unwrap();
-    assert_eq!((unmerged.len(), dir.files.len()), (2, 1));
-    dir.files.extend(unmerged);
-    assert_eq!(read(&mut dir), (without(&records, 0..0), LogDamage::default()));
+    for log in logs_of(1) {
+        let SmallLog { mut dir, mut records, .. } = log.clone();
+        let (mut wal, _) = dir.open();
+        records.push(Shard { shard: ShardId(1), last: 3 }.entry(1, 77));
+        wal.append(records[4].clone());
+        dir.drive(&mut wal, Micros(0));
+        let (mut wal, _) = dir.open();
+        let unmerged = dir.files.clone();
+        wal.merge_segments(&mut dir, true).unwrap();
+        assert_eq!((unmerged.len(), dir.files.len()), (2, 1));
+        dir.files.extend(unmerged);
+        assert_eq!(read(&mut dir), (without(&records, 0..0), LogDamage::default()));
+    }
 }
 
-/// A disk that cannot read one block of the first segment.
-struct BadBlock(MemoryDir, u64);
+/// A disk that cannot read one block of a segment.
+struct BadBlock(MemoryDir, SegmentEpoch, u64);
 
 impl SegmentDir for BadBlock {
     fn list(&mut self) -> Result<Vec<FileInfo>, DiskError> {
@@ -156,7 +193,7 @@ impl SegmentDir for BadBlock {
     }
 
     fn read(&mut self, epoch: SegmentEpoch, offset: u64, into: &mut AlignedBuffer) -> Result<(), DiskError> {
-        if epoch == FIRST && (offset..offset + into.len() as u64).contains(&self.1) {
+        if epoch == self.1 && (offset..offset + into.len() as u64).contains(&self.2) {
             return Err(DiskError::Failed("EIO".into()));
         }
         self.0.read(epoch, offset, into)
@@ -181,16 +218,24 @@ impl SegmentDir for BadBlock {
 
 #[test]
 fn a_read_error_loses_only_its_block() {
-    let (dir, records) = log_of(3);
-    for (block, lost) in [(0, 0..0), (3, 4..7), (4, 7..10), (9, 0..0)] {
-        let (all, damage) = read(&mut BadBlock(dir.clone(), block * WAL_BLOCK_BYTES as u64));
-        assert_eq!((all, damage.unreadable_bytes), (without(&records, lost), WAL_BLOCK_BYTES as u64), "block {block}");
+    for log in logs_of(3) {
+        let SmallLog { dir, records, .. } = log.clone();
+        for (block, lost) in [(0, 0..0), (3, 4..7), (4, 7..10), (9, 0..0)].into_iter().skip(first_common_block(&log)) {
+            let (all, damage) = read(&mut BadBlock(dir.clone(), log.epoch, block * WAL_BLOCK_BYTES as u64));
+            assert_eq!(
+                (all, damage.unreadable_bytes),
+                (without(&records, lost), WAL_BLOCK_BYTES as u64),
+                "block {block}"
+            );
+        }
     }
 }
 
 #[test]
 fn a_file_that_was_cut_keeps_its_beginning() {
-    let (mut dir, records) = log_of(3);
-    dir.file(FIRST).truncate(4 * WAL_BLOCK_BYTES + 100);
-    assert_eq!(read(&mut dir).0, without(&records, 7..10));
+    for log in logs_of(3) {
+        let SmallLog { mut dir, records, .. } = log.clone();
+        dir.file(log.epoch).truncate(4 * WAL_BLOCK_BYTES + 100);
+        assert_eq!(read(&mut dir).0, without(&records, 7..10));
+    }
 }

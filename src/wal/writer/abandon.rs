@@ -7,8 +7,12 @@
 //! ```
 //!
 //! All segments up to the abandoned one are freed together, also with `keeps_all`: a start reads the whole log.
+//!
+//! Deleted keys may also be in the stale sectors of spare segments. Removing those files would give up the reserve for
+//! a full disk. Instead, a purge repeats step 1 until the log has passed through them.
 
 use super::{LastEntry, UsedSegment, Wal};
+use crate::mutant::mutant;
 use crate::types::ids::{Lsn, SegmentEpoch};
 use crate::types::limits::WAL_SEGMENTS_AHEAD;
 
@@ -23,7 +27,7 @@ impl Wal {
     /// Whether a segment is part of the log, or waits to be removed.
     #[must_use]
     pub fn has_file(&self, epoch: SegmentEpoch) -> bool {
-        self.segments.iter().any(|segment| segment.epoch == epoch) || self.to_remove.contains(&epoch)
+        self.segments.iter().any(|segment| segment.epoch == epoch) || self.recycler.to_remove.contains(&epoch)
     }
 
     /// Leaves a segment of the log behind as soon as possible, with all segments before it.
@@ -34,7 +38,8 @@ impl Wal {
     /// Leaves all records so far behind, unless the log keeps all.
     pub fn purge(&mut self) {
         if !self.config.keeps_all {
-            self.abandon(self.segment());
+            self.purge_through = self.recycler.newest_stale_spare().filter(|_| !mutant!("purge-skips-spares"));
+            self.abandon(self.purge_through.filter(|_| mutant!("future-abandoned")).unwrap_or(self.segment()));
         }
     }
 
@@ -151,7 +156,7 @@ mod tests {
         };
         fill_until(&mut wal, &mut dir, 5);
         fill_until(&mut wal, &mut dir, 6);
-        assert_eq!(wal.freed.len(), WAL_SEGMENTS_AHEAD);
+        assert_eq!(wal.recycler.pooled_files(), 2 + WAL_SEGMENTS_AHEAD);
 
         // All entries are released, so one rotation ends the purge. It can recycle only one file.
         wal.purge();

@@ -76,7 +76,6 @@ impl Wal {
         self.segments.push_back(UsedSegment::ending(epoch, self.submitted, &self.groups));
         self.previous = end;
         self.next_epoch = epoch.next();
-        self.first_own = epoch.next();
         Ok(())
     }
 

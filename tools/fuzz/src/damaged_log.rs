@@ -3,7 +3,8 @@
 //! What must hold:
 //!
 //! 1. Every record that is found was written. Records are found in order, and once.
-//! 2. Where records are missing, the reader reports a gap. Only at the end of the log may zeros or a missing file hide one.
+//! 2. Where records are missing, the reader reports a gap. Only at the end of the log may blank sectors or a
+//!    missing file hide one.
 //! 3. The records of a write whose bytes are unchanged are found, whatever else is damaged.
 //! 4. If recovery accepts the log, the reader finds the same records and no gap.
 
@@ -61,7 +62,7 @@ fn check(log: &Log, files: &Files, found: &[Option<Record>]) {
     let lost = &log.records[next.max(log.needed)..];
     check_lost(lost);
     if let Some((_, write)) = lost.first() {
-        assert!(has_gap || is_excused(files, *write), "the end of the log is missing without a gap");
+        assert!(has_gap || is_excused(log, files, *write), "the end of the log is missing without a gap");
     }
 }
 

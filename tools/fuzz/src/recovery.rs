@@ -22,10 +22,10 @@
 //! 1. The log is refused with an error that names the damage; or recovery finds a sequence of the records written, in
 //!    order and without gaps, from the start of a segment that is no later than the first one still needed. It never
 //!    finds a record that was not written.
-//! 2. Only zeros and missing files can lose records. The first missing record was in a write of which a sector is now
-//!    zero, or in a segment whose header has such a sector or whose file is missing. All other damage (flipped bits,
-//!    old data, misplaced data) is refused, unless it is in unused space. A log cannot do better, because a torn last write
-//!    looks the same.
+//! 2. Only blank sectors and missing files can lose records. A sector is blank if it is zero, or has a stamp of the
+//!    file's previous use. The first missing record was in a write of which a sector is now blank, or in a segment whose
+//!    header has such a sector or whose file is missing. All other damage (flipped bits, older data, misplaced data) is
+//!    refused, unless it is in unused space. A log cannot do better, because a torn last write looks the same.
 //! 3. What a crash can leave is never refused: if only sectors of the last write are missing, everything before it is
 //!    found.
 //! 4. An accepted log can be used: reading it again finds the same records, and a record appended to it follows them.
@@ -36,8 +36,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use dkc::sim::host::{LogWrite, MemoryDir};
-use dkc::types::ids::{ClusterId, Index, Micros, NodeId, ReplicaId, SegmentEpoch, ShardId, StoreId, Term};
+use dkc::types::ids::{ClusterId, FormatLevel, Index, Micros, NodeId, ReplicaId, SegmentEpoch, ShardId, StoreId, Term};
 use dkc::types::limits::WAL_SECTOR_BYTES;
+use dkc::wal::inspection::{Beginning, beginning};
 use dkc::wal::recovery::RecoveryCase;
 use dkc::wal::sector::{Sector, inspect};
 use dkc::wal::{
@@ -192,10 +193,11 @@ impl Log {
         writer.end()
     }
 
-    /// Segments in recycled files. What these held before is not needed any more.
+    /// Segments in files that are in their third use, and have stale sectors.
     fn released() -> Log {
         let mut writer = LogWriter::begin(3);
-        for _ in 0..40 {
+        writer.wal.set_level(FormatLevel::NEWEST);
+        for _ in 0..100 {
             let entries = vec![writer.entry(0, 3_000), writer.entry(1, 200)];
             writer.write(entries);
             for shard in [0, 1] {
@@ -205,7 +207,7 @@ impl Log {
         let mut log = writer.end();
         let (recovered, found) = log.read(&mut dir_of(&log.files), Fault::None).expect("nothing is wrong");
         let oldest = recovered.segments[0].epoch;
-        assert!(oldest > SegmentEpoch(1), "segments were freed");
+        assert_eq!(log.previous_use(oldest), Some(SegmentEpoch(4)), "files were reused");
         log.needed = log.first_record_of(oldest);
         assert_eq!(found.len(), log.records.len() - log.needed);
         log
@@ -227,6 +229,21 @@ impl Log {
         let epochs: Vec<_> = log.files.keys().filter_map(|name| parse_segment_file_name(name)).collect();
         assert!(epochs.windows(2).any(|pair| pair[0].next() < pair[1]), "{epochs:?} has a gap");
         log
+    }
+
+    /// The segment whose stale sectors the file of this one has.
+    fn previous_use(&self, epoch: SegmentEpoch) -> Option<SegmentEpoch> {
+        match beginning(&mut dir_of(&self.files), epoch, CONFIG.segment_bytes) {
+            Ok(Beginning::Header(_, header)) => header.previous_use(epoch),
+            _ => None,
+        }
+    }
+
+    /// What a sector of the last write held before it.
+    fn before_last_write(&self, number: usize) -> &[u8] {
+        let (_, last) = self.records.last().expect("there are records");
+        let file = self.history[self.history.len() - 2].get(&segment_file_name(last.epoch));
+        file.map_or(&[0; WAL_SECTOR_BYTES][..], |file| &file[number * WAL_SECTOR_BYTES..][..WAL_SECTOR_BYTES])
     }
 
     fn first_record_of(&self, epoch: SegmentEpoch) -> usize {
@@ -265,7 +282,7 @@ impl Log {
             assert_eq!(found, written, "a record is found that was not written there");
         }
         if let Some((_, lost)) = self.records.get(end) {
-            assert!(is_excused(files, *lost), "record {end} is lost, although {lost:?} is there");
+            assert!(is_excused(self, files, *lost), "record {end} is lost, although {lost:?} is there");
         }
         if is_crash {
             let (_, last) = self.records.last().expect("there are records");
@@ -284,7 +301,7 @@ impl Log {
                     let inside = number * WAL_SECTOR_BYTES >= last.offset
                         && number * WAL_SECTOR_BYTES < last.offset + last.bytes
                         && *name == last_name;
-                    now == before || (inside && is_zero(now))
+                    now == before || (inside && now == self.before_last_write(number))
                 };
                 let sectors = now.chunks(WAL_SECTOR_BYTES).zip(before.chunks(WAL_SECTOR_BYTES));
                 name == name_before && now.len() == before.len() && sectors.enumerate().all(torn)
@@ -349,12 +366,16 @@ fn hide_damage(files: &mut Files, store: StoreId) {
 }
 
 /// Whether a sector is missing in a write or in the header of its segment.
-pub(crate) fn is_excused(files: &Files, lost: LogWrite) -> bool {
+pub(crate) fn is_excused(log: &Log, files: &Files, lost: LogWrite) -> bool {
     let Some(file) = files.get(&segment_file_name(lost.epoch)) else { return true };
     // The header of a log with few groups is one block.
     let header = &file[..4_096.min(file.len())];
     let write = file.get(lost.offset..lost.offset + lost.bytes).unwrap_or_default();
-    header.chunks(WAL_SECTOR_BYTES).chain(write.chunks(WAL_SECTOR_BYTES)).any(is_zero)
+    let has_stale_sector = log.previous_use(lost.epoch).is_some_and(|previous| {
+        let mut sectors = ((lost.offset / WAL_SECTOR_BYTES) as u64..).zip(write.chunks_exact(WAL_SECTOR_BYTES));
+        sectors.any(|(number, sector)| inspect(sector, log.identity.store, previous, number) != Sector::Foreign)
+    });
+    has_stale_sector || header.chunks(WAL_SECTOR_BYTES).chain(write.chunks(WAL_SECTOR_BYTES)).any(is_zero)
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
@@ -443,7 +464,7 @@ fn tear(files: &mut Files, missing: usize, log: &Log) {
     let sectors = write.chunks_mut(WAL_SECTOR_BYTES).take(last.bytes / WAL_SECTOR_BYTES);
     for (number, sector) in sectors.enumerate() {
         if missing >> number & 1 == 1 {
-            sector.fill(0);
+            sector.copy_from_slice(&log.before_last_write(last.offset / WAL_SECTOR_BYTES + number)[..sector.len()]);
         }
     }
 }

@@ -457,6 +457,7 @@ fn wal_record() -> Vec<(String, Vec<u8>)> {
         segment_bytes: 1 << 26,
         write_bytes_max: 1 << 21,
         previous: SegmentEnd { epoch: SegmentEpoch(3), offset: 8_192, chain: 5 },
+        reuse_distance: 0,
         oldest: SegmentEpoch(2),
         start: Lsn(99),
         groups: vec![(ShardId(0), GroupState::default()), (ShardId(4), GroupState::default())],

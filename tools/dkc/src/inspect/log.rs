@@ -6,7 +6,7 @@ use crate::args::{Format, InspectWalArgs, UsageError};
 use crate::output::keys::escape;
 use crate::output::{add_bytes, csv_field};
 use dkc::store::command::{self, Batch, CheckEntry, CheckedRange, Command, CommandError, CommandPart, MetaBatch};
-use dkc::types::ids::{Index, ShardId, StoreId, Term};
+use dkc::types::ids::{Index, SegmentEpoch, ShardId, StoreId, Term};
 use dkc::types::namespace::TableKey;
 use dkc::types::update::Update;
 use dkc::wal::inspection::{Beginning, LogView, SegmentView, beginning, read_headers, read_segment};
@@ -128,7 +128,7 @@ impl Printer<'_> {
             (Format::Csv, _) => Ok(()),
             (Format::Json, beginning) => {
                 let header = match beginning {
-                    Ok(Beginning::Header(store, header)) => json_of_header(*store, header),
+                    Ok(Beginning::Header(store, header)) => json_of_header(*store, segment.epoch, header),
                     _ => Value::Null,
                 };
                 let line = json!({
@@ -144,7 +144,7 @@ impl Printer<'_> {
             (Format::Text, beginning) => {
                 writeln!(self.out, "  segment {name}, {} bytes, {}", segment.bytes, state_of(segment))?;
                 if let Ok(Beginning::Header(store, header)) = beginning {
-                    write_header(self.out, *store, header)?;
+                    write_header(self.out, *store, segment.epoch, header)?;
                 }
                 Ok(())
             }
@@ -361,8 +361,13 @@ fn state_of(segment: &SegmentView) -> &'static str {
     }
 }
 
-fn write_header(out: &mut dyn Write, store: StoreId, header: &SegmentHeader) -> io::Result<()> {
-    let SegmentHeader { cluster, node, segment_bytes, write_bytes_max, previous, oldest, start, groups } = header;
+fn write_header(
+    out: &mut dyn Write,
+    store: StoreId,
+    own_epoch: SegmentEpoch,
+    header: &SegmentHeader,
+) -> io::Result<()> {
+    let SegmentHeader { cluster, node, segment_bytes, write_bytes_max, previous, oldest, start, groups, .. } = header;
     writeln!(
         out,
         "    format {WAL_FORMAT}, cluster {:032x}, node {node}, store {store}, segments of {}, writes of up to {}",
@@ -379,6 +384,9 @@ fn write_header(out: &mut dyn Write, store: StoreId, header: &SegmentHeader) -> 
              needed",
             oldest = oldest.0
         )?,
+    }
+    if let Some(stale) = header.previous_use(own_epoch) {
+        writeln!(out, "    reuses the file of segment {:x}, whose stale sectors count as unused space", stale.0)?;
     }
     groups.iter().try_for_each(|(shard, group)| write_group(out, *shard, group))
 }
@@ -432,7 +440,7 @@ fn write_end(out: &mut dyn Write, found: &Recovered) -> io::Result<()> {
     found.removed.iter().try_for_each(|(name, why)| writeln!(out, "  the next start removes {name}: {why}"))
 }
 
-fn json_of_header(store: StoreId, header: &SegmentHeader) -> Value {
+fn json_of_header(store: StoreId, epoch: SegmentEpoch, header: &SegmentHeader) -> Value {
     json!({
         "format": WAL_FORMAT,
         "cluster": format!("{:032x}", header.cluster.0),
@@ -443,6 +451,7 @@ fn json_of_header(store: StoreId, header: &SegmentHeader) -> Value {
         "start_lsn": header.start.0,
         "previous_epoch": header.previous.epoch.0,
         "previous_offset": header.previous.offset,
+        "reused_epoch": header.previous_use(epoch).map(|stale| stale.0),
         "oldest_epoch": header.oldest.0,
         "groups": header.groups.iter().map(|(shard, group)| json_of_group(*shard, group)).collect::<Value>(),
     })
