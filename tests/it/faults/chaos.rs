@@ -18,6 +18,7 @@
 mod limits;
 mod periods;
 mod splits;
+mod wrapped;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

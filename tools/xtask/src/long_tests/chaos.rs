@@ -25,6 +25,10 @@ pub(crate) struct Chaos {
     /// Begins every third round with the first release, and upgrades it during the faults. Needs the whole git history.
     #[arg(long)]
     mixed_versions: bool,
+    /// Writes so much that the logs reuse their files before each fault. Clients then check their own counts, and no
+    /// nodes join or leave.
+    #[arg(long, conflicts_with_all = ["mixed_versions", "round_trip", "mbit"])]
+    wrapped_logs: bool,
     /// Uses the `dkc-server` of the first release in this folder instead of building it.
     #[arg(long, value_name = "DIR", requires = "mixed_versions")]
     older_programs: Option<PathBuf>,
@@ -57,5 +61,6 @@ pub(crate) fn chaos(flags: &Chaos) -> Result<()> {
     let io = flags.io.join(",");
     variables.push(("DKC_IO", &io));
     let build = if programs.is_some() { "--workspace" } else { "--release" };
-    process::run_tests(&[build], "chaos::nothing_is_lost", &[], &variables)
+    let test = if flags.wrapped_logs { "chaos::wrapped::" } else { "chaos::nothing_is_lost" };
+    process::run_tests(&[build], test, &["--include-ignored"], &variables)
 }
