@@ -29,6 +29,8 @@ pub enum Beginning {
     Unused,
     /// A header that was not written completely.
     Torn,
+    /// Nothing readable, in a file that the log no longer needs. A power failure may have interrupted its recycling.
+    Obsolete,
     /// A header, and the store that its stamps identify.
     Header(StoreId, Box<SegmentHeader>),
 }
@@ -76,6 +78,16 @@ pub fn read_headers(dir: &mut dyn SegmentDir) -> Result<LogView, RecoveryError> 
         Ok(Beginning::Header(store, header)) => owner(segment.epoch, *store, header).ok(),
         _ => None,
     });
+
+    let oldest_needed = segments.iter().rev().find_map(|segment| match &segment.beginning {
+        Ok(Beginning::Header(_, header)) => Some(header.oldest),
+        _ => None,
+    });
+    for segment in segments.iter_mut().filter(|segment| Some(segment.epoch) < oldest_needed) {
+        if !matches!(segment.beginning, Ok(Beginning::Header(..))) {
+            segment.beginning = Ok(Beginning::Obsolete);
+        }
+    }
     Ok(LogView { segments, owner })
 }
 
@@ -152,7 +164,7 @@ pub fn read_segment(
     let epoch = segment.epoch;
     let (store, header) = match segment.beginning.clone()? {
         Beginning::Header(store, header) => (store, header),
-        Beginning::Unused | Beginning::Torn => {
+        Beginning::Unused | Beginning::Torn | Beginning::Obsolete => {
             let case = if segment.beginning == Ok(Beginning::Torn) {
                 RecoveryCase::TornHeader
             } else {

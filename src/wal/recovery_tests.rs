@@ -461,6 +461,25 @@ fn every_flipped_byte_is_refused_or_harmless() {
     }
 }
 
+/// In this segment, the last sector of the first write after the header has the stamp 1.
+#[test]
+fn a_sector_that_loses_its_only_bit_drops_no_write() {
+    let (epoch, sector) = (SegmentEpoch(4_809_760_146_847_612), sector_at(15 * WAL_SECTOR_BYTES));
+    for (payload, case) in [
+        (vec![7; 10], RecoveryCase::CleanEnd),
+        (vec![0; 3_900], RecoveryCase::CleanEnd),
+        (vec![7; 3_900], RecoveryCase::TornTail),
+    ] {
+        let (mut log, mut dir) = (crate::sim::host::BusyLog::starting_at(epoch.0), MemoryDir::default());
+        log.append(payload);
+        dir.drive(&mut log.wal, Micros(0));
+        assert_eq!(dir.file(epoch)[sector.clone()][..4], [1, 0, 0, 0]);
+        dir.file(epoch)[sector.clone()].fill(0);
+        let (recovered, found) = dir.recover(true).unwrap();
+        assert_eq!((recovered.case, found.is_empty()), (case, case == RecoveryCase::TornTail));
+    }
+}
+
 #[test]
 fn a_file_cut_at_any_length_is_refused() {
     let (dir, ..) = small_log();

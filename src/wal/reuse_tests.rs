@@ -227,9 +227,12 @@ fn a_flipped_stale_stamp_does_not_complete_a_torn_write() {
 /// Inspection has to guess the store of a spare segment, and a stale stamp may equal one of the guessed store.
 #[test]
 fn inspection_accepts_a_spare_segment_with_a_stamp_of_another_store() {
-    let (mut rig, spare, offset) = (Rig::wrapped(), SegmentEpoch(8), 5 * WAL_BLOCK_BYTES);
-    spread(&[7], &mut rig.dir.file(spare)[offset..][..WAL_BLOCK_BYTES], StoreId(0), spare, offset as u64);
-    rig.log.assert_intact(&rig.dir);
+    let (mut dir, spare, bytes) = (MemoryDir::default(), SegmentEpoch(8), 4 << 20);
+    let mut file = vec![0; bytes];
+    let offset = bytes - WAL_BLOCK_BYTES;
+    spread(&[7], &mut file[offset..], StoreId(0), spare, offset as u64);
+    dir.files.insert(segment_file_name(spare), file);
+    assert_eq!(beginning(&mut dir, spare, bytes as u64), Ok(Beginning::Unused));
 }
 
 #[test]
@@ -253,6 +256,16 @@ fn the_files_of_an_unusual_peak_are_removed() {
     rig.write(30 * WRITES_PER_SEGMENT, ONE_BLOCK);
     rig.write_until(31, ONE_BLOCK);
     assert_eq!((rig.pooled_files(), rig.log.wal.segment_files()), (2, 5));
+}
+
+#[test]
+fn a_file_that_is_found_damaged_while_it_waits_is_not_reused() {
+    let mut rig = Rig::starting_at(1);
+    rig.write(3 * WRITES_PER_SEGMENT, ONE_BLOCK);
+    rig.write_until(4, ONE_BLOCK);
+    rig.log.wal.remove_if_freed(SegmentEpoch(2));
+    rig.write_until(7, ONE_BLOCK);
+    assert_eq!(rig.previous_use(), Some(3));
 }
 
 #[test]

@@ -225,6 +225,9 @@ impl Store {
 
         let is_needed =
             matches!(file, ScrubFile::Other(_)) || self.scrub_targets().iter().any(|target| target.file() == file);
+        if !is_needed && let ScrubFile::Segment(epoch) = file {
+            self.wal.remove_if_freed(epoch);
+        }
         if (is_needed || mutant!("stale-findings-believed"))
             && let Some(notice) = self.findings.begin_repair(&self.cluster, &file, what)
         {

@@ -95,15 +95,22 @@ impl LogReader<'_> {
         let span = disk_bytes(stream_bytes);
         let end = first + (span / WAL_SECTOR_BYTES) as u64;
         let padding = first + stream_bytes.div_ceil(SECTOR_DATA_BYTES) as u64;
+        let mut is_in_doubt = false;
         for number in first + 1..end {
             let seen = self.see(epoch, number)?;
             match seen.kind {
                 Sector::Within => {}
                 Sector::Foreign if number >= padding && !seen.is_almost_blank => _ = self.junk.insert(epoch),
                 Sector::Foreign | Sector::Start => return Err(foreign(epoch, number)),
+                Sector::Blank if self.is_one_bit_from_written(epoch, number) => is_in_doubt = true,
                 Sector::Blank => return self.check_last_write(epoch, first + 1, end).map(|()| FoundWrite::Torn),
             }
             self.gather_sector(number);
+        }
+
+        // The checksums tell whether the zeros of a sector in doubt are what was written there.
+        if is_in_doubt && !has_valid_checksums(opened, &self.stream[WRITE_START_BYTES..stream_bytes]) {
+            return self.check_last_write(epoch, first + 1, end).map(|()| FoundWrite::Torn);
         }
 
         if !is_zero(&self.stream[stream_bytes..]) {
@@ -170,6 +177,13 @@ impl LogReader<'_> {
         Ok(())
     }
 
+    /// Whether a blank sector inside the window may be a written one with a flipped bit. About one sector in a terabyte
+    /// has the stamp 1. If its data is zero, as in padding, that is its only bit.
+    fn is_one_bit_from_written(&self, epoch: SegmentEpoch, number: u64) -> bool {
+        let sector = self.window.sector(number);
+        stamp_distance(sector, self.identity.store, epoch, number) == 1 && is_zero(sector)
+    }
+
     /// Whether a foreign sector may be a stale one that cannot be recognized without the header.
     fn may_be_stale(&self, number: u64) -> bool {
         self.unused == UnusedSpace::Unknown
@@ -225,6 +239,13 @@ impl LogReader<'_> {
     pub(in crate::wal) fn sector(&self, epoch: SegmentEpoch, number: u64) -> Sector {
         inspect(self.window.sector(number), self.identity.store, epoch, number)
     }
+}
+
+fn has_valid_checksums(mut chain: Chain, mut records: &[u8]) -> bool {
+    while let Ok((_, _, rest)) = chain.open(records) {
+        records = rest;
+    }
+    records.is_empty()
 }
 
 fn foreign(epoch: SegmentEpoch, number: u64) -> RecoveryError {

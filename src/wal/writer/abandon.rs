@@ -35,6 +35,11 @@ impl Wal {
         self.abandoned = self.abandoned.max(Some(epoch));
     }
 
+    /// Keeps the damaged file of a freed segment from being reused, which would not overwrite the damage at once.
+    pub fn remove_if_freed(&mut self, epoch: SegmentEpoch) {
+        self.recycler.remove_before(epoch.next());
+    }
+
     /// Leaves all records so far behind, unless the log keeps all.
     pub fn purge(&mut self) {
         if !self.config.keeps_all {

@@ -81,7 +81,7 @@ impl Recycler {
         }
     }
 
-    /// Bounds the pool by the number of segments that the log still uses.
+    /// Bounds the pool by the number of segments that the log still uses, unless disk space is short.
     ///
     /// A checkpoint frees the log of one checkpoint interval at once, and the log keeps at least one more interval. So
     /// under a steady load all freed files fit, however large the state and its interval are. The files of an unusual

@@ -356,6 +356,7 @@ fn state_of(segment: &SegmentView) -> &'static str {
     match &segment.beginning {
         Ok(Beginning::Unused) => "prepared, never used",
         Ok(Beginning::Torn) => "its header never became durable",
+        Ok(Beginning::Obsolete) => "no longer needed",
         Ok(Beginning::Header(..)) => "used",
         Err(_) => "damaged",
     }
