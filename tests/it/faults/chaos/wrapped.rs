@@ -47,7 +47,7 @@ fn is_reusing(cluster: &Cluster, node: usize) -> bool {
 fn kill_all(cluster: &mut Cluster, report: &mut Report) {
     (0..cluster.len()).for_each(|node| cluster.kill(node));
     for node in 0..cluster.len() {
-        let verified = stdout(&cluster.run(node, &["verify"]));
+        let verified = stdout(&cluster.run(node, &["--verify"]));
         assert!(!verified.contains("damaged bytes"), "{verified}");
         cluster.start_node(node);
         report.kills += 1;
