@@ -104,7 +104,7 @@ use crate::raft::Entry;
 use crate::store::checkpoint::purge::{PurgeDelay, PurgeTimer};
 use crate::store::checkpoint::{CheckpointConfig, CheckpointScheduler, OpenProgress, StoreDir, Transfers};
 use crate::store::input::Input;
-use crate::store::output::Output;
+use crate::store::output::{Broadcast, Output};
 use crate::store::part::{PartBody, PartReply, PartRequest, PartResult, PartSpec, RequestClass, Target};
 use crate::store::replica::Replica;
 pub use crate::store::replica::SessionLimits;
