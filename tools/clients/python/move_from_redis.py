@@ -404,6 +404,8 @@ class Move:
         if earlier := self.earlier_source():
             if not current.is_same_server(earlier):
                 return "Redis has a new run id or replication id, as after a restart or a failover"
+            if earlier.process is None and current.process is not None:
+                return "the last copy could not read INFO, and Redis may have restarted since then"
             if current.evictions not in (None, earlier.evictions or 0):
                 return "Redis has evicted keys since the last copy, or its statistics were reset"
         elif written_at := self.note("written_at"):
@@ -508,8 +510,8 @@ class Move:
             log(
                 f"keys that match {quoted(pattern)}: {count}" if count else f"warning: no key matches {quoted(pattern)}"
             )
-        if not matched and not self.may_be_empty():
-            raise ValueError("no key in Redis matches a pattern")
+        if not matched and not self.options.after_loss and not self.may_be_empty():
+            raise ValueError("no key in Redis matches a pattern; if Redis has lost them, --after-loss lists them")
         log(f"keys in Redis that match a pattern: {matched}; others, which stay there: {others}")
 
         # A replica receives its primary's evictions as ordinary deletes, and does not count them.
@@ -523,7 +525,8 @@ class Move:
 
     def may_be_empty(self) -> bool:
         """Whether it is normal to find no counts: in a Redis Cluster, all of them may be on other primaries."""
-        copied = self.state.execute("SELECT 1 FROM counts WHERE copied IS NOT NULL LIMIT 1").fetchone()
+        unexpired = "SELECT 1 FROM counts WHERE copied IS NOT NULL AND copied_deadline NOT BETWEEN 0 AND ? LIMIT 1"
+        copied = self.state.execute(unexpired, [self.now()]).fetchone()
         return bool(self.options.one_primary and self.identity.slots and not copied)
 
     def review_suspects(self) -> None:

@@ -664,6 +664,15 @@ def test_a_read_only_login_works_and_gets_a_warning_without_info(site: Site) -> 
     site.refuses("run id")
 
 
+def test_a_restart_that_grants_info_and_leaves_redis_empty_deletes_nothing(site: Site) -> None:
+    run(site.old, "MSET a 1 b 2; ACL SETUSER default -info")
+    site.move("copy")
+    site.server.restart()
+    site.refuses("could not read INFO")
+    assert site.move("copy", 1, AFTER_LOSS).keys() == {"a", "b"}
+    assert site.counts("a", "b") == [1, 2]
+
+
 def test_a_bad_url_is_named_without_its_password(site: Site) -> None:
     source, port = site.server.url, site.server.port
     for variable, url, advice in [
