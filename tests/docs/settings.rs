@@ -9,12 +9,12 @@ const HEAD: &str = r#"# Settings
 
 <!-- Generated from the code: UPDATE_GOLDENFILES=1 cargo test --workspace reference_page -->
 
-A setting of `dkc-server` is a flag (`--data-dir`), an environment variable (`DKC_DATA_DIR`), or a key of the TOML file that `--config`
-names (`data_dir = "..."`), in this order of precedence. `--config`, `--print-config` and `--verify` are no settings.
-The start and `doctor` warn if a variable overrules another value in the file.
+You can give each `dkc-server` setting as a flag (`--data-dir`), as an environment variable (`DKC_DATA_DIR`), or as a key in the TOML file
+passed to `--config` (`data_dir = "..."`), in that order of precedence. `--config`, `--print-config` and `--verify` are not settings.
+If an environment variable overrides a different value in the file, the server warns at startup, and so does `doctor`.
 `dkc-server join`, `doctor` and `rebuild --stores` use the same settings; the other commands take only flags.
 
-A change needs a [restart](../operating/upgrade.md). The replication factor is a [cluster setting](../operating/deploy.md#cluster-settings).
+Changing a setting requires a [restart](../operating/upgrade.md). The replication factor is a [cluster setting](../operating/deploy.md#cluster-settings).
 
 | flag | default | meaning |
 |---|---|---|

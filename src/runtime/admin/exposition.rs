@@ -55,11 +55,13 @@ const DISK: &[Number<DiskSpace>] = &[
 
 /// Metrics of the process, under the names that the client libraries of Prometheus use.
 const PROCESS: &[Number<ProcessUsage>] = &[
-    ("process_cpu_seconds_total", "Processor time of the server, in user and kernel mode.", |usage| usage.cpu_seconds),
+    ("process_cpu_seconds_total", "User and system CPU time of the server.", |usage| usage.cpu_seconds),
     ("process_resident_memory_bytes", "Resident memory of the server, in bytes.", |usage| usage.resident_bytes as f64),
     ("process_open_fds", "Open file descriptors.", |usage| usage.open_files as f64),
-    ("process_max_fds", "Limit of open file descriptors.", |usage| usage.open_files_max as f64),
-    ("process_start_time_seconds", "When the server started, in seconds since 1970.", |usage| usage.start_unix_seconds),
+    ("process_max_fds", "Maximum number of open file descriptors.", |usage| usage.open_files_max as f64),
+    ("process_start_time_seconds", "Start time of the server, in seconds since the Unix epoch.", |usage| {
+        usage.start_unix_seconds
+    }),
 ];
 
 /// Metrics from the status of a store.
@@ -81,9 +83,11 @@ const STORES: &[Number<StoreStatus>] = &[
         seconds(store.log_waits_micros)
     }),
     ("dkc_log_size_bytes", "Size of the log's files, in bytes.", |store| store.segment_bytes as f64),
-    ("dkc_log_in_memory", "1 if the log is on a file system in memory (tmpfs, ramfs): a reboot loses it.", |store| {
-        store.log_in_memory.into()
-    }),
+    (
+        "dkc_log_in_memory",
+        "1 if the log is on an in-memory file system (tmpfs, ramfs), so a reboot loses it.",
+        |store| store.log_in_memory.into(),
+    ),
     ("dkc_disk_full", "1 if the disk was full when space for the log or a checkpoint was last allocated.", |store| {
         store.disk_full.into()
     }),
@@ -96,7 +100,7 @@ const STORES: &[Number<StoreStatus>] = &[
 
 /// Metrics of the namespaces, without the default one.
 const NAMESPACES: &[Number<NamespaceSize>] = &[
-    ("dkc_namespace_keys", "Keys of a namespace in the shards that the store leads, with all its periods.", |size| {
+    ("dkc_namespace_keys", "Keys of a namespace in the shards that the store leads, across all periods.", |size| {
         size.keys as f64
     }),
     ("dkc_namespace_memory_bytes", "Memory used by a namespace's counters, in bytes.", |size| size.memory_bytes as f64),
@@ -109,45 +113,45 @@ const QUOTAS: &[Number<QuotaUse>] = &[
         "Memory used by the namespaces of a quota, in bytes. An empty pattern is the default namespace.",
         |usage| usage.used_bytes as f64,
     ),
-    ("dkc_quota_max_bytes", "The store's part of a memory quota, in bytes.", |usage| usage.bytes_max as f64),
+    ("dkc_quota_max_bytes", "The store's share of a memory quota, in bytes.", |usage| usage.bytes_max as f64),
 ];
 
 /// Metrics of each user that has sent anything to this node.
 const USERS: &[Number<Load>] = &[
     (
         "dkc_user_requests_total",
-        "Native requests and Redis commands that a user has sent to this node, with logins, retries and refused ones.",
+        "A user's native requests and Redis commands on this node, including logins, retries and refused ones.",
         |load| load.requests as f64,
     ),
-    ("dkc_user_keys_total", "Keys in a user's requests and commands, with refused ones.", |load| load.keys as f64),
+    ("dkc_user_keys_total", "Keys in a user's requests and commands, including refused ones.", |load| load.keys as f64),
 ];
 
 /// Metrics that a store's driver counts.
 const DRIVER_METRICS: &[Number<StoreReport>] = &[
-    ("dkc_connections_anonymous", "Open client connections without a login over TLS.", |report| {
+    ("dkc_connections_anonymous", "Open client connections that lack TLS or a login.", |report| {
         report.metrics.anonymous_connections as f64
     }),
     (
         "dkc_connections_refused_total",
-        "Client connections refused because of --connections-max or the limit of open files.",
+        "Client connections refused because of --connections-max or the open-file limit.",
         |report| report.metrics.refused_connections as f64,
     ),
     ("dkc_event_loop_iterations_total", "Iterations of the store's event loop.", |report| {
         report.metrics.turns.count() as f64
     }),
-    ("dkc_event_loop_waits_total", "Times that the store's event loop asked the kernel for events.", |report| {
+    ("dkc_event_loop_waits_total", "Times that the store's event loop polled the kernel for events.", |report| {
         report.metrics.waits as f64
     }),
     ("dkc_event_loop_wakeups_total", "Times that another thread woke the store's event loop.", |report| {
         report.metrics.wakeups as f64
     }),
-    ("dkc_socket_receives_total", "System calls that received from clients and other nodes.", |report| {
+    ("dkc_socket_receives_total", "System calls to receive data from clients and other nodes.", |report| {
         report.metrics.receives as f64
     }),
-    ("dkc_socket_sends_total", "System calls that sent to clients and other nodes.", |report| {
+    ("dkc_socket_sends_total", "System calls to send data to clients and other nodes.", |report| {
         report.metrics.sends as f64
     }),
-    ("dkc_disk_submissions_total", "Submissions of disk operations; system calls with io_uring.", |report| {
+    ("dkc_disk_submissions_total", "Submissions of disk operations; with io_uring, each is a system call.", |report| {
         report.metrics.submissions as f64
     }),
     ("dkc_event_loop_busy_seconds_total", "Time that the store's event loop was busy.", |report| {
@@ -155,15 +159,13 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     }),
     (
         "dkc_file_limit_errors_total",
-        "Disk operations that failed because too many files were open. Until that passes, dkc_disk_full may be 1.",
+        "Disk operations that failed because too many files were open. While this lasts, dkc_disk_full may be 1.",
         |report| report.metrics.file_limit_errors as f64,
     ),
-    ("dkc_scrub_passes_total", "Complete passes of scrubbing over the store's files.", |report| {
+    ("dkc_scrub_passes_total", "Completed scrubbing passes over the store's files.", |report| {
         report.scrub.passes as f64
     }),
-    ("dkc_scrub_damaged_files_total", "Damaged files that scrubbing has found.", |report| {
-        report.scrub.damaged_files as f64
-    }),
+    ("dkc_scrub_damaged_files_total", "Damaged files found by scrubbing.", |report| report.scrub.damaged_files as f64),
     (
         "dkc_scrub_unrepaired_files",
         "Damaged files that are not repaired yet. A restart may fail until this is 0.",
@@ -183,48 +185,50 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     }),
     (
         "dkc_timeout_elections_total",
-        "Elections started here for lack of a leader, without transfers and splits.",
+        "Elections started because a shard had no leader, excluding leadership transfers and splits.",
         |report| report.metrics.timeout_elections as f64,
     ),
-    ("dkc_election_timeout_seconds", "The present election timeout.", |report| seconds(report.metrics.election_micros)),
+    ("dkc_election_timeout_seconds", "Current election timeout.", |report| seconds(report.metrics.election_micros)),
     ("dkc_leader_changes_total", "Leader changes of shards with a replica on this node.", |report| {
         report.metrics.leader_changes as f64
     }),
     (
         "dkc_snapshot_transfers_received_total",
-        "Snapshot transfers received: replicas restored from another one's checkpoint.",
+        "Snapshot transfers received: replicas restored from another replica's checkpoint.",
         |report| report.metrics.snapshot_transfers as f64,
     ),
-    ("dkc_replica_splits_total", "Replicas here that were split.", |report| report.metrics.replica_splits as f64),
+    ("dkc_replica_splits_total", "Replicas on the store that were split.", |report| {
+        report.metrics.replica_splits as f64
+    }),
     ("dkc_compression_saved_bytes", "Memory saved by key compression, in bytes.", |report| {
         report.metrics.compression_saved_bytes as f64
     }),
     ("dkc_event_ids", "Event ids in all replicas of the store.", |report| report.metrics.event_ids as f64),
-    ("dkc_event_ids_bytes", "Memory of event ids, in bytes.", |report| report.metrics.event_id_bytes as f64),
-    ("dkc_sessions_bytes", "Memory of the replies that sessions keep for retries, in bytes.", |report| {
+    ("dkc_event_ids_bytes", "Memory used by event ids, in bytes.", |report| report.metrics.event_id_bytes as f64),
+    ("dkc_sessions_bytes", "Memory used by the replies that sessions keep for retries, in bytes.", |report| {
         report.metrics.session_bytes as f64
     }),
-    ("dkc_expiring_keys", "Keys with a deadline in the shards that the store leads.", |report| {
+    ("dkc_expiring_keys", "Keys with a TTL in the shards that the store leads.", |report| {
         report.metrics.expiring_keys as f64
     }),
-    ("dkc_swept_keys_total", "Due keys that the store has put into sweeps.", |report| report.metrics.swept_keys as f64),
-    ("dkc_sweep_scanned_keys_total", "Keys that the store has visited in search of due keys.", |report| {
+    ("dkc_swept_keys_total", "Expired keys that the store has submitted for deletion.", |report| {
+        report.metrics.swept_keys as f64
+    }),
+    ("dkc_sweep_scanned_keys_total", "Keys that the store has scanned to find expired keys.", |report| {
         report.metrics.sweep_scanned_keys as f64
     }),
     (
         "dkc_top_rounds_total",
-        "TopK rounds run here. Each reads all shards, for the node's requests that wait together.",
+        "TopK rounds run by the store. Each reads all shards, and serves the node's concurrent requests.",
         |report| report.metrics.top_rounds as f64,
     ),
-    (
-        "dkc_top_scanned_keys_total",
-        "Keys that table scans have visited because a TopK found too few candidates.",
-        |report| report.metrics.top_scanned_keys as f64,
-    ),
-    ("dkc_replica_check_passes_total", "Passes of replica checks over a shard that was led here.", |report| {
+    ("dkc_top_scanned_keys_total", "Keys visited by table scans because a TopK found too few candidates.", |report| {
+        report.metrics.top_scanned_keys as f64
+    }),
+    ("dkc_replica_check_passes_total", "Replica check passes over shards led by the store.", |report| {
         report.metrics.replica_check_passes as f64
     }),
-    ("dkc_replica_mismatches_total", "Times that a leader here has found that replicas differ.", |report| {
+    ("dkc_replica_mismatches_total", "Times that a leader on the store found that replicas differ.", |report| {
         report.metrics.replica_mismatches as f64
     }),
 ];
@@ -348,7 +352,7 @@ impl Exposition {
     fn warnings(&mut self, reports: &[StoreReport]) {
         self.metric(
             "dkc_warning",
-            "1 if something of this kind needs an operator; `dkc status` and the log say what to do.",
+            "1 if a problem of this kind needs an operator; `dkc status` and the log say what to do.",
         );
         for kind in WarningKind::known() {
             let is_present = reports.iter().flat_map(|report| &report.status.warnings).any(|one| one.kind == kind);
@@ -389,7 +393,7 @@ impl Exposition {
         self.numbers(USERS, &loads);
         self.metric(
             "dkc_user_refusals_total",
-            "Keys of a user that were refused, by reason. A refused request without keys counts as one.",
+            "Refused keys, by user and reason. A refused request without keys counts as one.",
         );
         for (label, load) in &loads {
             for reason in RefusalReason::ALL {
@@ -407,7 +411,7 @@ impl Exposition {
                 *known = (*known).max(*micros);
             }
         }
-        self.metric("dkc_peer_round_trip_seconds", "Round-trip time to another node: the shortest of the last pings.");
+        self.metric("dkc_peer_round_trip_seconds", "Round-trip time to another node: the minimum of recent pings.");
         longest.iter().for_each(|(labels, micros)| self.sample(format_args!("{{{labels}}} {}", seconds(*micros))));
     }
 
@@ -422,7 +426,7 @@ impl Exposition {
             self.sample(format_args!("{{command=\"{command}\"}} {count}"));
         }
         // `increase()` misses the first sample of a series, so this sum begins with 0.
-        self.metric("dkc_redis_refusals_total", "Redis commands refused, except probes and unknown names.");
+        self.metric("dkc_redis_refusals_total", "Redis commands refused, excluding probes and unknown commands.");
         let refusals = report.metrics.refused_commands.iter().filter(|(command, _)| !is_probe(command));
         self.sample(format_args!(" {}", refusals.map(|(_, count)| count).sum::<u64>()));
     }
@@ -432,11 +436,11 @@ impl Exposition {
         let Some(report) = reports.first() else { return };
         self.metric(
             "dkc_connections_anonymous_total",
-            "Closed client connections and admin requests without a login over TLS.",
+            "Closed client connections and admin requests that lacked TLS or a login.",
         );
         self.sample(format_args!(" {}", report.metrics.anonymous_connections_closed));
         if let Some(seconds) = report.metrics.certificate_seconds_left {
-            self.metric("dkc_certificate_expires_seconds", "Time until the certificate of --tls-certificate expires.");
+            self.metric("dkc_certificate_expires_seconds", "Time until the certificate in --tls-certificate expires.");
             self.sample(format_args!(" {seconds}"));
         }
         if let Some(seconds) = report.metrics.chain_seconds_left {
@@ -502,7 +506,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     metrics.sample(format_args!(" {stores}"));
     metrics.metric(
         "dkc_stores_unresponsive",
-        "Stores that did not respond in time, and are missing from the metrics of stores and shards.",
+        "Stores that did not respond in time, and are missing from the store and shard metrics.",
     );
     metrics.sample(format_args!(" {}", stores - reports.len()));
     metrics.single(DISK, disk.as_ref());
@@ -528,10 +532,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
             metrics.sample(format_args!("{{{},kind=\"{kind}\"}} {count}", label(report)));
         }
     }
-    metrics.metric(
-        "dkc_request_duration_seconds",
-        "Latency of requests, from reading a request until its answer is ready.",
-    );
+    metrics.metric("dkc_request_duration_seconds", "Request latency, from reading a request until its reply is ready.");
     for report in reports {
         for (kind, durations) in report.metrics.requests() {
             metrics.durations(&format!("{},kind=\"{kind}\"", label(report)), durations);
@@ -541,7 +542,7 @@ pub(super) fn write(node: &NodeMetrics, reports: &[StoreReport], has_old_names: 
     reports.iter().for_each(|report| metrics.durations(&label(report), &report.metrics.log_writes));
     metrics.metric(
         "dkc_event_loop_iteration_duration_seconds",
-        "Duration of the iterations of the store's event loop. A request waits for the one under way.",
+        "Duration of the store's event loop iterations. A new request waits for the current iteration.",
     );
     reports.iter().for_each(|report| metrics.durations(&label(report), &report.metrics.turns));
 

@@ -17,42 +17,45 @@ const REBUILD_TIMEOUT_MICROS: RangeInclusive<u64> = 1_000_000..=3_600_000_000;
 /// A command.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum ServerCommand {
-    /// Make a new cluster: write the cluster file that its nodes are formatted from
+    /// Create a new cluster: write the cluster file that its nodes are formatted from
     NewCluster(NewCluster),
-    /// Format a node's data directory from the cluster file. Then start the node with `dkc-server --data-dir DIR`
+    /// Format a node's data directory from the cluster file. Then start the node with `dkc-server --member --data-dir
+    /// DIR`; --member makes it refuse an empty directory, as when its disk is not mounted
     Format(Format),
-    /// Run a whole cluster on this machine, to try it: one process per node, all of which end with this command. A
-    /// killed node is restarted
+    /// Run a whole cluster on this machine to try it out. Each node is a process that exits with this command, and is
+    /// restarted if it is killed
     Local(Local),
-    /// Invite a new node to this node's cluster: print a file, which is secret. On the new machine: `dkc-server join
-    /// FILE --at HOST:PORT`. Works while the server runs
+    /// Print a secret invitation file that lets a new node join this node's cluster. On the new machine, run
+    /// `dkc-server join FILE --at HOST:PORT`. Works while the server is running
     Invite(Invite),
-    /// Join a cluster as a new node, and serve. The same command line also starts the node later, without the file
+    /// Join a cluster as a new node, and start serving. The same command line restarts the node later, and then no
+    /// longer needs the file
     Join(Join),
-    /// Print the key that `dkc` needs to change the cluster, which is secret. Works while the server runs
+    /// Print the secret key that `dkc` needs to change the cluster. Works while the server is running
     OperatorKey(OfNode),
-    /// Print a credentials file for the built-in user `operator`, which is secret. Works while the server runs
+    /// Print the secret credentials file of the built-in user `operator`. Works while the server is running
     Credentials(OfNode),
-    /// Print the certificate of the cluster's CA, with which clients verify the nodes. Works while the server runs
+    /// Print the cluster's CA certificate, which clients use to verify the nodes. Works while the server is running
     Ca(OfNode),
-    /// Rotate the cluster's secret: `new` once; then `add`, `use` and `prune`, each in a rolling restart of its own
+    /// Rotate the cluster secret: run `new` once, and then `add`, `use` and `prune`, each in a separate rolling restart
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Let a stopped node with damaged or wrong data get it back from its peers, as a new node. With --stores, it gets
-    /// another number of stores that way. Then start it as always
+    /// Prepare a stopped node with damaged or incorrect data to recover it from its peers, as a new node. With
+    /// --stores, this also changes its number of stores. Afterwards, start the node as usual
     Rebuild(Rebuild),
-    /// Write all that is left in a stopped node into a backup file, and say what may be missing. For a damaged single
-    /// server, or a cluster that has lost its majority. Changes nothing. Then: `dkc restore FILE` into a new cluster
+    /// Write everything that is left on a stopped node to a backup file, and report what may be missing. Use it for a
+    /// damaged single server, or a cluster that has lost its majority. The node is not changed. Afterwards, run `dkc
+    /// restore FILE` against a new cluster
     Salvage(Salvage),
-    /// Check whether this machine suits a server: kernel, limits, memory, clock, file system and the latency of the
-    /// disk. The exit code is 1 if a check fails. Changes nothing, and works while the server runs
+    /// Check whether this machine is suitable for a server: kernel, limits, memory, clock, file system and disk
+    /// latency. The exit code is 1 if a check fails. Changes nothing, and works while the server is running
     Doctor(Doctor),
 }
 
 /// See [`ServerCommand::Doctor`].
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Doctor {
-    /// The settings of the server, such as `--data-dir DIR` or `--config FILE`
+    /// The server's settings, such as `--data-dir DIR` or `--config FILE`
     #[arg(value_name = "SETTINGS", trailing_var_arg = true, allow_hyphen_values = true)]
     pub settings: Vec<OsString>,
 }
@@ -60,25 +63,24 @@ pub struct Doctor {
 /// See [`ServerCommand::NewCluster`].
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct NewCluster {
-    /// Address of each node for clients: host and port of its first store. The other stores use the ports that follow
+    /// Client address of each node: the host and port of its first store. The other stores use the following ports
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_address)]
     pub nodes: Vec<String>,
 
-    /// Address of each node for other nodes, in the same order [default: 1000 ports above those for clients]
+    /// Peer address of each node, in the same order [default: 1000 ports above the client addresses]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_address)]
     pub peers: Vec<String>,
 
-    /// Number of stores of each node, best one per physical core. `dkc-server rebuild --stores N` changes it later
-    /// [default: 1]
+    /// Stores per node, ideally one per physical core. `dkc-server rebuild --stores N` can change it later [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards at first. They split when nodes join
-    /// [default: one per store; below 12 stores two, and at least 12]
+    /// Initial number of shards. They split when nodes join [default: one per store; with fewer than 12 stores in
+    /// total, two per store and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
-    /// Replicas of each shard, each on a node of its own [default: three, or one per node if there are fewer nodes]
+    /// Replicas per shard, each on a different node [default: three, or one per node if there are fewer nodes]
     #[arg(
         long = "replication-factor", visible_alias = "copies", value_name = "N",
         value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
@@ -97,11 +99,11 @@ pub struct Format {
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub cluster_file: PathBuf,
 
-    /// Number of this node in the cluster file: 1 is the first that was named
+    /// This node's position in the cluster file, starting at 1
     #[arg(long, value_name = "N")]
     pub node: usize,
 
-    /// The data directory; it must be missing or empty. The environment variable DKC_DATA_DIR can name it, too
+    /// The data directory, which must be missing or empty. Can also be set with the environment variable DKC_DATA_DIR
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 
@@ -109,8 +111,8 @@ pub struct Format {
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = parse_segment_size)]
     pub wal_segment: u64,
 
-    /// Succeed, and change nothing, if the data directory belongs to this node already, also while it runs. A directory
-    /// of another node or cluster is still an error
+    /// Succeed without changing anything if the data directory already belongs to this node, even while it is running.
+    /// A directory of another node or cluster is still an error
     #[arg(long)]
     pub ignore_formatted: bool,
 
@@ -129,7 +131,7 @@ pub struct Local {
     )]
     pub nodes: u8,
 
-    /// Directory of the cluster: created if missing, reused if present, with the same --nodes
+    /// The cluster's directory. It is created if missing; reusing an existing one requires the same --nodes
     #[arg(long, value_name = "DIR", default_value = "dkc-local")]
     pub data_dir: PathBuf,
 
@@ -138,20 +140,20 @@ pub struct Local {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_socket_address)]
     pub listen: Option<SocketAddr>,
 
-    /// Number of stores of each node. Cannot be changed later [default: 1]
+    /// Stores per node. Cannot be changed later [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Number of shards at first. They split when nodes join
-    /// [default: one per store; below 12 stores two, and at least 12]
+    /// Initial number of shards. They split when nodes join [default: one per store; with fewer than 12 stores in
+    /// total, two per store and at least 12]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
-    /// As for `dkc-server`. With `always`, clients need TLS and a login on loopback, too
+    /// Same as for `dkc-server`. With `always`, clients need TLS and a login even on loopback
     #[arg(long, value_name = "WHERE", value_enum)]
     pub tls: Option<TlsMode>,
 
-    /// As for `dkc-server`
+    /// Same as for `dkc-server`
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_tls_name)]
     pub tls_name: Vec<String>,
 
@@ -164,16 +166,15 @@ pub struct Local {
 /// See [`ServerCommand::Invite`].
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Invite {
-    /// The data directory of this node. The environment variable DKC_DATA_DIR can name it, too
+    /// This node's data directory. Can also be set with the environment variable DKC_DATA_DIR
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 
-    /// The node that the new one replaces, because its disk is lost: its number, or its HOST:PORT. The new node may
-    /// have the same address
+    /// Replace this node, whose disk is lost; give its number or HOST:PORT. The new node may have the same address
     #[arg(long, value_name = "NODE")]
     pub replaces: Option<String>,
 
-    /// During a rotation of the cluster's secret: the file with the new secret. `join` needs it, too
+    /// The file with the new secret, if the cluster secret is being rotated. `join` needs it too
     #[arg(long, value_name = "FILE")]
     pub secret: Option<PathBuf>,
 }
@@ -181,37 +182,37 @@ pub struct Invite {
 /// See [`ServerCommand::Join`].
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Join {
-    /// The invitation, which `dkc-server invite` has printed on another node. Not needed any more once the node has
-    /// joined
+    /// The invitation file, printed by `dkc-server invite` on another node. No longer needed once the node has joined
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
-    /// Address of this node for clients: host and port of its first store. The other stores use the ports that follow
+    /// This node's client address: the host and port of its first store. The other stores use the following ports
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub at: String,
 
-    /// Address of this node for other nodes [default: 1000 ports above that for clients]
+    /// This node's peer address [default: 1000 ports above the client address]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     pub peers: Option<String>,
 
-    /// Number of stores [default: as many as the inviting node has, if this machine has the cores, the memory and the
-    /// disk space]
+    /// Number of stores [default: the same as the inviting node, if this machine has enough cores, memory and disk
+    /// space]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// As for `dkc-server`
+    /// Same as for `dkc-server`
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     pub zone: Option<String>,
 
-    /// The data directory. If it is missing or empty it is formatted [default: dkc-data]
+    /// The data directory, which is formatted if it is missing or empty [default: dkc-data]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
-    /// Only format the data directory. The node joins at its next start, which then needs neither `join` nor the file
+    /// Only format the data directory. The node joins the next time it starts, and then needs neither `join` nor the
+    /// file
     #[arg(long)]
     pub format_only: bool,
 
-    /// The file that `dkc-server invite --secret` got. Not needed any more once the data directory is formatted
+    /// The file that was passed to `dkc-server invite --secret`. No longer needed once the data directory is formatted
     #[arg(long, value_name = "FILE")]
     pub secret: Option<PathBuf>,
 
@@ -239,7 +240,7 @@ impl Join {
 /// The node that a command is about.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct OfNode {
-    /// The data directory of this node. The environment variable DKC_DATA_DIR can name it, too
+    /// This node's data directory. Can also be set with the environment variable DKC_DATA_DIR
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 }
@@ -251,7 +252,7 @@ pub struct Salvage {
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
-    /// The data directory of the stopped node. The environment variable DKC_DATA_DIR can name it, too
+    /// The stopped node's data directory. Can also be set with the environment variable DKC_DATA_DIR
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     pub data_dir: PathBuf,
 }
@@ -261,18 +262,18 @@ pub struct Salvage {
 pub enum SecretCommand {
     /// Print a file with a new secret. Copy it to each node
     New,
-    /// Step 1: let a stopped node accept the new secret, too
+    /// Step 1: make a stopped node accept the new secret as well as the old one
     Add(WithSecret),
-    /// Step 2, after step 1 on all nodes: let a stopped node sign with the new secret
+    /// Step 2, after step 1 on all nodes: make a stopped node sign with the new secret
     Use(WithSecret),
-    /// Step 3, after step 2 on all nodes: let a stopped node drop the secret that it does not sign with
+    /// Step 3, after step 2 on all nodes: make a stopped node drop the secret that it does not sign with
     Prune(OfNode),
 }
 
 /// A step of a rotation that needs the new secret.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct WithSecret {
-    /// The file that `dkc-server secret new` has printed
+    /// The file printed by `dkc-server secret new`
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 
@@ -288,20 +289,21 @@ pub struct Rebuild {
     #[command(flatten)]
     pub node: OfNode,
 
-    /// Give up if the cluster has not agreed after this time. It agrees 10s after it has last seen the node, at the
-    /// earliest
+    /// Give up if the cluster has not approved the rebuild within this time. It approves no earlier than 10s after it
+    /// last saw the node
     #[arg(
         long, value_name = "TIME", default_value = "60s",
         value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS)
     )]
     pub timeout: u64,
 
-    /// Give the node this number of stores, on the same host and first ports. If it has that many already, only finish
-    /// an interrupted rebuild
+    /// Change the node to this number of stores, keeping its host and first ports. If it already has that many, only
+    /// finish an interrupted rebuild
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// With --stores: the settings of the server, such as `--config FILE`, to check that it can start with these stores
+    /// With --stores: the server's settings, such as `--config FILE`, used to check that it can start with that many
+    /// stores
     #[arg(value_name = "SETTINGS", trailing_var_arg = true, allow_hyphen_values = true, requires = "stores")]
     pub settings: Vec<OsString>,
 }

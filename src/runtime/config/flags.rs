@@ -33,19 +33,19 @@ const SOURCES: &str = "\
 Without a command, `dkc-server` starts the server; `dkc-server start` does the same.
 
 Settings:
-  Every option but --config, --print-config, --verify, --help and --version is a setting. Its value comes from the \
-first of these that has it: the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration file \
-(data_dir = \"...\"), the default. The file is TOML without tables; unknown settings in it are errors.";
+  Every option except --config, --print-config, --verify, --help and --version is a setting. In order of precedence, \
+its value comes from the command line, the environment (DKC_DATA_DIR for --data-dir), the configuration file \
+(data_dir = \"...\"), or the default. The file is TOML without tables, and unknown settings in it are errors.";
 
-/// A distributed, durable, exact key counter: the server.
+/// The server of a distributed, durable, exact key counter.
 ///
-/// Without options it listens on loopback only, and keeps its data in ./dkc-data, which it creates. Stop it with
-/// Ctrl-C: it finishes the requests that it has accepted. A second Ctrl-C stops it at once; acknowledged increments are
-/// never lost.
+/// Without options, it listens on loopback only and keeps its data in ./dkc-data, which it creates. Ctrl-C shuts it
+/// down after it has finished the requests that it has accepted. A second Ctrl-C stops it immediately; acknowledged
+/// increments are never lost.
 #[derive(Debug, Parser)]
 #[command(name = "dkc-server", version, args_override_self = true, after_help = SOURCES)]
 pub(super) struct Flags {
-    /// Configuration file. The environment variable DKC_CONFIG can name it, too
+    /// Configuration file. Can also be set with the environment variable DKC_CONFIG
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 
@@ -53,47 +53,50 @@ pub(super) struct Flags {
     #[arg(long)]
     pub(super) print_config: bool,
 
-    /// Check the data directory without serving: read all logs and checkpoints as a start would, change nothing, print
-    /// what was found, and exit with code 0, or 1 if something is damaged
+    /// Check the data directory without serving or changing it: read all logs and checkpoints as at startup, print the
+    /// findings, and exit with code 0, or 1 if something is damaged
     #[arg(long, conflicts_with = "print_config")]
     pub(super) verify: bool,
 
-    /// Data directory. If it is missing or empty it is formatted, except with --member, --peer-listen, or --insecure
-    /// without --listen: these mean that this is a node of a cluster, whose directory `dkc-server format` or
-    /// `dkc-server join` makes
+    /// Data directory. A missing or empty directory is formatted automatically, except with --member, --peer-listen, or
+    /// --insecure without --listen. These options indicate a cluster node, whose directory is created by `dkc-server
+    /// format` or `dkc-server join`
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     data_dir: PathBuf,
 
-    /// This is a node of a cluster: refuse an empty data directory, because its disk may not be mounted
+    /// Mark this server as a cluster node, so that it refuses an empty data directory. This guards against starting
+    /// while its disk is not mounted
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     member: bool,
 
-    /// Address of store 0 for clients; the other stores listen on the ports that follow. Port 0 picks free ports
-    /// [default: 127.0.0.1:7400, or this node's address in cluster.toml]
+    /// Client address of store 0; the other stores listen on the following ports. Port 0 picks free ports [default:
+    /// 127.0.0.1:7400, or this node's address in cluster.toml]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     listen: Option<Listen>,
 
-    /// Address of store 0 for other nodes of the cluster; the other stores listen on the ports that follow. A single
-    /// server that has it can get other nodes (`dkc-server invite`), and needs it from then on [default: this node's
-    /// address in cluster.toml, or the last one]
+    /// Peer address of store 0, for the other nodes of the cluster; the other stores listen on the following ports.
+    /// With this setting, a single server can add nodes (`dkc-server invite`), and requires it from then on [default:
+    /// this node's address in cluster.toml, or the last one used]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address of /metrics, /livez, /readyz and /status. Off loopback and beside a secure client port, all but
-    /// /livez and /readyz need HTTPS and a token [default: loopback, 2000 ports above the first port for clients]
+    /// HTTP address for /metrics, /livez, /readyz and /status. If it is not a loopback address and the client port is
+    /// secure, everything except /livez and /readyz requires HTTPS and a token [default: loopback, 2000 ports above the
+    /// first client port]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 
-    /// At the start, wait this long for this node's host name to resolve and for its address to be assigned; 0 is not
-    /// at all
+    /// How long to wait at startup for this node's host name to resolve and its address to be assigned; 0 disables the
+    /// wait
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_network_wait)]
     network_wait: u64,
 
-    /// Host (and port of store 0) at which clients are told to reach this node. With --peer-listen, other nodes are
-    /// told the same host, so a new one moves the node [default: the address listened on, or the one in cluster.toml]
+    /// Host (and port of store 0) that this node advertises to clients. With --peer-listen, the same host is advertised
+    /// to other nodes, so changing it moves the node to the new address [default: the listen address, or the one in
+    /// cluster.toml]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_advertise)]
     advertise: Option<Advertise>,
 
@@ -102,39 +105,38 @@ pub(super) struct Flags {
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     zone: Option<String>,
 
-    /// Number of stores that the data directory is formatted with [default: one per physical core, or one on up to
-    /// two CPUs; fewer if memory or disk space are short; at most 4 without --data-dir and --config]
+    /// Number of stores, set when the data directory is formatted [default: one per physical core, or one on up to two
+    /// CPUs; fewer if memory or disk space is short; at most 4 if neither --data-dir nor --config is given]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     stores: Option<u16>,
 
-    /// Number of shards that the data directory is formatted with. Splits add more, and do not change this setting
-    /// [default: one per store; below 4 stores two, and at least 4]
+    /// Initial number of shards, set when the data directory is formatted. Splits add shards without changing this
+    /// setting [default: one per store; with fewer than 4 stores, two per store and at least 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: Option<u32>,
 
-    /// Maximum memory for counters, over all stores, such as 512MiB or 8GiB [default: 80 % of the memory of the machine
-    /// or its cgroup that is left after caches, requests and replies, for which 320 MiB per store and 512 MiB are
-    /// reserved]
+    /// Maximum memory for counters across all stores, such as 512MiB or 8GiB [default: 80 % of the machine's or
+    /// cgroup's memory that remains after reserving 512 MiB, plus 320 MiB per store, for caches, requests and replies]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory_max: Option<u64>,
 
-    /// Ask the kernel for huge pages for the counters (MADV_HUGEPAGE). If memory is fragmented, a store may have to
-    /// wait while the kernel makes one; to avoid that, set /sys/kernel/mm/transparent_hugepage/defrag to `defer`
+    /// Request huge pages for the counters (MADV_HUGEPAGE). If memory is fragmented, a store may stall while the kernel
+    /// assembles one; to avoid that, set /sys/kernel/mm/transparent_hugepage/defrag to `defer`
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     huge_pages: bool,
 
-    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It changes no answer, and may
-    /// differ between nodes and between starts
+    /// Compress keys in memory. Turn it off to save CPU time if memory is plentiful. It does not affect results, and
+    /// may differ between nodes and across restarts
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     compress_keys: bool,
 
-    /// How disk I/O is done. It changes no file, and may differ between nodes and between starts
+    /// Disk I/O backend. It does not affect the files, and may differ between nodes and across restarts
     #[arg(long, value_name = "MODE", value_enum, default_value_t = IoMode::Auto)]
     io: IoMode,
 
@@ -142,50 +144,51 @@ pub(super) struct Flags {
     #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
     wal_segment: Option<u64>,
 
-    /// Make a checkpoint of a shard after its store has written this much log, such as 1GiB; later if half the size of
-    /// the store's newest checkpoints is more. A restart loads the checkpoints and replays about
-    /// twice as much log, because the log is kept from the older of two checkpoints on
+    /// Checkpoint a shard after its store has written this much log, such as 1GiB, or half the size of the store's
+    /// newest checkpoints if that is larger. A restart loads the checkpoints and replays about twice this much log,
+    /// because the log is retained back to the older of two checkpoints
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = parse_checkpoint_log)]
     checkpoint_log: u64,
 
-    /// Maximum rate, in bytes per second, at which a store writes checkpoints, and reads them for other nodes, such as
-    /// 64MiB. Usually it writes more slowly, because a checkpoint is spread over the log that is written until the next
-    /// one is due [default: 64MiB; above 8 stores, they write 512MiB together]
+    /// Maximum rate in bytes per second, such as 64MiB, at which a store writes checkpoints and reads them for other
+    /// nodes. Writes are usually slower, because each checkpoint is spread out over the log writes until the next one
+    /// is due [default: 64MiB; more than 8 stores share 512MiB for writing]
     #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: Option<u64>,
 
-    /// Keep the whole log for `dkc inspect`, also what no restart needs any more. The disk fills up; a start
-    /// without this setting frees the space
+    /// Keep the whole log for `dkc inspect`, including parts that recovery no longer needs. This eventually fills the
+    /// disk; restarting without the setting frees the space
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     keep_log: bool,
 
-    /// If a start finds damaged files, do what `dkc-server rebuild` does, and start again. Once in 24 hours at most
+    /// If damaged files are found at startup, rebuild the node as `dkc-server rebuild` does, and start again. Happens
+    /// at most once in 24 hours
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set
     )]
     auto_rebuild: bool,
 
-    /// At this interval, check all files and repair them from memory (scrubbing), and compare replicas; 0 is never
+    /// How often to check all files and repair them from memory (scrubbing), and to compare replicas; 0 disables both
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_scrub_every)]
     scrub_every: u64,
 
-    /// How long a leader may be silent before it is replaced; auto is 400ms and two measured round trips
+    /// How long a leader may be silent before it is replaced; auto means 400ms plus twice the measured round-trip time
     #[arg(long, value_name = "TIME", default_value = "auto", value_parser = parse_election_timeout)]
     election_timeout: u64,
 
-    /// Minimum lifetime of a client's session, such as 90m or 24h. Retries of an expired session are refused
+    /// Minimum lifetime of a client session, such as 90m or 24h. Retries from an expired session are refused
     #[arg(
         long, value_name = "TIME", default_value = "24h",
         value_parser = |text: &str| parse_duration(text, SESSION_AGE_MICROS_MIN..=SESSION_AGE_MICROS_MAX)
     )]
     session_age: u64,
 
-    /// Maximum number of client connections per store. Further ones are refused. The limit of open files also bounds
-    /// the connections of the whole node
+    /// Maximum number of client connections per store; additional ones are refused. The open-file limit also caps the
+    /// connections of the whole node
     #[arg(
         long, value_name = "N", default_value_t = STORE_CONNECTIONS_MAX as u32,
         value_parser = clap::value_parser!(u32).range(1..=STORE_CONNECTIONS_MAX as i64)
@@ -199,7 +202,7 @@ pub(super) struct Flags {
     )]
     redis_protocol: bool,
 
-    /// Disconnect a new client that takes longer than this for its hello, from its first byte on
+    /// Disconnect a new client that takes longer than this to send its hello, measured from its first byte
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
     hello_timeout: u64,
 
@@ -211,12 +214,11 @@ pub(super) struct Flags {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
     reply_timeout: u64,
 
-    /// Disconnect a client that sends no request for this long; 0 is never. Not for clients that speak the Redis
-    /// protocol
+    /// Disconnect a client that sends no request for this long; 0 disables the timeout. Does not apply to Redis clients
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_idle_timeout)]
     idle_timeout: u64,
 
-    /// Format of the log on standard error
+    /// Format of the log messages on standard error
     #[arg(long, value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
 

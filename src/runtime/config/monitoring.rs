@@ -14,12 +14,12 @@ const SLOW_REQUEST_MICROS: RangeInclusive<u64> = 1_000..=REQUEST_WAIT_MICROS_MAX
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 #[allow(missing_docs)]
 pub struct MonitoringSettings {
-    /// Log requests that take this long, with what they waited for; 0 is never. A store logs one every 5 seconds at
-    /// most
+    /// Log requests that take at least this long, and what they waited for; 0 disables this. Each store logs at most
+    /// one every 5 seconds
     #[arg(long, value_name = "TIME", default_value = "250ms", value_parser = parse_slow_request)]
     pub slow_request: u64,
 
-    /// Export renamed metrics under their old names, too. Without them there are fewer series for each shard
+    /// Also export renamed metrics under their old names. Turn it off to reduce the number of series per shard
     #[arg(
         long, value_name = "BOOL", default_value = "true", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set

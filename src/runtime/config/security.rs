@@ -13,7 +13,7 @@ use crate::tls::check_name;
 pub enum TlsMode {
     /// On addresses that other machines can reach.
     Auto,
-    /// On loopback, too.
+    /// On all addresses, including loopback.
     Always,
 }
 
@@ -21,17 +21,17 @@ pub enum TlsMode {
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[allow(missing_docs)]
 pub struct SecuritySettings {
-    /// Where clients need TLS and a login, and other nodes a certificate
+    /// Where to require TLS and a login from clients, and a certificate from other nodes
     #[arg(long, value_name = "WHERE", value_enum, default_value_t = TlsMode::Auto)]
     pub tls: TlsMode,
 
-    /// A further host name or IP address for this node's certificate, such as a name for all nodes. Redis libraries
-    /// verify the name that they connect to. Repeat the option, or separate names by commas [default: none]
+    /// An additional host name or IP address for this node's certificate, such as a name shared by all nodes. Redis
+    /// libraries verify the name that they connect to. Repeat the option, or separate names with commas [default: none]
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_tls_name)]
     pub tls_name: Vec<String>,
 
-    /// PEM file with a certificate of your own CA, and its intermediates, for Redis clients and the admin port. It is
-    /// read again every 10 seconds [default: none]
+    /// PEM file with a certificate issued by your own CA, and its intermediates, for Redis clients and the admin port.
+    /// It is reloaded every 10 seconds [default: none]
     #[arg(long, value_name = "FILE")]
     pub tls_certificate: Option<PathBuf>,
 
@@ -39,8 +39,8 @@ pub struct SecuritySettings {
     #[arg(long, value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 
-    /// Accept plain text without a login also on addresses that other machines can reach. Anybody who reaches them can
-    /// read and change every count
+    /// Accept plaintext connections without a login, even on addresses that other machines can reach. Anybody who can
+    /// connect can then read and change every count
     #[arg(
         long, value_name = "BOOL", default_value = "false", default_missing_value = "true", num_args = 0..=1,
         require_equals = true, action = clap::ArgAction::Set

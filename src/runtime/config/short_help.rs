@@ -6,33 +6,34 @@ use clap::Command;
 const COMMANDS: [(&str, &str); 12] = [
     ("new-cluster", "Write the cluster file of a new cluster"),
     ("format", "Format a node's data directory from the cluster file"),
-    ("local", "Run a whole cluster on this machine, to try it"),
+    ("local", "Run a whole cluster on this machine to try it out"),
     ("invite", "Print a secret invitation for a new node"),
-    ("join", "Join a cluster with an invitation, and serve"),
-    ("operator-key", "Print the secret key that allows changes of the cluster"),
+    ("join", "Join a cluster with an invitation, and start serving"),
+    ("operator-key", "Print the secret key that authorizes cluster changes"),
     ("credentials", "Print the secret credentials file of the user `operator`"),
-    ("ca", "Print the certificate of the cluster's CA"),
-    ("secret", "Rotate the cluster's secret"),
-    ("rebuild", "Get a node's data back from its peers, or change its stores"),
-    ("salvage", "Write what is left in a damaged node into a backup file"),
-    ("doctor", "Check whether this machine suits a server"),
+    ("ca", "Print the cluster's CA certificate"),
+    ("secret", "Rotate the cluster secret"),
+    ("rebuild", "Recover a node's data from its peers, or change its stores"),
+    ("salvage", "Write what is left on a damaged node to a backup file"),
+    ("doctor", "Check whether this machine is suitable for a server"),
 ];
 
 /// The heading, the name and the text of each common flag.
-const FLAGS: [(&str, &str, &str); 13] = [
+const FLAGS: [(&str, &str, &str); 14] = [
     ("Configuration", "config", "Configuration file, in TOML"),
     ("Configuration", "print-config", "Print all settings and their sources"),
-    ("Configuration", "log-level", "What is logged"),
+    ("Configuration", "log-level", "Log level or filter"),
     ("Data", "data-dir", "Data directory"),
+    ("Data", "member", "Cluster node: refuse empty data dir"),
     ("Data", "stores", "Stores (threads) of a new data directory"),
     ("Data", "memory-max", "Maximum memory for counters, such as 8GiB"),
     ("Network", "listen", "Address for clients, such as 127.0.0.1:7400"),
     ("Network", "peer-listen", "Address for the other nodes"),
     ("Network", "admin-listen", "Address of metrics, health checks and console"),
-    ("Network", "advertise", "Address that clients and nodes are told"),
+    ("Network", "advertise", "Address advertised to clients and nodes"),
     ("Network", "zone", "Rack or data center of this node"),
-    ("Security", "tls-name", "A further name for this node's certificate"),
-    ("Security", "insecure", "Allow plain text, no login"),
+    ("Security", "tls-name", "An additional name for this node's certificate"),
+    ("Security", "insecure", "Allow plaintext without a login"),
 ];
 
 const FOOTER: &str = "Without a command, it starts the server. `dkc-server --help` lists all settings.";

@@ -26,9 +26,9 @@ const FIRST_RING_ENTRIES: u32 = (DISK_OPERATIONS_MAX + 1).next_power_of_two() as
 /// Whether a server uses io_uring, for its disks and for glommio.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum IoMode {
-    /// Use io_uring if it works, or else threads.
+    /// Use io_uring if it works, and fall back to threads otherwise.
     Auto,
-    /// Use io_uring, or do not start.
+    /// Use io_uring, and refuse to start without it.
     Uring,
     /// Use ordinary system calls on threads.
     Threads,

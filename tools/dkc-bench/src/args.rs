@@ -24,9 +24,9 @@ use std::time::Duration;
 /// The meaning of the exit codes, for the help.
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
+  0  success
   1  the validation failed, a connection broke, or another failure
-  2  wrong usage
+  2  usage error
   3  no server could be reached";
 
 /// Load generator for a DistributedKeyCounter cluster.
@@ -41,17 +41,18 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Send requests, and report throughput and latencies
     ///
-    /// Without --rate the loop is closed: each connection keeps --depth requests in flight, and latency counts from
-    /// when a request is handed to its connection. With --rate the loop is open: requests follow a fixed schedule, and
-    /// latency counts from the scheduled time, even if the request could only leave later. Only answered requests have
-    /// a latency; refused ones are reported by error code and not retried. Keys that a bound or a token bucket refuses
-    /// are reported as over the limit, which is no failure.
+    /// Without --rate, the run is a closed loop: each connection keeps --depth requests in flight, and latency is
+    /// measured from when a request is handed to its connection. With --rate, it is an open loop: requests follow a
+    /// fixed schedule, and latency is measured from the scheduled time, even if the request was sent later. Latencies
+    /// cover only answered requests; refused ones are reported by error code and are not retried. Keys refused by a
+    /// bound or a token bucket are reported as over the limit, which is not a failure.
     ///
-    /// A broken connection is dialed again, and the run goes on, so it can show a rolling restart. Its unanswered
-    /// increments stay unknown, and the exit code is 1. The run ends early if no node answers for --timeout.
+    /// If a connection breaks, it reconnects and the run continues, so you can measure a rolling restart. The outcome
+    /// of its unanswered increments stays unknown, and the exit code is 1. The run ends early if no node responds for
+    /// --timeout.
     ///
-    /// The counted keys stay in the server, with high counts: use a server of its own, or a namespace that you can
-    /// clear. The right `count` in that namespace is enough.
+    /// The keys remain on the server with high counts, so use a dedicated server or a namespace that you can clear. The
+    /// `count` permission in that namespace is enough.
     #[command(after_help = EXIT_CODES)]
     Run(Box<RunArgs>),
     /// Write to a running cluster until every store's log has wrapped, so that benchmarks measure its steady state
@@ -62,55 +63,56 @@ pub(crate) enum Command {
     /// wrapped after 10 minutes, or after 4 GiB of requests per store.
     #[command(after_help = EXIT_CODES)]
     WarmUp(ServerArgs),
-    /// Compare dkc with Redis, Valkey and what the machine itself can do
+    /// Compare dkc with Redis, Valkey and the machine's own baseline
     ///
-    /// The contestants take turns in short slices, and ratios are taken within each round, so that other load on the
-    /// machine affects all of them alike. The default loads are: one increment at a time on one connection; one at a
-    /// time on each of --connections; and batches of --batch increments, several in flight. The baseline for one at a
-    /// time is a durable write of 4 KiB in --dir and an echo over TCP on loopback. The counted keys stay in the
-    /// servers: use servers of their own.
+    /// The contestants take turns in short time slices, and ratios are computed within each round, so that background
+    /// load on the machine affects them all equally. The default workloads are: one increment at a time on one
+    /// connection; one at a time on each of --connections; and batches of --batch increments, with several in flight.
+    /// The baseline for single increments is a durable 4 KiB write in --dir plus a TCP echo on loopback. The keys
+    /// remain on the servers, so use dedicated servers.
     #[command(after_help = EXIT_CODES)]
     Compare(Box<CompareArgs>),
     /// Start local clusters with different numbers of shards or stores, and measure them idle and under load
     ///
-    /// Each cluster is a `dkc-server local` in a folder of its own, which is removed afterwards. With --stores, it
-    /// also gets routed batches and events, with a connection for each store. Their rates show the speed-up by cores, as
-    /// long as each store and each thread of the generator has a physical core. For each cluster, it reports how busy
-    /// the stores were, what their logs wrote, and what has probably limited the rate.
+    /// Each cluster is a `dkc-server local` in its own directory, which is removed afterwards. With --stores, it also
+    /// receives routed batches and events, over one connection per store. Their throughput shows how the server scales
+    /// with cores, provided that each store and each generator thread has a physical core. For each cluster, the report
+    /// shows how busy the stores were, how much their logs wrote, and the likely bottleneck.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
-    /// Start servers, load keys, and measure the memory of a counter, beside Valkey if it is installed
+    /// Start servers, load keys, and measure the memory per counter, compared with Valkey if it is installed
     ///
-    /// Each key is incremented once, and the total is verified. Each measurement has a new server in a folder of its
-    /// own, which is removed afterwards. "Counted" is dkc_memory_bytes, or the growth of Valkey's used_memory.
-    /// "Resident" is the growth of the whole process, with its buffers and caches.
+    /// Each key is incremented once, and the total is verified. Each measurement uses a fresh server in its own
+    /// directory, which is removed afterwards. "Counted" is dkc_memory_bytes, or the growth of Valkey's used_memory.
+    /// "Resident" is the growth of the whole process, including buffers and caches.
     #[command(after_help = EXIT_CODES)]
     Memory(MemoryArgs),
-    /// Start servers of one or two builds in turns, and measure what a large table costs them
+    /// Measure the cost of a large table, for one server build or for two in alternation
     ///
-    /// Each run loads a new server, increments hot keys in batches and one at a time, kills the server with SIGKILL,
-    /// starts it, and reads the top 100 and the top 10,000. The totals are verified. CPU time and bytes written are
-    /// the server's, with its checkpoints. The data is removed afterwards.
+    /// Each run loads a fresh server, increments hot keys in batches and one at a time, kills the server with SIGKILL,
+    /// restarts it, and reads the top 100 and the top 10,000. The totals are verified. CPU time and bytes written refer
+    /// to the server, and include its checkpoints. The data is removed afterwards.
     #[command(after_help = EXIT_CODES)]
     Large(LargeArgs),
-    /// Start servers, and measure rate and memory with event ids, beside Redis if it is installed
+    /// Start servers, and measure throughput and memory with event ids, compared with Redis if it is installed
     ///
     /// Redis runs a script of SET NX EX and INCRBY, with appendfsync always. The contestants take turns. Each has one
     /// client, which sends one batch at a time. Then the oldest events are sent again, and counts are verified.
     #[command(after_help = EXIT_CODES)]
     Events(EventsArgs),
-    /// Start servers, and measure the latency of a light client beside heavy loads, also in Redis if it is installed
+    /// Start servers, and measure a light client's latency under heavy workloads, compared with Redis if it is
+    /// installed
     ///
-    /// The light client sends 1,000 GET and 200 INCR a second in an open loop, for as long as the load runs. Latency
-    /// counts from the time at which a request was due. Each measurement has a new server with one store a node, and
-    /// begins when that has its spare log segments. Its data is removed afterwards. The servers take turns, and ratios
-    /// are taken within each round.
+    /// The light client sends 1,000 GET and 200 INCR commands per second in an open loop, for as long as the workload
+    /// runs. Latency is measured from the time at which a request was due. Each measurement uses a fresh server with
+    /// one store per node, and begins once its spare log segments are ready. The data is removed afterwards. The
+    /// servers take turns, and ratios are computed within each round.
     #[command(after_help = EXIT_CODES)]
     Latency(LatencyArgs),
-    /// Draw results as one HTML or SVG file: latency by percentile, second by second, and peers side by side
+    /// Chart results in one HTML or SVG file: latency percentiles, per-second timelines, and side-by-side comparisons
     ///
-    /// It reads the JSON of all other commands, and the .hgrm files of `run`. The file has no scripts, works offline,
-    /// and follows the reader's light or dark theme. HTML also has the numbers in tables.
+    /// Reads the JSON output of all other commands, and the .hgrm files of `run`. The file contains no scripts, works
+    /// offline, and follows the reader's light or dark theme. The HTML version also lists the numbers in tables.
     #[command(after_help = EXIT_CODES)]
     Report(ReportArgs),
 }
@@ -118,19 +120,19 @@ pub(crate) enum Command {
 /// Where the servers are, and the timeouts.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ServerArgs {
-    /// Servers to try, in this order [default: those of the credentials, or 127.0.0.1:7400]
+    /// Servers to try, in this order [default: those in the credentials file, or 127.0.0.1:7400]
     #[arg(long, env = "DKC_ENDPOINTS", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
 
-    /// Use TLS, and log in with this file, which `dkc-server credentials` or `dkc user create` prints
+    /// Connect with TLS and log in with this credentials file, from `dkc-server credentials` or `dkc user create`
     #[arg(long, env = "DKC_CREDENTIALS", value_name = "FILE", value_parser = read_credentials)]
     pub(crate) credentials: Option<Options>,
 
-    /// Timeout for connecting to a server, in seconds, and again for its welcome
+    /// Timeout in seconds for connecting to a server, and separately for its welcome message
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     pub(crate) dial_timeout: Duration,
 
-    /// Timeout for answers, in seconds: how long a connection may wait without receiving any
+    /// Reply timeout in seconds: how long a connection may wait without receiving any reply
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "15")]
     pub(crate) timeout: Duration,
 }
@@ -168,7 +170,7 @@ pub(crate) struct RunArgs {
     #[arg(short, long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) namespace: Option<String>,
 
-    /// Number of connections; they take the nodes in turn [default: 4; with --route: at least one for each store]
+    /// Number of connections, assigned to nodes round-robin [default: 4; with --route: at least one per store]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) connections: Option<u32>,
 
@@ -184,12 +186,13 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with = "no_spread")]
     pub(crate) route: bool,
 
-    /// Mix the keys of all shards in each request. Otherwise uniform keys are batched by shard from 9 nodes on
+    /// Mix keys of all shards in each request. By default, uniform keys are batched by shard in clusters of 9 or more
+    /// nodes
     #[arg(long, conflicts_with = "route")]
     pub(crate) mixed_batches: bool,
 
-    /// Requests in flight per connection, at most [default: 8; fewer with --route on more than 8 stores; with --rate:
-    /// as many as servers accept]
+    /// Maximum requests in flight per connection [default: 8; fewer with --route on more than 8 stores; with --rate: as
+    /// many as servers accept]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=CONNECTION_REQUESTS_MAX as i64))]
     pub(crate) depth: Option<u32>,
 
@@ -214,7 +217,7 @@ pub(crate) struct RunArgs {
     )]
     pub(crate) key_bytes: u32,
 
-    /// Prefix of every key; use the same one again to count the same keys again [default: 8 random hexadecimal digits]
+    /// Prefix of every key; reuse a prefix to increment the same keys again [default: 8 random hexadecimal digits]
     #[arg(long, value_name = "TEXT")]
     pub(crate) prefix: Option<String>,
 
@@ -228,32 +231,33 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "CHOICE", default_value = "uniform", verbatim_doc_comment)]
     pub(crate) distribution: Distribution,
 
-    /// Operation of all requests
+    /// The operation that every request performs
     #[arg(long, value_enum, default_value_t = Operation::Increment)]
     pub(crate) op: Operation,
 
-    /// Operations by weight, such as increment=90,get=9,top=1 or event=1,throttle=1
+    /// Weighted mix of operations, such as increment=90,get=9,top=1 or event=1,throttle=1
     #[arg(long, value_name = "OPERATION=WEIGHT,...", conflicts_with = "op")]
     pub(crate) mix: Option<Mix>,
 
-    /// How long servers keep the id of an event at least: seconds, or 90m, 7d. Ids take memory until then, and each
-    /// run has new ones [default: 60]
+    /// Minimum time for which servers remember an event id, in seconds or with a unit (90m, 7d). Ids use memory until
+    /// then, and each run creates new ones [default: 60]
     #[arg(long, value_name = "TIME", value_parser = parse_id_ttl)]
     pub(crate) id_ttl: Option<u32>,
 
-    /// Each token bucket gains TOKENS in each TIME, evenly: 10/s, 100/m, 5/d, 3/500ms [default: 10/s]
+    /// Refill rate of each token bucket: TOKENS per TIME, spread evenly, such as 10/s, 100/m, 5/d or 3/500ms [default:
+    /// 10/s]
     #[arg(long, value_name = "TOKENS/TIME", value_parser = parse_bucket_rate)]
     pub(crate) bucket_rate: Option<(u64, Duration)>,
 
-    /// The tokens of a full bucket [default: 10]
+    /// Capacity of each bucket, in tokens [default: 10]
     #[arg(long, value_name = "TOKENS")]
     pub(crate) bucket_burst: Option<u64>,
 
-    /// Ask for the new counts of increments, instead of acknowledgements only
+    /// Have increments return the new counts, instead of only an acknowledgement
     #[arg(long)]
     pub(crate) values: bool,
 
-    /// Local reads: the nearest replica answers gets and tops at once, even if it lags behind
+    /// Use local reads: the nearest replica answers get and top requests immediately, even if it lags behind
     #[arg(long)]
     pub(crate) local: bool,
 
@@ -265,14 +269,14 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64))]
     pub(crate) k: u32,
 
-    /// Open loop: requests per second over all connections, however fast the server is
+    /// Open loop: send this many requests per second across all connections, regardless of the server's speed
     ///
-    /// Requests that cannot leave on time leave later. So if the server is too slow for the rate, the run takes longer
-    /// than --seconds, and latencies grow until the end.
+    /// Requests that cannot be sent on time are sent late. If the server cannot sustain the rate, the run therefore
+    /// takes longer than --seconds, and latencies keep growing until it ends.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) rate: Option<u64>,
 
-    /// Time between the requests of an open loop
+    /// How the requests of an open loop are spaced in time
     #[arg(long, value_enum, default_value_t = Arrivals::Constant, requires = "rate")]
     pub(crate) arrivals: Arrivals,
 
@@ -280,7 +284,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds, conflicts_with = "requests")]
     pub(crate) seconds: Option<Duration>,
 
-    /// Measure this number of requests, over all connections, instead of a time
+    /// Measure this many requests across all connections, instead of a fixed duration
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) requests: Option<u64>,
 
@@ -288,20 +292,20 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     pub(crate) warmup: Option<Duration>,
 
-    /// Seed for choosing keys: equal seeds send equal keys
+    /// Seed for choosing keys; the same seed sends the same keys
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
 
-    /// Afterwards read every key, and compare its count with the acknowledged increments and events; needs keys that
-    /// were never counted before
+    /// After the run, read every key and compare its count with the acknowledged increments and events; requires keys
+    /// that were never counted before
     ///
-    /// Events without an answer are sent again first, unless they are older than --id-ttl. With periods, the counts of
-    /// all periods of the run are added, so the namespace must keep them. Token buckets are not checked.
+    /// Unanswered events are resent first, unless they are older than --id-ttl. In a namespace with periods, the counts
+    /// of all periods of the run are summed, so the namespace must retain them. Token buckets are not checked.
     #[arg(long)]
     pub(crate) validate: bool,
 
-    /// Write the latency distribution to a file for HdrHistogram's plotters, in microseconds; with a mix, also one file
-    /// per operation, such as run.get.hgrm beside run.hgrm
+    /// Write the latency distribution, in microseconds, to a file for HdrHistogram's plotters. With a mix, also write
+    /// one file per operation, such as run.get.hgrm next to run.hgrm
     #[arg(long, value_name = "FILE")]
     pub(crate) hgrm: Option<PathBuf>,
 
@@ -315,11 +319,11 @@ pub(crate) struct RunArgs {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ClustersArgs {
-    /// The server's binary [default: dkc-server beside dkc-bench]
+    /// The server's binary [default: dkc-server next to dkc-bench]
     #[arg(long, value_name = "PATH")]
     pub(crate) server: Option<PathBuf>,
 
-    /// Folder for the clusters' data, on the disk to be measured
+    /// Directory for the clusters' data, on the disk to be measured
     #[arg(long, value_name = "PATH", default_value = ".")]
     pub(crate) dir: PathBuf,
 
@@ -327,21 +331,22 @@ pub(crate) struct ClustersArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64))]
     pub(crate) nodes: u8,
 
-    /// Numbers of shards; a cluster is started for each [default: 3,64,256,1024; with --stores, one for each store]
+    /// Shard counts to measure, with one cluster for each [default: 3,64,256,1024; with --stores, one shard per store]
     #[arg(
         long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64)
     )]
     pub(crate) shards: Vec<u32>,
 
-    /// Numbers of stores of each node; a cluster is started for each, and for each of --shards [default: 1]
+    /// Stores per node; one cluster is started for each combination with --shards [default: 1]
     #[arg(
         long, value_name = "N,...", value_delimiter = ',',
         value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64)
     )]
     pub(crate) stores: Vec<u16>,
 
-    /// Threads of the load generator. Each has all connections of a load, unless the load is routed or has only one
+    /// Load generator threads. Each opens a workload's full set of connections, unless the workload is routed or uses a
+    /// single connection
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=128))]
     pub(crate) threads: u32,
 
@@ -354,11 +359,11 @@ pub(crate) struct ClustersArgs {
     #[arg(long)]
     pub(crate) steady: bool,
 
-    /// Increments per second, for the load with a fixed rate
+    /// Increments per second in the fixed-rate workload
     #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(crate) rate: u64,
 
-    /// How long to measure each load, in seconds
+    /// How long to measure each workload, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     pub(crate) seconds: Duration,
 
@@ -380,30 +385,31 @@ pub(crate) struct CompareArgs {
     /// The Valkey server to compare with, in the same run; it needs the same settings as Redis
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) valkey: Option<String>,
-    /// Another dkc server to compare with, such as an older version or one with other settings
+    /// Another dkc server to compare with, such as an older version or one with different settings
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) other: Option<String>,
     /// Credentials for --other
     #[arg(long, value_name = "FILE", value_parser = read_credentials, requires = "other")]
     pub(crate) other_credentials: Option<Options>,
-    /// The loads to measure
+    /// The workloads to measure
     #[arg(long, value_name = "LOAD,...", value_enum, value_delimiter = ',', default_value = "one,many,batches")]
     pub(crate) loads: Vec<Load>,
     /// Ask dkc for the new counts of all increments; Redis and Valkey always reply with them
     #[arg(long)]
     pub(crate) values: bool,
 
-    /// Folder for the baseline's writes, on the disk that the servers log to
+    /// Directory for the baseline's writes, on the disk that the servers log to
     #[arg(long, value_name = "PATH", default_value = ".")]
     pub(crate) dir: PathBuf,
 
     /// Replicas per shard, if all nodes run on this machine. With more than one, the baseline includes a write to this
-    /// number of files that is answered once a majority of them has it
+    /// many files, which completes once a majority of them has it
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=GROUP_VOTERS_MAX as i64))]
     pub(crate) replicas: u32,
 
-    /// End each pipeline of --redis and --valkey with WAITAOF 1 1, so that a replica has synced it too. Each server needs
-    /// two replicas with its settings; their CPU time counts as its own. They take no part in the load `one`
+    /// End each pipeline for --redis and --valkey with WAITAOF 1 1, so that a replica has also synced it. Each server
+    /// needs two replicas with the same settings, whose CPU time is added to its own. They do not take part in the
+    /// workload `one`
     #[arg(long)]
     pub(crate) wait_replicas: bool,
 
@@ -434,7 +440,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=CONNECTION_REQUESTS_MAX as i64))]
     pub(crate) batch_depth: u32,
 
-    /// Number of distinct keys of 16 bytes, chosen uniformly
+    /// Number of distinct 16-byte keys, chosen uniformly
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     pub(crate) keys: u64,
 
@@ -485,7 +491,7 @@ pub(crate) enum Load {
     Many,
     /// Batches of increments, several in flight.
     Batches,
-    /// Many connections read the top ten of a sorted set with --keys members, by ZREVRANGE from every server.
+    /// Many connections read the top ten of a sorted set with --keys members, using ZREVRANGE on every server.
     Top,
 }
 

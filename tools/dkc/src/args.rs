@@ -36,18 +36,18 @@ use std::time::Duration;
 
 /// The other programs, the meaning of the exit codes, and the escaped form of keys, for the help.
 pub const EXIT_CODES: &str = "\
-Other programs:
+Other binaries:
   dkc server ...  runs dkc-server, the server
   dkc bench ...   runs dkc-bench, the load generator
 
 Exit codes:
-  0  done
+  0  success
   1  some input was skipped, files are damaged, or another failure
-  2  wrong usage
+  2  usage error
   3  no server could be reached or verified, or none answered a read in
      time; nothing was counted
-  4  refused by the server, and not applied; also a wrong token, or a
-     missing right
+  4  refused by the server, and not applied; includes an invalid token or a
+     missing permission
   5  unknown outcome: some or all of it may have been applied; the message
      says why, and what to do
   129, 130, 143  stopped by SIGHUP, Ctrl-C or SIGTERM; `count` and `import` say
@@ -55,8 +55,9 @@ Exit codes:
 
 Keys:
   Any 1 to 1,024 bytes. In text output, a byte that is not printable UTF-8 is shown as \\xNN and a backslash as \\\\; \
-with --escaped, keys given as arguments are read the same way. CSV output escapes only keys that are not text, or \
-would be read as another key or run as a formula. In JSON, a key that is not UTF-8 is `key_base64` instead of `key`.";
+with --escaped, keys given as arguments are read the same way. CSV output escapes only keys that are not text, or that \
+would be misread as another key or evaluated as a formula. In JSON, a key that is not UTF-8 appears as `key_base64` \
+instead of `key`.";
 
 /// The heading in the help for the options that every command takes.
 const GLOBAL_OPTIONS: &str = "Global options";
@@ -66,7 +67,7 @@ Examples:
   dkc count names.txt                          each line
   dkc count --words book.txt                   each word
   dkc count --field path access.log            the paths in an access log
-  dkc count --field 3 app.log                  the third field, as awk's $3
+  dkc count --field 3 app.log                  the third field, like awk's $3
   dkc count --field country orders.csv         a column, by its header
   dkc count --field request.path log.jsonl     a nested field of JSON lines
   dkc count --session monday access.log.gz     resumes after a crash";
@@ -84,8 +85,8 @@ Examples:
 #[derive(Debug, Parser)]
 #[command(name = "dkc", version, after_help = EXIT_CODES)]
 pub struct Args {
-    /// Servers to connect to, tried in this order; the default port is 7400. One server of a cluster is enough: it
-    /// knows the others. With --credentials, the default is the servers in that file
+    /// Servers to connect to, tried in this order; the default port is 7400. One server is enough to discover the rest
+    /// of its cluster. With --credentials, defaults to the servers in that file
     #[arg(
         long,
         global = true,
@@ -98,7 +99,7 @@ pub struct Args {
     )]
     pub endpoints: Vec<String>,
 
-    /// Use TLS, and log in with this file, which `dkc-server credentials` or `dkc user create` prints
+    /// Connect with TLS and log in with this credentials file, from `dkc-server credentials` or `dkc user create`
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "DKC_CREDENTIALS", value_name = "FILE")]
     pub credentials: Option<PathBuf>,
 
@@ -114,8 +115,8 @@ pub struct Args {
     )]
     pub output: Format,
 
-    /// Timeout of each request, in seconds or as 500ms, 5s, 2m. Until then, requests are retried, and still count only
-    /// once
+    /// Timeout per request, in seconds or with a unit (500ms, 5s, 2m). Requests are retried until it expires, but are
+    /// never applied twice
     #[arg(
         long,
         global = true,
@@ -137,7 +138,7 @@ pub struct Args {
     pub command: Option<Command>,
 }
 
-/// The commands of the prompt. `exit` or Ctrl-D ends the prompt, Ctrl-C cancels a running command.
+/// Commands of the interactive prompt. `exit` or Ctrl-D leaves the prompt, and Ctrl-C cancels a running command.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_help_flag = true, override_usage = "COMMAND [ARGUMENTS]")]
 pub struct PromptLine {
@@ -152,13 +153,13 @@ pub struct PromptLine {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people: a bare number for one key, one line `key<TAB>count` per key for several
+    /// Human-readable: a bare number for a single key, or one `key<TAB>count` line per key for several
     Text,
     /// One line: an object for one key, an array of objects for several. Some programs (jq before 1.7, JavaScript)
     /// round counts above 2^53
     Json,
-    /// One line `key,count` per key, without a header (RFC 4180). Keys that a spreadsheet would run as a formula are
-    /// escaped
+    /// One `key,count` line per key, without a header (RFC 4180). Keys that a spreadsheet would evaluate as a formula
+    /// are escaped
     Csv,
 }
 
@@ -166,26 +167,26 @@ pub enum Format {
 pub enum Command {
     /// Add DELTA to the count of KEY, and print the new count
     ///
-    /// The increment counts exactly once, even if it has to be retried. If there is no answer before the timeout, the
-    /// exit code is 5, and a request id is printed. With it, `dkc resolve` finds out whether the increment was applied.
-    /// With --id, just run the command again.
+    /// The increment is applied exactly once, even if it has to be retried. If no reply arrives before the timeout, dkc
+    /// prints a request id and exits with code 5. Pass that id to `dkc resolve` to find out whether the increment was
+    /// applied. If you used --id, just run the command again.
     #[command(visible_alias = "increment")]
     Incr {
-        /// The key to count
+        /// The key to increment
         key: OsString,
-        /// The number to add; a negative one subtracts, 0 creates the key
+        /// The amount to add; a negative amount subtracts, and 0 only creates the key
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         delta: i64,
-        /// Lowest new count: if it would be lower, the count does not change, and the exit code is 4
+        /// Lower bound: if the new count would be below it, the count does not change and the exit code is 4
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
-        /// Highest new count: if it would be higher, the count does not change, and the exit code is 4
+        /// Upper bound: if the new count would be above it, the count does not change and the exit code is 4
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
-        /// Instead of refusing, stop at the lowest or highest count
+        /// Clamp the count to the lower or upper bound instead of refusing the increment
         #[arg(long)]
         saturate: bool,
-        /// If the key has no TTL, it expires after this time: seconds, or 500ms, 90s, 1h, 30d. With --max, this is a
+        /// TTL to set if the key has none, in seconds or with a unit (500ms, 90s, 1h, 30d). Combine it with --max for a
         /// rate limit
         #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl, conflicts_with = "saturate")]
         ttl: Option<Duration>,
@@ -205,13 +206,13 @@ pub enum Command {
         /// Keys are in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
-        /// Print one key's count in each of N periods, and the sum; on a terminal, with bars. The last period is the
-        /// present one, or that of --at. CSV output: start, count
+        /// Print one key's count in each of N periods, and their sum; a terminal also shows bars. The series ends with
+        /// the current period, or the one selected by --at. CSV output: start, count
         #[arg(long, value_name = "N", conflicts_with_all = ["local", "watch"])]
         #[arg(value_parser = clap::value_parser!(u32).range(1..=NAMESPACE_PERIODS_MAX as i64))]
         periods: Option<u32>,
-        /// Local read: any replica answers, even if it is cut off from the others. Counts may be out of date; their
-        /// maximum age goes to standard error
+        /// Read from any replica, even one that is cut off from the others. Counts may be stale; their maximum age is
+        /// printed to standard error
         #[arg(long)]
         local: bool,
         #[command(flatten)]
@@ -230,25 +231,32 @@ pub enum Command {
             value_parser = clap::value_parser!(u32).range(1..=TOP_KEYS_MAX as i64)
         )]
         count: Option<u32>,
-        /// Trending keys: those with the largest increase in this window, such as 5m, 2h or 7d (at most 30d). The
-        /// increase is measured from the key's lowest count in the window. The last column is the maximum error. The
-        /// window begins at a full minute, hour or day, so it can be a little longer
+        /// Show trending keys: those with the largest increase in this time window, such as 5m, 2h or 7d (at most 30d)
+        ///
+        /// The increase is measured from the key's lowest count in the window, and the last column is its maximum
+        /// error. The list is approximate, so a short or empty list does not mean that no other key increased. An upper
+        /// bound for the unlisted keys is printed to standard error. For exact results, use a namespace with periods
+        /// and --periods.
+        ///
+        /// The start of the window is rounded down to a whole minute; above 1h to a whole hour, and above 1d to a whole
+        /// day (UTC). So 61m can cover about 2 hours, and 25h about 2 days.
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
         last: Option<Duration>,
-        /// The highest sums over N periods. The last period is the present one, or that of --at
+        /// Rank keys by their sum over N periods, ending with the current period or the one selected by --at
         #[arg(long, value_name = "N", conflicts_with_all = ["local", "last"])]
         #[arg(value_parser = clap::value_parser!(u32).range(1..=NAMESPACE_PERIODS_MAX as i64))]
         periods: Option<u32>,
-        /// Local read: any replicas answer, even if they are cut off from the others. Counts may be out of date; their
-        /// maximum age goes to standard error
+        /// Read from any replica of each shard, even one that is cut off from the others. Counts may be stale; their
+        /// maximum age is printed to standard error
         #[arg(long)]
         local: bool,
         #[command(flatten)]
         watch: WatchArgs,
     },
-    /// Print the position of KEY in `dkc top`, from 1; or `missing`
+    /// Print the position of KEY in `dkc top`, starting at 1, or `missing` if it does not exist
     ///
-    /// Only the 10,000 highest counts have a rank. For another key, the exit code is 4. CSV output: key, count, rank.
+    /// Only the 10,000 highest counts have a rank. For a key below those, the exit code is 4. CSV output: key, count,
+    /// rank.
     Rank {
         /// The key
         key: OsString,
@@ -258,49 +266,49 @@ pub enum Command {
     },
     /// Set the count of KEY to COUNT
     ///
-    /// Without --ttl, the key keeps its TTL, if it has one. In the client libraries and in Redis, a set without a TTL
-    /// removes it; here `dkc expire KEY never` does.
+    /// Without --ttl, the key keeps any TTL that it has. This differs from the client libraries and from Redis, where a
+    /// set without a TTL removes it. To remove a TTL, run `dkc expire KEY never`.
     Set {
         /// The key
         key: OsString,
         /// Its new count
         #[arg(allow_negative_numbers = true)]
         count: i64,
-        /// The key expires after this time: seconds, or 500ms, 90s, 1h, 30d
+        /// Expire the key after this time, in seconds or with a unit (500ms, 90s, 1h, 30d)
         #[arg(long, value_name = "TIME", value_parser = expiry::parse_ttl)]
         ttl: Option<Duration>,
         /// KEY is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
     },
-    /// Make KEY expire after TIME, or never, and print its TTL
+    /// Set or remove the TTL of KEY, and print the new TTL
     ///
-    /// An expired key is deleted. If KEY does not exist, the exit code is 4. Keys in a namespace that resets have no
-    /// TTL.
+    /// A key is deleted when it expires. If KEY does not exist, the exit code is 4. Keys in a namespace with periods
+    /// cannot have a TTL.
     Expire(ExpireArgs),
-    /// Print in how many seconds KEY expires, rounded up; or `never`, or `missing`
+    /// Print the seconds until KEY expires, rounded up, or `never` or `missing`
     ///
-    /// JSON has the count, and "ttl_millis", which is null if the key has no TTL.
+    /// JSON output contains the count and "ttl_millis", which is null if the key has no TTL.
     Ttl(TtlArgs),
     /// Take tokens from the token bucket KEY, and print how many are left
     ///
-    /// If the bucket lacks them, nothing changes, the exit code is 4, and the message says how long to wait. JSON has
-    /// "allowed", "remaining", "retry_after_millis" (null for never) and "reset_after_millis". CSV output: key,
-    /// remaining.
+    /// If the bucket has too few tokens, nothing changes, the exit code is 4, and the message says how long to wait.
+    /// JSON output contains "allowed", "remaining", "retry_after_millis" (null for never) and "reset_after_millis". CSV
+    /// output: key, remaining.
     Throttle(ThrottleArgs),
-    /// Delete keys, and print what each had counted; 0 for a key that does not exist (JSON: "found" is false)
+    /// Delete keys, and print their last counts; 0 for a key that does not exist (JSON: "found" is false)
     ///
-    /// A deleted key that is counted again starts at 0.
+    /// If a deleted key is incremented again, it starts from 0.
     Delete {
         /// The keys to delete
         #[arg(value_name = "KEY", required_unless_present = "prefix")]
         keys: Vec<OsString>,
-        /// Delete all keys that begin with PREFIX, and print how many there were. `dkc list --prefix` shows them first.
-        /// If it is interrupted, run it again to delete the others
+        /// Delete all keys that begin with PREFIX, and print how many there were. Use `dkc list --prefix` to preview
+        /// them. If the command is interrupted, run it again to delete the rest
         #[arg(long, conflicts_with = "keys")]
         prefix: Option<OsString>,
-        /// Delete from all kept periods of the namespace, one after another, and print the sums. Without this, only
-        /// from the present period or that of --at
+        /// Delete from every retained period of the namespace, one after another, and print the sums. By default, keys
+        /// are deleted only from the current period, or the one selected by --at
         #[arg(long)]
         all_periods: bool,
         /// Keys and PREFIX are in escaped form: \xNN for a byte, \\ for a backslash
@@ -323,11 +331,12 @@ pub enum Command {
     },
     /// Find out whether a request with an unknown outcome was applied, and cancel it if not
     ///
-    /// A request that is not applied by now never will be. Without KEYs, all shards are asked. For several requests,
-    /// prints how many of their increments were counted.
+    /// A request that has not been applied by then never will be. Without KEYs, all shards are queried. Given several
+    /// requests, the command prints how many of their increments were applied.
     Resolve {
-        /// The request id that was printed with the unknown outcome; separate several ids by commas. `-` reads them
-        /// from standard input: an id has the token of its session, and other users can see the arguments of a program
+        /// The request id that was printed with the unknown outcome; separate several ids with commas. `-` reads them
+        /// from standard input, which is safer: an id contains its session's token, and command-line arguments are
+        /// visible to other users
         #[arg(value_name = "ID", value_parser = parse_ids)]
         ids: RequestIds,
         /// The keys of the request
@@ -339,116 +348,123 @@ pub enum Command {
     },
     /// Count the lines, words or fields of files or of standard input: each occurrence adds 1 to its key
     ///
-    /// By default, each line is a key, with its spaces but without its line ending (LF, CRLF or CR). Empty lines are
-    /// skipped. Keys over 1,024 bytes are skipped, and reported with their line number. Totals go to standard error.
+    /// By default, each line is a key, including its spaces but not its line ending (LF, CRLF or CR). Empty lines are
+    /// skipped. Keys over 1,024 bytes are skipped and reported with their line number. Totals are printed to standard
+    /// error.
     ///
-    /// Each occurrence counts exactly once, even if connections break. With --session, this holds even if dkc itself is
-    /// killed: run the same command again, and it resumes. When all input is counted, it counts nothing more. Other
-    /// input or another field is refused for that session. If the input has only grown, the new part is refused too,
-    /// and the command that counts it is printed. `dkc session forget NAME` frees a name.
+    /// Each occurrence is counted exactly once, even if connections break. With --session, this holds even if dkc
+    /// itself is killed: run the same command again to resume. Once all input has been counted, running it again adds
+    /// nothing. The session refuses different input or a different field. If the input has only grown, the new part is
+    /// refused too, and dkc prints the command that counts it. `dkc session forget NAME` frees a name for reuse.
     ///
-    /// Input from a pipe is sent at most 100 ms after it was read, so `tail -f log | dkc count` counts while the log
-    /// grows; with --session, it is sent in batches of 4,096 keys. Ctrl-C waits for requests in flight, and prints how
-    /// to resume; a second Ctrl-C exits at once.
+    /// Input from a pipe is sent within 100 ms of being read, so `tail -f log | dkc count` follows a growing log. With
+    /// --session, it is sent in batches of 4,096 keys instead. Ctrl-C waits for in-flight requests and prints how to
+    /// resume; a second Ctrl-C exits immediately.
     ///
-    /// Files are UTF-8, or UTF-16 with a byte order mark; lines may contain any bytes. gzip and zstd files are
-    /// decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are refused. All files
-    /// are checked first: if one cannot be opened or lacks the field, nothing is counted.
+    /// Files are read as UTF-8, or as UTF-16 if they have its byte order mark; lines may contain any bytes. gzip and
+    /// zstd files are decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are
+    /// refused. All files are checked first: if one cannot be opened or lacks the field, nothing is counted.
     #[command(after_long_help = COUNT_EXAMPLES)]
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
     ///
-    /// The result is a consistent snapshot of each shard. Increments may continue meanwhile. The period, the number of
-    /// keys, and how many of them are escaped go to standard error.
+    /// The result is a consistent snapshot of each shard, and increments can continue during the export. The period,
+    /// the number of keys and the number of escaped keys are printed to standard error.
     ///
-    /// For a database, use -o json: each line is an object. CSV escapes keys that begin with =, +, - or @, so they no
-    /// longer match. Only JSON has the deadlines of keys that expire, as "expires_at_millis".
+    /// To load the export into a database, use -o json, which writes one object per line. CSV escapes keys that begin
+    /// with =, +, - or @, so they no longer match the originals. Only JSON includes the expiry times of keys, as
+    /// "expires_at_millis".
     Export(ExportArgs),
-    /// Add the counts in a file of keys and counts: an export, a table, or JSON
+    /// Add the counts from a file of keys and counts: an export, a table, or JSON
     ///
     /// The file may be CSV or TSV, with or without a header; JSON lines or a JSON array; or the output of `uniq -c`. It
     /// may be compressed with gzip or zstd. The whole file is checked before anything is added; --dry-run prints what
     /// would be added.
     ///
-    /// Two columns need no options: the key comes first, unless a header names the columns `key` and `count`. If a file
-    /// can be read in several ways, it is refused and its columns are listed: choose them with --key-column and
-    /// --count-column. Counts are whole numbers without thousands separators: 1,200 is refused, because in some
+    /// A file with two columns needs no options: the key comes first, unless a header names the columns `key` and
+    /// `count`. If a file is ambiguous, dkc refuses it and lists its columns, so that you can choose with --key-column
+    /// and --count-column. Counts are integers without thousands separators: 1,200 is refused, because in some
     /// countries it means 1.2.
     ///
-    /// In JSON, "expires_at_millis" is the deadline of a key that the row creates. If it has passed, the row adds
-    /// nothing.
+    /// In JSON, "expires_at_millis" sets the expiry time of a key that the row creates. If that time has passed, the
+    /// row adds nothing.
     ///
-    /// Each count is added exactly once. If an import is interrupted, run it again, and it resumes. Importing the same
-    /// columns of the same content again adds nothing, whatever the file's name and compression, unless you name
-    /// another --session. Another file, or other columns, are refused for the same --session.
+    /// Each count is added exactly once. If an import is interrupted, run it again to resume. Importing the same
+    /// columns of the same content again adds nothing, regardless of the file's name and compression, unless you pass a
+    /// different --session. Reusing a --session for a different file or different columns is refused.
     ///
-    /// In a namespace with periods, a file is added once in each period. So give a job that may be retried --at with a
-    /// date, or --session. The --min and --max of a namespace do not limit an import.
+    /// In a namespace with periods, a file is added once per period, so a retry in the next period would add it again.
+    /// If a job may be retried, pass --at with a date, or --session. A namespace's --min and --max do not apply to
+    /// imports.
     #[command(after_long_help = IMPORT_EXAMPLES)]
     Import(ImportArgs),
     /// Write all namespaces, periods, settings, session names and event ids to one checksummed, compressed file
     ///
-    /// Counting goes on meanwhile. Each key gets a count that it had at some moment during the backup, so the file has
-    /// everything that was acknowledged before. A named session that was open or ran meanwhile is in doubt: its name is
-    /// printed, and a restored cluster refuses its job. Only the backup of an admin has the users.
+    /// Clients can keep counting during a backup. Each key is saved with a count that it had at some moment during the
+    /// backup, so the file contains everything that was acknowledged before it started. A named session that was open
+    /// or ran during the backup is in doubt: its name is printed, and a restored cluster refuses its job. Users are
+    /// included only if an admin takes the backup.
     #[command(after_long_help = backups::BACKUP_EXAMPLES)]
     Backup(BackupArgs),
-    /// Restore a backup, or a part of it, into a cluster of any size
+    /// Restore all or part of a backup into a cluster of any size
     ///
-    /// All files are checked before anything changes. A pipe goes to a temporary file first. The restore is refused if
-    /// the keys exist, or a namespace has other settings. If it is interrupted, run it again, and it resumes; after it
-    /// has finished, the same command adds nothing.
+    /// All files are checked before anything changes; input from a pipe is first copied to a temporary file. The
+    /// restore is refused if the keys already exist, or if a namespace exists with a different period length. An
+    /// existing namespace keeps its other settings, such as --max. If a restore is interrupted, run it again to resume.
+    /// Once it has finished, the same command adds nothing.
     ///
-    /// With --namespace, only that namespace is restored: all its periods, or that of --at. Of several files, the
-    /// newest source of each key is taken.
+    /// With --namespace, only that namespace is restored: all its periods, or the one selected by --at. Given several
+    /// files, each key is restored from its newest source.
     #[command(after_long_help = backups::RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
-    /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and have a
-    /// retention
+    /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and retain past
+    /// periods
     #[command(subcommand)]
     Namespace(NamespaceCommand),
     /// Create, list and drop users, who log in with a token
     #[command(subcommand)]
     User(UserCommand),
-    /// List or forget the names of sessions
+    /// List or forget named sessions
     #[command(subcommand)]
     Session(SessionCommand),
     /// Show the state of all nodes: which node leads which shard, which replicas lag, and which nodes are missing
     ///
-    /// The exit code is 1 if a node does not answer, a shard has no leader, a replica does not respond or has lost its
+    /// The exit code is 1 if a node does not respond, a shard has no leader, a replica does not respond or has lost its
     /// log, a disk is full or stalled, or a memory quota is reached. CSV output has one line per replica: node, store,
-    /// shard, role, term, last, committed and applied index, keys, bytes of memory, index of the newest checkpoint.
+    /// shard, role, term, last index, commit index, applied index, keys, memory in bytes, index of the newest
+    /// checkpoint.
     Status {
-        /// Print all details of each store, as for a single node. In a large cluster, also list the nodes and shards
-        /// without a problem
+        /// Print full details of each store, as is done for a single node. In a large cluster, also list the healthy
+        /// nodes and shards
         #[arg(long)]
         details: bool,
-        /// Print the nodes every second, with what moves between them and what cannot be done at the moment. The output
-        /// is that of `dkc node list`; text and JSON also have the keys that each node's clients increment and read per
-        /// second
+        /// Print the nodes every second, with the moves in progress and anything that is currently blocked. The output
+        /// matches `dkc node list`; text and JSON also show how many keys per second each node's clients increment and
+        /// read
         #[arg(long, conflicts_with = "details")]
         watch: bool,
     },
     /// Print the most requested keys of all namespaces, with their shards and approximate rates
     ///
-    /// Each node samples the keys that its clients increment or read, also by the Redis protocol, and also if they are
-    /// refused at a bound. Needs an admin. The exit code is 1 if nodes are left out, because they do not answer or are
-    /// older than 0.7.0. --namespace has no effect. CSV output: namespace, key, shard, requests per second.
+    /// Each node samples the keys that its clients increment or read, including those in Redis commands and those
+    /// refused at a bound. Requires the admin permission. The exit code is 1 if nodes are left out because they do not
+    /// respond or are older than 0.7.0. --namespace has no effect. CSV output: namespace, key, shard, requests per
+    /// second.
     Hot(HotArgs),
-    /// Show the nodes of the cluster, drain them, or remove them
+    /// List, drain or remove the nodes of the cluster
     #[command(subcommand)]
     Node(NodeCommand),
     /// Manage the cluster as a whole
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Inspect a backup or the files of a server offline: print their content, and check them for damage
+    /// Inspect a backup or a server's files offline: print their contents, and check them for damage
     ///
-    /// Files are not changed, and no server is asked. The exit code is 1 if something is damaged. If a server is
-    /// running on the files, the end of its log may look torn. To check everything that a restart needs, including the
+    /// This changes no files and contacts no server. The exit code is 1 if something is damaged. If a running server is
+    /// using the files, the end of its log may look torn. To check everything that a restart needs, including the
     /// configuration, use `dkc-server --verify`.
     #[command(subcommand)]
     Inspect(Inspect),
-    /// Print a script for shell completion of commands and flags
+    /// Print a shell completion script for commands and flags
     ///
     /// For bash: `dkc completions bash > ~/.local/share/bash-completion/completions/dkc`
     Completions {
@@ -460,21 +476,21 @@ pub enum Command {
 /// Commands for the cluster as a whole.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Finish an upgrade, once every node runs the new version
+    /// Finalize an upgrade, once every node runs the new version
     ///
-    /// Until then, the cluster writes only formats that the previous version can read, so each node can be downgraded;
-    /// `dkc status` shows that the upgrade is not finished. Afterwards, older versions refuse to start on the cluster's
-    /// nodes. If a node runs an older version or is unreachable, the command is refused and names the node. It can be
-    /// run again at any time.
+    /// Until you finalize, the cluster writes only formats that the previous version can read, so any node can be
+    /// downgraded, and `dkc status` shows the upgrade as unfinished. Afterwards, older versions refuse to start on the
+    /// cluster's nodes. If a node runs an older version or is unreachable, the command fails and names that node. It is
+    /// safe to repeat at any time.
     Finalize {
-        /// Lost nodes, by number or address: finish although they are unreachable. They can then be replaced, and can
-        /// return only with the new version
+        /// Finalize even though these lost nodes (numbers or addresses) are unreachable. They can then be replaced, and
+        /// can rejoin only with the new version
         #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
         without: Vec<String>,
     },
-    /// Change settings of the whole cluster
+    /// Change cluster-wide settings
     ///
-    /// Prints all settings. CSV output: replication factor, dead-after in seconds, whether the load is balanced (true
+    /// Prints all settings. CSV output: replication factor, dead-after in seconds, whether load balancing is on (true
     /// or false).
     Set {
         #[command(flatten)]
@@ -484,8 +500,9 @@ pub enum Cluster {
     },
     /// Print what would move if nodes left or joined, how long it would take, and what would not be possible
     ///
-    /// Changes nothing. The exit code is 1 if something would not be possible. New nodes are taken to have as many
-    /// stores as most of the others. CSV output: replicas, bytes, bytes that the busiest store receives.
+    /// This is a dry run and changes nothing. The exit code is 1 if part of the plan is not possible. New nodes are
+    /// assumed to have as many stores as most existing nodes. CSV output: replicas, bytes, bytes that the busiest store
+    /// receives.
     Plan(PlanArgs),
 }
 
@@ -494,22 +511,22 @@ pub enum Cluster {
 pub enum SessionCommand {
     /// Print all session names with their states, sorted by name
     ///
-    /// States: open (in use, or interrupted), closed (can be opened again, and then resumes), complete (all of its
-    /// input was counted), expired (interrupted, and not resumed in time). CSV output: name, state, number of answered
-    /// requests when the session was last closed, seconds since an open session was opened. With -o json, each line is
-    /// an object.
+    /// States: open (in use, or interrupted), closed (resumes when it is reopened), complete (all of its input was
+    /// counted), expired (interrupted, and not resumed in time). CSV output: name, state, number of answered requests
+    /// when the session was last closed, seconds since an open session was opened. With -o json, each line is an
+    /// object.
     List {
-        /// Print only the names after this name
+        /// Print only the names that sort after NAME
         #[arg(long, value_name = "NAME")]
         after: Option<OsString>,
         /// The name is in escaped form: \xNN for a byte, \\ for a backslash
         #[arg(long)]
         escaped: bool,
     },
-    /// Forget names and end their sessions, so that the same input counts again
+    /// Forget names and end their sessions, so that the same input can be counted again
     ///
-    /// The cluster remembers each name, so that its input counts only once. Forget the names whose input will not come
-    /// again, or should be counted again.
+    /// The cluster remembers each name so that its input is counted only once. Forget a name when its input will never
+    /// be submitted again, or when you want to count it again.
     Forget {
         #[arg(required = true, value_name = "NAME")]
         names: Vec<OsString>,
@@ -529,22 +546,22 @@ pub enum Inspect {
     /// increment, with key and delta at the end. JSON output has one object per line; its "type" is log, segment,
     /// record or end.
     Wal(InspectWalArgs),
-    /// Print the content of checkpoints, and whether the log refers to them
+    /// Print the contents of checkpoints, and whether the log refers to them
     ///
     /// All checksums are verified. CSV output has one line per checkpoint: file, shard, number, standing (newest,
     /// older, unnamed or unknown), index and term at its start, index and term at its end, pages, counters, bytes,
     /// damage. JSON output has one object per checkpoint.
     Checkpoint(InspectCheckpointArgs),
-    /// Check every byte of a backup file, and print what it holds
+    /// Verify every byte of a backup file, and print what it contains
     ///
-    /// CSV output has one line for each namespace and period with keys: namespace, start of the period, keys. JSON
-    /// output is one object.
+    /// CSV output has one line per namespace and period that has keys: namespace, start of the period, keys. JSON
+    /// output is a single object.
     Backup(InspectBackupArgs),
 }
 
 #[derive(clap::Args, Debug)]
 pub struct CountArgs {
-    /// Count words instead of lines; upper and lower case differ
+    /// Count words instead of lines; words are case-sensitive
     ///
     /// A word consists of letters of any script, their accents, and apostrophes between letters, as in "naïve" and
     /// "don't". Digits and all other characters separate words, so "e2go" is two words. It does not matter how an
@@ -552,13 +569,14 @@ pub struct CountArgs {
     /// next punctuation mark.
     #[arg(long)]
     pub words: bool,
-    /// Leave out the spaces and tabs at the start and the end of each line or field; skip it if nothing else is left
+    /// Strip leading and trailing spaces and tabs from each line or field, and skip it if nothing is left
     #[arg(long)]
     pub trim: bool,
-    /// Count under a named session: if this run is interrupted, run it again, and it resumes; other input is refused
+    /// Use a named session, so that running the command again resumes an interrupted count. The session refuses
+    /// different input
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
     pub session: Option<String>,
-    /// Skip the first lines of the first file; an interrupted count prints how many lines were counted
+    /// Skip this many lines of the first file; an interrupted count prints how many lines it has counted
     #[arg(long, value_name = "LINES", default_value_t = 0, hide_default_value = true)]
     pub skip_lines: u64,
     /// Files to read; `-` or none means standard input
@@ -570,8 +588,8 @@ pub struct CountArgs {
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ExportArgs {
-    /// Write all namespaces with their periods to the folder FILE, with checksums, for `dkc import --all`. The
-    /// files are CSV, or JSON lines if keys expire
+    /// Write all namespaces and their periods to the directory FILE, with checksums, for `dkc import --all`. The files
+    /// are CSV, or JSON lines if keys have a TTL
     #[arg(long, conflicts_with = "bom", requires = "file")]
     pub all: bool,
     /// Start with a byte order mark; without it, Excel shows "café" in CSV as "cafÃ©"
@@ -583,8 +601,8 @@ pub struct ExportArgs {
     /// The value of --output, if it was given. DKC_OUTPUT only sets the default.
     #[arg(skip)]
     pub output: Option<Format>,
-    /// File to write; `-` or none means standard output. The file appears only when it is complete; a pipe gets
-    /// the data directly
+    /// File to write; `-` or none means standard output. The file appears only once it is complete; a pipe is written
+    /// to directly
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
 }
@@ -631,27 +649,27 @@ pub fn inner_extension(path: &Path) -> Option<String> {
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ImportArgs {
-    /// Import the folder FILE that `dkc export --all` has written, and create its namespaces. All files are checked
+    /// Import the directory FILE, written by `dkc export --all`, and create its namespaces. All files are checked
     /// before anything is added; --dry-run only checks and lists them
     #[arg(long, conflicts_with_all = ["session", "format"])]
     pub all: bool,
     /// Print what would be added, without adding it
     #[arg(long)]
     pub dry_run: bool,
-    /// Read backslashes in keys as plain characters, even if they look like the escapes that `dkc` writes
+    /// Treat backslashes in keys literally, even if they look like the escapes that `dkc` writes
     #[arg(long)]
     pub plain: bool,
-    /// Leave out the spaces and tabs at the start and the end of each key column
+    /// Strip leading and trailing spaces and tabs from each key column
     #[arg(long, conflicts_with = "all")]
     pub trim: bool,
-    /// Format of the file [default: csv or json if the file's extension says so, else detected]
+    /// File format [default: csv or json if the file has such an extension, otherwise detected]
     #[arg(long, value_enum)]
     pub format: Option<FileFormat>,
-    /// Use a named session, so that an interrupted import can resume [default: a name made from the file's content and
-    /// the selected columns]
+    /// Use a named session, so that an interrupted import can resume [default: a name derived from the file's content
+    /// and the selected columns]
     #[arg(long, value_name = "NAME", value_parser = parse_session)]
     pub session: Option<String>,
-    /// Do not ask for confirmation if there are notes on how the file is read. Only a terminal is asked
+    /// Do not ask for confirmation when there are notes about how the file is interpreted. dkc asks only on a terminal
     #[arg(long)]
     pub yes: bool,
     /// File to read; `-` means standard input. Standard input and pipes need --session
@@ -678,7 +696,7 @@ pub struct InspectWalArgs {
     /// Print the keys of increments and their deltas
     #[arg(long)]
     pub keys: bool,
-    /// A segment, a log's or a store's directory, or a data directory
+    /// A segment file, a log directory, a store directory, or a data directory
     #[arg(value_name = "FILE|DIR")]
     pub path: PathBuf,
 }
@@ -688,7 +706,7 @@ pub struct InspectCheckpointArgs {
     /// Also restore the state from each checkpoint, as a restart would; this needs memory for all counters
     #[arg(long)]
     pub verify: bool,
-    /// A checkpoint, a directory of checkpoints, a store's directory, or a data directory
+    /// A checkpoint file, a checkpoint directory, a store directory, or a data directory
     #[arg(value_name = "FILE|DIR")]
     pub path: PathBuf,
 }
@@ -696,8 +714,8 @@ pub struct InspectCheckpointArgs {
 /// The format of a file with counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum FileFormat {
-    /// `key,count`, as written by -o csv (RFC 4180). Backslashes are plain characters, unless all of them in a key form
-    /// escapes as `dkc` writes them
+    /// `key,count`, as written by -o csv (RFC 4180). Backslashes are literal, unless every backslash in a key is part
+    /// of an escape as `dkc` writes them
     Csv,
     /// Objects with `key` or `key_base64`, and `count`, as written by -o json; a count may be a string
     Json,

@@ -22,7 +22,7 @@ Each node exports these metrics at `/metrics` on its admin port; see [monitoring
 const OLD_NAMES_HEAD: &str = "
 ## Old names
 
-Renamed metrics are also exported under their old names. `--old-metric-names=false` turns that off, which saves series for each shard.
+Renamed metrics are also exported under their old names. `--old-metric-names=false` turns that off, which reduces the number of series per shard.
 
 | old name | name |
 |---|---|

@@ -32,16 +32,16 @@ const VERIFIED_KEYS_MAX: u64 = 1_000;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct EventsArgs {
-    /// Events for each contestant
+    /// Events per contestant
     #[arg(long, value_name = "N", default_value_t = 2_000_000, value_parser = value_parser!(u64).range(1..=1 << 40))]
     events: u64,
 
-    /// Spread the events over this many keys; each number is a measurement
+    /// Spread the events over this many keys; each value is measured separately
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,100000")]
     #[arg(value_parser = value_parser!(u64).range(1..))]
     keys: Vec<u64>,
 
-    /// Give the ids this TTL, and wait until dkc has none left. The load must end before that time
+    /// Give the ids this TTL, and wait until all have expired in dkc. The workload must finish within the TTL
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..=i64::from(EVENT_TTL_SECONDS_MAX)))]
     expire: Option<u32>,
 
@@ -49,7 +49,7 @@ pub(crate) struct EventsArgs {
     #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',')]
     contestants: Vec<Contestant>,
 
-    /// The server's binary [default: dkc-server beside dkc-bench]
+    /// The server's binary [default: dkc-server next to dkc-bench]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
 
@@ -57,7 +57,7 @@ pub(crate) struct EventsArgs {
     #[arg(long, value_name = "PATH")]
     redis_server: Option<PathBuf>,
 
-    /// Folder for the servers' data
+    /// Directory for the servers' data
     #[arg(long, value_name = "PATH", default_value = ".")]
     dir: PathBuf,
 
@@ -67,7 +67,7 @@ pub(crate) struct EventsArgs {
     #[command(flatten)]
     output: Output,
 
-    /// Further flags for dkc-server, such as --stores 1
+    /// Additional flags for dkc-server, such as --stores 1
     #[arg(last = true, value_name = "SERVER_FLAG")]
     server_flags: Vec<String>,
 }

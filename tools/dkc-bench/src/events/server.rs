@@ -36,9 +36,9 @@ pub(super) enum Contestant {
     Dkc,
     /// dkc with a pipeline of DKC.INCR
     DkcRedis,
-    /// Redis with a pipeline of script calls, one for each event
+    /// Redis with a pipeline of script calls, one per event
     Redis,
-    /// Redis with one script call for each batch
+    /// Redis with one script call per batch
     RedisBatch,
 }
 

@@ -35,23 +35,23 @@ pub(crate) enum Load {
     Count,
     /// New keys, on 4 connections with 8 batches of 1,024 in flight
     NewKeys,
-    /// The same with --keys keys that exist
+    /// Like new-keys, but with --keys existing keys
     OldKeys,
-    /// Keys that exist, one batch of 1,024 at a time
+    /// Existing keys, one batch of 1,024 at a time
     OneBatch,
-    /// Keys that exist, at a steady 300 batches of 1,024 a second
+    /// Existing keys, at a steady 300 batches of 1,024 per second
     Steady,
-    /// Keys that exist, on 16 connections with 8 batches of 16,384 in flight
+    /// Existing keys, on 16 connections with 8 batches of 16,384 in flight
     LargeBatches,
-    /// Pipelines of 20 ZINCRBY at the full hour, on --sets sorted sets that were busy for an hour
+    /// Pipelines of 20 ZINCRBY at the top of the hour, on --sets sorted sets that have been busy for an hour
     Hour,
-    /// The same later, until the first node has written a checkpoint for each shard
+    /// Like hour, but later, and until the first node has written a checkpoint for each shard
     Checkpoints,
     /// TopK(10,000) of --keys equal counts, one request at a time
     TopEqual,
-    /// The same with counts by Zipf's law
+    /// Like top-equal, but with Zipf-distributed counts
     TopZipf,
-    /// All of --keys keys expire at once
+    /// All --keys keys expire at the same time
     Expiry,
     /// `dkc delete --prefix` of --keys keys
     Delete,

@@ -39,30 +39,30 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct LatencyArgs {
-    /// The loads to measure [default: all]
+    /// The workloads to measure [default: all]
     #[arg(long, value_name = "LOAD,...", value_enum, value_delimiter = ',')]
     loads: Vec<Load>,
 
-    /// Numbers of nodes; each load runs on each
+    /// Cluster sizes, in nodes; every workload runs on each size
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,3")]
     #[arg(value_parser = value_parser!(u8).range(1..=LOCAL_NODES_MAX as i64))]
     nodes: Vec<u8>,
 
-    /// Shards of each cluster
+    /// Shards per cluster
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: u32,
 
-    /// Keys that a load counts, ranks, expires or deletes
+    /// Number of keys that a workload counts, ranks, expires or deletes
     #[arg(long, value_name = "N", default_value_t = 2_000_000)]
     #[arg(value_parser = value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
 
-    /// Sorted sets of the loads hour and checkpoints
+    /// Number of sorted sets in the workloads hour and checkpoints
     #[arg(long, value_name = "N", default_value_t = 250)]
     #[arg(value_parser = value_parser!(u64).range(1..=NAMESPACES_MAX as u64))]
     sets: u64,
 
-    /// Duration of each load, in seconds; count, checkpoints, expiry and delete run until their job is done
+    /// Duration of each workload, in seconds; count, checkpoints, expiry and delete run to completion
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     seconds: Duration,
 
@@ -70,7 +70,7 @@ pub(crate) struct LatencyArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u32).range(1..=1_000))]
     rounds: u32,
 
-    /// The server's binary [default: dkc-server beside dkc-bench]
+    /// The server's binary [default: dkc-server next to dkc-bench]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
 
@@ -86,11 +86,11 @@ pub(crate) struct LatencyArgs {
     #[arg(long, conflicts_with = "redis_server")]
     no_redis: bool,
 
-    /// The library libfaketimeMT.so.1 [default: where distributions install it]
+    /// Path to libfaketimeMT.so.1 [default: where distributions install it]
     #[arg(long, value_name = "PATH")]
     faketime: Option<PathBuf>,
 
-    /// Folder for the servers' data, on the disk to be measured
+    /// Directory for the servers' data, on the disk to be measured
     #[arg(long, value_name = "PATH", default_value = ".")]
     dir: PathBuf,
 

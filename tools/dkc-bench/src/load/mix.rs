@@ -19,7 +19,7 @@ pub(crate) enum Operation {
     Top,
     /// Add 1 to each key of a batch, each time with a new event id
     Event,
-    /// Take a token from the bucket of each key of a batch. Buckets have other keys than counters
+    /// Take a token from the bucket of each key of a batch. Buckets and counters use different keys
     Throttle,
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub(crate) enum Arrivals {
     /// Equal intervals
     Constant,
-    /// Independent of each other, as from many users: exponentially distributed intervals
+    /// Exponentially distributed intervals, as from many independent users
     Poisson,
 }
 

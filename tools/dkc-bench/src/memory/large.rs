@@ -32,7 +32,8 @@ pub(crate) const FIGURES: [[&str; 2]; 3] = [PER_KEY, PER_REQUEST, MEMORY];
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct LargeArgs {
-    /// One or two folders with a dkc-server; the second is compared to the first [default: the folder of dkc-bench]
+    /// One or two directories containing a dkc-server; the second is compared with the first [default: the directory of
+    /// dkc-bench]
     #[arg(value_name = "FOLDER", num_args = 1..=2, action = clap::ArgAction::Set)]
     builds: Vec<PathBuf>,
 
@@ -52,18 +53,18 @@ pub(crate) struct LargeArgs {
     #[arg(long, value_name = "N", default_value_t = 40_000)]
     singles: u64,
 
-    /// Runs of each build
+    /// Runs per build
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
 
-    /// Folder for the servers' data
+    /// Directory for the servers' data
     #[arg(long, value_name = "PATH", default_value = ".")]
     dir: PathBuf,
 
     #[command(flatten)]
     output: Output,
 
-    /// Further flags for dkc-server, such as --stores 1
+    /// Additional flags for dkc-server, such as --stores 1
     #[arg(last = true, value_name = "SERVER_FLAG")]
     server_flags: Vec<String>,
 }

@@ -29,23 +29,23 @@ pub(crate) struct MemoryArgs {
     #[arg(long, value_name = "KIND,...", value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
 
-    /// Also measure the keys of this file, one on each line; may be repeated
+    /// Also measure the keys in this file, one per line; can be repeated
     #[arg(long, value_name = "FILE")]
     file: Vec<PathBuf>,
 
-    /// Keys of each kind, and at most of each file
+    /// Number of keys per kind, and the maximum to read from each file
     #[arg(long, value_name = "N", default_value_t = 2_000_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000_000))]
     keys: u64,
 
-    /// Layouts to measure; dkc is always among them [default: all that are installed]
+    /// Layouts to measure; dkc is always included [default: all that are installed]
     #[arg(long, value_name = "LAYOUT,...", value_enum, value_delimiter = ',')]
     layouts: Vec<Layout>,
 
-    /// After the load, kill dkc with SIGKILL, measure its start and TopK, and verify the total again
+    /// After loading, kill dkc with SIGKILL, measure its startup and TopK, and verify the total again
     #[arg(long)]
     restart: bool,
 
-    /// The server's binary [default: dkc-server beside dkc-bench]
+    /// The server's binary [default: dkc-server next to dkc-bench]
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
 
@@ -53,14 +53,14 @@ pub(crate) struct MemoryArgs {
     #[arg(long, value_name = "PATH")]
     valkey_server: Option<PathBuf>,
 
-    /// Folder for the servers' data
+    /// Directory for the servers' data
     #[arg(long, value_name = "PATH", default_value = ".")]
     dir: PathBuf,
 
     #[command(flatten)]
     output: Output,
 
-    /// Further flags for dkc-server, such as --memory-max 8GiB
+    /// Additional flags for dkc-server, such as --memory-max 8GiB
     #[arg(last = true, value_name = "SERVER_FLAG")]
     server_flags: Vec<String>,
 }
@@ -91,11 +91,11 @@ enum Layout {
     Dkc,
     /// dkc with --compress-keys=false
     Uncompressed,
-    /// Valkey, a string for each counter; it has no TopK
+    /// Valkey, one string per counter; no TopK
     Strings,
     /// Valkey, one sorted set
     SortedSet,
-    /// Valkey, about 128 counters in each hash; it has no TopK
+    /// Valkey, about 128 counters per hash; no TopK
     SmallHashes,
 }
 

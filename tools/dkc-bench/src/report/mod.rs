@@ -26,15 +26,15 @@ use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ReportArgs {
-    /// Results: what --save writes or --json prints, and files of --hgrm
+    /// Result files: the output of --save, --json or --hgrm
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 
-    /// The file to write; its name ends in .html or .svg
+    /// The file to write; its name must end in .html or .svg
     #[arg(short, long, value_name = "FILE", default_value = "report.html", value_parser = parse_output)]
     output: PathBuf,
 
-    /// Of a comparison, draw only the servers: no baselines, and no variants of dkc's load
+    /// For a comparison, chart only the servers, without baselines and variants of dkc's workload
     #[arg(long)]
     servers_only: bool,
 }

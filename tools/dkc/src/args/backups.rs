@@ -16,7 +16,7 @@ Examples:
   dkc restore night.dkc                           into an empty cluster
   dkc restore night.dkc -n shop                   after a mistaken drop or clear
   dkc restore night.dkc --prefix user: --missing  after a mistaken delete
-  dkc restore night.dkc --key user:7 --add        if it has counted again since
+  dkc restore night.dkc --key user:7 --add        if it was incremented since
   dkc restore db1.dkc db4.dkc night.dkc           the newest of several sources";
 
 #[derive(clap::Args, Debug)]
@@ -34,30 +34,30 @@ pub struct BackupArgs {
 #[derive(clap::Args, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct RestoreArgs {
-    /// Restore only the keys that begin with PREFIX, in the default namespace or that of --namespace
+    /// Restore only the keys that begin with PREFIX, in the default namespace or the one selected by --namespace
     #[arg(long, group = "selected")]
     pub prefix: Option<OsString>,
-    /// Restore only exactly this key, with --add or --missing; can be repeated
+    /// Restore only this exact key; requires --add or --missing, and can be repeated
     #[arg(long = "key", value_name = "KEY", group = "selected", requires = "mode")]
     pub keys: Vec<OsString>,
     /// PREFIX and KEY are in escaped form: \xNN for a byte, \\ for a backslash
     #[arg(long, requires = "selected")]
     pub escaped: bool,
-    /// Restore only the keys that do not exist, and leave the others as they are. It is safe to repeat
+    /// Restore only the keys that do not exist, and leave the others unchanged. Safe to repeat
     #[arg(long, group = "mode")]
     pub missing: bool,
-    /// Write the keys that --missing has skipped to FILE: the escaped key, its count in the backup and its present
-    /// count, separated by tabs. FILE must not exist; `-` means standard output
+    /// Write the keys that --missing skipped to FILE, as tab-separated lines: escaped key, count in the backup, current
+    /// count. FILE must not exist; `-` means standard output
     #[arg(long, value_name = "FILE", requires = "missing", conflicts_with = "add")]
     pub skipped: Option<PathBuf>,
-    /// Add to the counts that exist, instead of refusing. That doubles the count of a key that was not lost
+    /// Add to existing counts instead of refusing. This doubles the count of any key that was not lost
     #[arg(long, group = "mode")]
     pub add: bool,
-    /// Which source to take where the newest has lost data, and an older one is complete
+    /// Which source to use when the newest one has lost data and an older one is complete
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
-    /// Leave out what cannot be restored, instead of refusing: hash ranges that no file has, periods of the future or
-    /// beyond a lowered retention, users without the login of an admin, and event ids in a cluster that needs an
+    /// Skip what cannot be restored instead of refusing: hash ranges that no file covers, periods in the future or
+    /// beyond a reduced retention, users if you are not logged in as an admin, and event ids if the cluster needs an
     /// upgrade
     #[arg(long)]
     pub partial: bool,
@@ -66,7 +66,7 @@ pub struct RestoreArgs {
     /// The values of --namespace and --at. The namespace need not exist in the cluster.
     #[arg(skip)]
     pub scope: ScopeArgs,
-    /// Files of one cluster, from `dkc backup` or `dkc-server salvage`; `-` means standard input
+    /// Backup files of a single cluster, from `dkc backup` or `dkc-server salvage`; `-` means standard input
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
 }

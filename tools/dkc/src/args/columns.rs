@@ -7,19 +7,18 @@ use std::fmt;
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
 #[command(next_help_heading = "Columns")]
 pub struct ColumnArgs {
-    /// The column with the keys: its name in the header, its number (from 1), or a JSON field such as request.path
+    /// The key column: its name in the header, its number (starting at 1), or a JSON field such as request.path
     ///
     /// Repeat the option to build each key from several columns. They are joined with the separator; JSON fields are
     /// joined with a tab.
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub key_column: Vec<Column>,
-    /// The column with the counts: its name in the header, its number (from 1), or a JSON field
+    /// The count column: its name in the header, its number (starting at 1), or a JSON field
     ///
     /// With this option, rows without a count are skipped and reported.
     #[arg(long, value_name = "NAME|NUMBER", value_parser = parse_column, conflicts_with = "all")]
     pub count_column: Option<Column>,
-    /// The separator of the columns: one character, `tab`, or `space` for any run of spaces and tabs
-    /// [default: detected]
+    /// Column separator: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator, conflicts_with = "all")]
     pub separator: Option<Separator>,
     /// The first row is a header, even if it looks like data, as in `page,2025,2026` [default: detected]
@@ -42,19 +41,19 @@ impl ColumnArgs {
 #[derive(clap::Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Fields")]
 pub struct FieldArgs {
-    /// Count one field of each line instead of the whole line: by its number (from 1) or by its name
+    /// Count one field of each line instead of the whole line, selected by number (starting at 1) or by name
     ///
-    /// A number counts fields as awk does, between runs of spaces. In CSV and TSV it counts columns.
+    /// Fields are numbered as in awk, separated by runs of spaces. In CSV and TSV, the number selects a column.
     ///
     /// A name is a column in the header of a table, a field of a W3C or Zeek log, a field of JSON lines, or a part of
     /// an access log in common or combined format: host (a virtual host before the client), client, user, time,
     /// request, method, url, path (the url without its query), protocol, status, bytes, referer, agent.
     ///
-    /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array of
-    /// one value is that value.
+    /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array with
+    /// a single element is treated as that element.
     ///
-    /// Lines without the field are skipped and reported, and the exit code is 1. Empty fields and JSON nulls are
-    /// skipped, too, but are no error.
+    /// Lines without the field are skipped and reported, and the exit code is 1. Empty fields and JSON nulls are also
+    /// skipped, but are not an error.
     #[arg(
         long,
         alias = "key-column",
@@ -63,7 +62,7 @@ pub struct FieldArgs {
         conflicts_with = "words"
     )]
     pub field: Option<Column>,
-    /// The separator of the fields: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
+    /// Field separator: one character, `tab`, or `space` for any run of spaces and tabs [default: detected]
     #[arg(long, value_name = "CHAR", value_parser = parse_separator, requires = "field")]
     pub separator: Option<Separator>,
     /// Format of the lines [default: detected from the file's extension and its first line]

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct EventArgs {
-    /// The id of this event, of 1 to 256 bytes. If KEY has had it before, nothing changes, and the present count is
-    /// printed (JSON: "new" is false). With periods, give the time of the event with --at
+    /// Event id for deduplication, 1 to 256 bytes. If KEY has already seen this id, nothing changes and the current
+    /// count is printed (JSON: "new" is false). In a namespace with periods, pass the event's time with --at
     #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
     pub id: Option<OsString>,
-    /// How long the id is kept at least: seconds, or 90m, 7d; 24h by default, 35d at most
+    /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d); 24h by default, 35d at most
     #[arg(
         long,
         value_name = "TIME",

@@ -16,7 +16,7 @@ pub struct Lifetime(pub Option<Duration>);
 pub struct ExpireArgs {
     /// The key
     pub key: OsString,
-    /// Its new TTL, in seconds or as 500ms, 90s, 1h, 30d; `never` removes the TTL
+    /// The new TTL, in seconds or with a unit (500ms, 90s, 1h, 30d); `never` removes the TTL
     #[arg(value_name = "TIME", value_parser = parse_lifetime)]
     pub lifetime: Lifetime,
     /// KEY is in escaped form: \xNN for a byte, \\ for a backslash

@@ -14,37 +14,37 @@ use std::time::Duration;
 pub enum NodeCommand {
     /// Print the nodes of the cluster with their numbers and states
     ///
-    /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), seconds for which
-    /// it is still drained, replicas, leaders, bytes of memory, memory limit, seconds since it was last seen, bytes
-    /// that still have to move.
+    /// CSV output has one line per node: number, address, zone, state (active, leaving or removed), remaining drain
+    /// time in seconds, replicas, leaders, memory in bytes, memory limit, seconds since it was last seen, bytes left to
+    /// move.
     List {
         /// Also print nodes that were removed
         #[arg(long)]
         all: bool,
     },
-    /// Drain a node for a while, for example to restart it
+    /// Drain a node temporarily, for example to restart it
     ///
-    /// Other nodes take over as leaders of its shards, and its replicas are not re-replicated while it is unreachable.
-    /// This ends by itself when the time is over.
+    /// Other nodes take over the leadership of its shards, and its replicas are not re-replicated while it is
+    /// unreachable. The drain ends automatically when its time is up.
     ///
     /// Exit code 0 means that the node leads no shard and is safe to stop. The drain is refused if a shard needs the
     /// node for its majority, for example because another node is unreachable or drained.
     Drain {
         /// The node's number or address
         node: String,
-        /// For how long, such as 90s, 30m or 2h
+        /// Duration of the drain, such as 90s, 30m or 2h
         #[arg(long = "for", value_name = "TIME", value_parser = parse_drain, required_unless_present = "end")]
         time: Option<Duration>,
-        /// End it now
+        /// End the drain now
         #[arg(long, conflicts_with = "time")]
         end: bool,
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Move all replicas of a node to other nodes, and then remove it from the cluster for ever
+    /// Move all of a node's replicas to other nodes, and then remove it from the cluster permanently
     ///
-    /// Shows the progress until the node is removed. Ctrl-C only stops watching: the replicas continue to move, and
-    /// `dkc node cancel` cancels that. It is refused if too few nodes would be left.
+    /// Shows progress until the node is removed. Ctrl-C only stops the display, and the replicas keep moving; use `dkc
+    /// node cancel` to stop them. The command is refused if too few nodes would remain.
     Decommission {
         /// The node's number or address
         node: String,
@@ -54,9 +54,9 @@ pub enum NodeCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Cancel the decommission of a node (recommission)
+    /// Cancel the decommissioning of a node (recommission it)
     ///
-    /// The replicas that are still there stay. What has moved does not move back by itself.
+    /// The node keeps its remaining replicas. Those that have already moved do not move back automatically.
     Cancel {
         /// The node's number or address
         node: String,
@@ -68,8 +68,8 @@ pub enum NodeCommand {
 /// Where the operator's key is.
 #[derive(clap::Args, Debug)]
 pub struct KeyArgs {
-    /// File with the operator's key, which `dkc-server operator-key` prints. Without this flag, the variable
-    /// DKC_OPERATOR_KEY has the key, or the name of the file. An admin with --credentials needs no key
+    /// File containing the operator key, from `dkc-server operator-key`. Without this flag, DKC_OPERATOR_KEY can hold
+    /// the key or the file's name. An admin who uses --credentials needs no key
     #[arg(long, value_name = "FILE")]
     pub operator_key: Option<PathBuf>,
 }
@@ -78,7 +78,7 @@ pub struct KeyArgs {
 #[derive(clap::Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct SettingArgs {
-    /// Number of replicas of each shard, each on a node of its own; an odd number
+    /// Number of replicas per shard, each on a different node; an odd number
     #[arg(
         long, visible_alias = "copies", value_name = "N",
         value_parser = clap::value_parser!(u8).range(1..=GROUP_VOTERS_MAX as i64)
@@ -87,16 +87,16 @@ pub struct SettingArgs {
     /// How long a node may be unreachable before its replicas are replaced, such as 10m
     #[arg(long, value_name = "TIME", value_parser = parse_dead_after)]
     pub dead_after: Option<Duration>,
-    /// Whether shards split, and replicas and leaders move, to balance the load
+    /// Whether to balance load by splitting shards and moving replicas and leaders
     #[arg(long, value_enum)]
     pub balance: Option<Switch>,
     /// Split all shards until there are at least this many; 0 removes the setting. Shards are never merged. They also
-    /// split by themselves when nodes join
+    /// split automatically when nodes join
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=SHARDS_MAX as i64))]
     pub min_shards: Option<u32>,
-    /// Limit the memory that the matching namespaces take together on each node, such as 'ads-*=4GiB'; can be repeated.
-    /// An empty PATTERN is the default namespace. SIZE can also be a share of the node's limit, such as 25%, and `none`
-    /// removes the quota
+    /// Limit the combined memory of the matching namespaces on each node, such as 'ads-*=4GiB'; can be repeated. An
+    /// empty PATTERN means the default namespace. SIZE can also be a percentage of the node's limit, such as 25%, or
+    /// `none` to remove the quota
     #[arg(long = "memory-quota", value_name = "PATTERN=SIZE")]
     pub memory_quotas: Vec<QuotaChange>,
 }
@@ -114,7 +114,7 @@ pub struct PlanArgs {
     /// Nodes that would leave, by number or address
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     pub without: Vec<String>,
-    /// Nodes that would join: how many, and the memory of each for counters, such as 2x8GiB
+    /// Nodes that would join: their number and the counter memory of each, such as 2x8GiB
     #[arg(long = "with", value_name = "COUNTxMEMORY", value_delimiter = ',', value_parser = parse_nodes)]
     pub joining: Vec<NewNodes>,
 }

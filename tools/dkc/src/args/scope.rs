@@ -26,9 +26,9 @@ pub struct ScopeArgs {
         value_parser = parse_name
     )]
     pub namespace: Option<String>,
-    /// A period of the namespace: a time in it, such as 2026-12-24, 2026-12-24T18:30 (both in the namespace's time
-    /// zone, or else in UTC) or 2026-12-24T18:30:00-08:00; a month, such as 2026-12; or how long ago that was by the
-    /// cluster's clock, such as 90m, 1d or yesterday
+    /// Select a period of the namespace by a time within it: 2026-12-24 or 2026-12-24T18:30 (in the namespace's time
+    /// zone, or UTC if it has none), 2026-12-24T18:30:00-08:00, or a month such as 2026-12. Relative times such as 90m,
+    /// 1d or yesterday count back from the cluster's clock
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = parse_at)]
     pub at: Option<At>,
 }
@@ -60,63 +60,66 @@ pub enum Every {
 pub enum NamespaceCommand {
     /// Create a namespace
     ///
-    /// Succeeds if it exists with the same settings; `dkc namespace set` changes them. CSV output: name, seconds of a
-    /// period (or a calendar, such as `month in UTC`), finished periods that are kept, lowest and highest count.
+    /// Also succeeds if the namespace already exists with the same settings; use `dkc namespace set` to change them.
+    /// CSV output: name, period length in seconds (or a calendar, such as `month in UTC`), number of past periods
+    /// retained, lower bound, upper bound.
     Create {
-        /// Its name
+        /// The namespace's name
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Reset the counts every `day`, `week` (from Monday) or `month` of --zone. Or after a fixed time, such as 10s,
-        /// 1m, 1h, 1d or 1w: these periods begin at multiples of that time since 1970 in UTC, so 1w begins on Thursdays
+        /// Reset the counts every calendar `day`, `week` (starting on Monday) or `month` in --zone, or at a fixed
+        /// interval such as 10s, 1m, 1h, 1d or 1w. Fixed intervals are aligned to the Unix epoch (UTC), so 1w periods
+        /// begin on Thursdays
         #[arg(long, value_name = "TIME", value_parser = parse_every)]
         every: Option<Every>,
         /// The time zone of `day`, `week` and `month`, such as Europe/Berlin; UTC by default
         #[arg(long, value_name = "ZONE", requires = "every")]
         zone: Option<String>,
-        /// How many finished periods can be read; the others are deleted
+        /// Number of past periods to retain; older ones are deleted
         #[arg(long, value_name = "PERIODS", requires = "every", default_value_t = 1)]
         keep: u32,
-        /// Lowest count of a key: what would go below it is refused, unless an increment has a --min of its own
+        /// Lower bound for each key's count. An increment that would go below it is refused, unless it has its own
+        /// --min
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         min: Option<i64>,
-        /// Highest count of a key. With --every, this is a rate limit: `dkc incr` fails with exit code 4 when it is
-        /// reached. An increment with a --max of its own uses its own limit instead
+        /// Upper bound for each key's count. With --every, this is a rate limit: `dkc incr` fails with exit code 4 once
+        /// it is reached. An increment's own --max overrides it
         #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
         max: Option<i64>,
     },
-    /// Change the limits, the retention or the time zone of a namespace, and keep its counts
+    /// Change the bounds, retention or time zone of a namespace, keeping its counts
     ///
-    /// What is not given stays as it is. When the command returns, the change holds on every node. A count that is
-    /// outside the new limits stays, and can only move towards them. The length of a period never changes.
+    /// Settings that you omit stay unchanged. When the command returns, the change is in effect on every node. A count
+    /// outside the new bounds is kept, but can only move towards them. The period length cannot be changed.
     #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true))]
     Set {
-        /// Its name
+        /// The namespace's name
         name: String,
-        /// Lowest count of a key, or `none`
+        /// Lower bound for each key's count, or `none`
         #[arg(long, group = "settings", value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_min)]
         min: Option<i64>,
-        /// Highest count of a key, or `none`
+        /// Upper bound for each key's count, or `none`
         #[arg(long, group = "settings", value_name = "COUNT", allow_negative_numbers = true, value_parser = parse_max)]
         max: Option<i64>,
-        /// How many finished periods can be read. A lower number deletes the older ones. A higher one does not bring
-        /// back deleted periods
+        /// Number of past periods to retain. Lowering it deletes the older periods; raising it does not bring them back
         #[arg(long, group = "settings", value_name = "PERIODS")]
         keep: Option<u32>,
-        /// The time zone of calendar periods. The server reads its rules again. They apply after the next period
+        /// The time zone of calendar periods. The server reloads the zone's rules, which take effect after the next
+        /// period
         #[arg(long, group = "settings", value_name = "ZONE")]
         zone: Option<String>,
     },
     /// Print all namespaces with their settings
     List,
-    /// Delete all keys of namespaces at once, however many there are
+    /// Delete all keys of namespaces in one step, however many there are
     Clear {
-        /// Their names
+        /// The namespaces to clear
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
     /// Remove namespaces with all their keys
     Drop {
-        /// Their names
+        /// The namespaces to remove
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },

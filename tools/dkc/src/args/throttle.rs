@@ -25,16 +25,16 @@ pub struct Rate {
 pub struct ThrottleArgs {
     /// The key of the bucket
     pub key: OsString,
-    /// The bucket gains TOKENS in each TIME, evenly: 10/s, 100/minute, 5/day, 3/500ms
+    /// Refill rate: the bucket gains TOKENS per TIME, spread evenly, such as 10/s, 100/minute, 5/day or 3/500ms
     #[arg(long, value_name = "TOKENS/TIME", value_parser = parse_rate)]
     pub rate: Rate,
-    /// The tokens of a full bucket
+    /// Capacity of the bucket, in tokens
     #[arg(long, value_name = "TOKENS")]
     pub burst: u64,
-    /// The tokens to take. 0 only looks, and a negative cost is a refund
+    /// Number of tokens to take. 0 only reads the bucket, and a negative cost is a refund
     #[arg(long, value_name = "TOKENS", default_value_t = 1, allow_negative_numbers = true)]
     pub cost: i64,
-    /// Take the tokens even if the bucket lacks them. Later requests wait until that debt is paid
+    /// Take the tokens even if the bucket has too few. Later requests have to wait until the debt is repaid
     #[arg(long)]
     pub force: bool,
     /// KEY is in escaped form: \xNN for a byte, \\ for a backslash

@@ -5,10 +5,10 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dkc::types::user::{Right, check_user_name};
 
 const CREATE_HELP: &str = "\
-Rights:
+Permissions:
   monitor  status and metrics; no keys
   read     get, top, list, export
-  count    also increments, deletes of keys, and sessions
+  count    also increments, key deletes, and sessions
   manage   also creating, changing, clearing and dropping namespaces
   admin    everything, including monitor, users, nodes and settings
 
@@ -22,41 +22,41 @@ Examples:
 pub enum UserCommand {
     /// Create a user, and print its credentials file
     ///
-    /// The file has the user's token, which the cluster does not keep. To change a token or rights, create another
-    /// user, move the clients to it, and drop the old one. If some nodes do not confirm the new user, the file is still
-    /// printed, and the exit code is 5. CSV output: name, token.
+    /// The file contains the user's token, which the cluster does not store. To change a token or permissions, create a
+    /// new user, move the clients to it, and drop the old one. If some nodes do not confirm the new user, the file is
+    /// still printed, but the exit code is 5. CSV output: name, token.
     #[command(after_long_help = CREATE_HELP)]
     Create {
-        /// Its name
+        /// The user's name
         #[arg(value_parser = parse_user)]
         name: String,
-        /// A right; may be repeated
+        /// A permission to grant; can be repeated
         #[arg(long, required = true, value_name = "RIGHT", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
-        /// Limit read, count and manage to this namespace; may be repeated. A * at the end matches any ending. If it is
-        /// the user's only namespace, a Redis login selects it
+        /// Restrict read, count and manage to this namespace; can be repeated. A trailing * matches any suffix. If this
+        /// is the user's only namespace, a Redis login selects it
         #[arg(short = 'n', long, value_name = "NAME")]
         namespace: Vec<String>,
-        /// Limit them to the default namespace, or add that one to --namespace
+        /// Restrict read, count and manage to the default namespace, or allow it in addition to --namespace
         #[arg(long)]
         default_namespace: bool,
     },
-    /// Print the users and their rights
+    /// Print the users and their permissions
     ///
-    /// CSV output has one line per user: name, rights, `all` or `some` namespaces, whether the default namespace is
-    /// included, and then the other namespaces.
+    /// CSV output has one line per user: name, permissions, `all` or `some` namespaces, whether the default namespace
+    /// is included, and then the other namespaces.
     List,
     /// Drop a user, and close its connections
     ///
-    /// Exit code 0 means that no node accepts its token any more, also not after a restart. With exit code 5 some nodes
-    /// may still accept it; run the command again with --if-exists.
+    /// Exit code 0 means that no node accepts the user's token any more, even after a restart. Exit code 5 means that
+    /// some nodes may still accept it; run the command again with --if-exists.
     ///
-    /// The built-in user `operator` gets a new token instead, which `dkc-server credentials` prints.
+    /// Dropping the built-in user `operator` gives it a new token instead, which `dkc-server credentials` prints.
     Drop {
-        /// Its name
+        /// The user's name
         #[arg(value_parser = parse_user)]
         name: String,
-        /// Succeed if there is no such user, once all nodes have confirmed that
+        /// Succeed if the user does not exist, once all nodes have confirmed this
         #[arg(long)]
         if_exists: bool,
     },

@@ -10,11 +10,12 @@ const INTERVAL_MICROS: RangeInclusive<u64> = 10_000..=86_400_000_000;
 /// Whether and how often a command is repeated.
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// Repeat until Ctrl-C, also during a failover. On a terminal, a table is redrawn. Otherwise each result
-    /// is a line of JSON with "time" and "counts"; with -o csv, each line begins with the time
+    /// Repeat until Ctrl-C, even across a failover. On a terminal, this redraws a table. Otherwise each result is a
+    /// line of JSON with "time" and "counts" (for trending keys, also "unlisted_max"); with -o csv, each line begins
+    /// with the time
     #[arg(long)]
     watch: bool,
-    /// The interval of --watch, in seconds or as 500ms, 5s, 2m
+    /// Refresh interval of --watch, in seconds or with a unit (500ms, 5s, 2m)
     #[arg(long, value_name = "TIME", value_parser = parse_interval, default_value = "1s", requires = "watch")]
     interval: Duration,
 }
