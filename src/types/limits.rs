@@ -284,6 +284,10 @@ pub const ROUND_REPLY_BYTES_TARGET: usize = 640 << 10;
 /// How long a stopping server gives the requests that it has accepted.
 pub const SHUTDOWN_MICROS_MAX: u64 = 5_000_000;
 
+/// Signals within this time of the first one are a single request to stop, and do not force an immediate exit.
+/// `timeout` signals its child and then the whole process group, and may be preempted in between.
+pub const SIGNAL_REPEAT_MICROS_MAX: u64 = 250_000;
+
 /// Log writes can be made durable in two ways; the slower one is tried again from time to time. This is the first
 /// number of appends between two trials. It grows each time the slower one loses.
 pub const APPEND_TRIAL_EVERY_MIN: u32 = 256;

@@ -242,6 +242,16 @@ fn the_signals_of_logrotate_are_ignored() {
     assert!(server.terminate().success());
 }
 
+/// `timeout` signals its child, and then the whole process group.
+#[test]
+fn two_signals_in_quick_succession_stop_a_server_gracefully() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut server = Server::start(folder.path(), &["--stores", "1"]);
+    // A stopped process receives both signals when it continues. They differ, because the kernel merges equal ones.
+    [Signal::STOP, Signal::INT, Signal::TERM, Signal::CONT].into_iter().for_each(|signal| server.send(signal));
+    assert!(server.wait().success());
+}
+
 #[test]
 fn sigterm_stops_a_server_whose_output_is_a_full_pipe() {
     let (_unread, mut pipe) = std::io::pipe().unwrap();

@@ -2,14 +2,19 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
+use crate::types::limits::SIGNAL_REPEAT_MICROS_MAX;
+
 /// Turns SIGTERM, SIGINT and SIGHUP into events. A second SIGTERM or SIGINT ends the process at once, from within the
 /// signal handler, whatever its threads are doing. A second SIGHUP does not, because a terminal that closes may send
-/// two. If SIGHUP is ignored at the start, as `nohup` does, it stays ignored. (Rust's start-up code ignores SIGPIPE.)
+/// two, and neither does a signal within [`SIGNAL_REPEAT_MICROS_MAX`] of the first.
+///
+/// If SIGHUP is ignored at startup, as under `nohup`, it stays ignored. (Rust's start-up code ignores SIGPIPE.)
 pub(crate) fn handle_signals(tell: impl Fn(i32) + Send + 'static) -> io::Result<()> {
     // Tools such as logrotate send these to make a server reopen its log. They set a flag that nobody reads.
     for signal in [SIGUSR1, SIGUSR2] {
@@ -20,18 +25,16 @@ pub(crate) fn handle_signals(tell: impl Fn(i32) + Send + 'static) -> io::Result<
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_shutdown(signal, 128 + signal, signalled_before.clone())?;
     }
-    // Handlers run in the order of their registration. So the first signal does not see the flag that it sets itself.
     let mut ends = vec![SIGTERM, SIGINT];
     if !ignores(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), SIGHUP) {
         ends.push(SIGHUP);
-    }
-    for signal in &ends {
-        signal_hook::flag::register(*signal, signalled_before.clone())?;
     }
     let mut signals = Signals::new(ends)?;
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         for signal in signals.forever() {
             tell(signal);
+            std::thread::sleep(Duration::from_micros(SIGNAL_REPEAT_MICROS_MAX));
+            signalled_before.store(true, Ordering::SeqCst);
         }
     })?;
     Ok(())

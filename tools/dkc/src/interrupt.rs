@@ -1,10 +1,12 @@
 //! Handles Ctrl-C, SIGTERM and SIGHUP while a command runs that can stop gracefully.
 //!
 //! The first signal is passed to the command, which stops as soon as it can report what was done. A second signal ends
-//! the program at once, unless it is SIGHUP. While no such command runs, signals have their default effect.
+//! the program at once, unless it is SIGHUP or closely follows the first. While no such command runs, signals have
+//! their default effect.
 
 use crate::{EXIT_UNKNOWN, warn};
 use dkc::client::blocking::Client;
+use dkc::types::limits::SIGNAL_REPEAT_MICROS_MAX;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::{emulate_default_handler, signal_name};
@@ -12,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 /// If a command has not stopped after this time, a message explains what it waits for.
@@ -22,12 +24,15 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 const EXIT_SIGNAL: i32 = 128;
 
 /// The command that receives signals. There is only one, because signals are sent to the whole process.
-static LISTENER: Mutex<Listener> = Mutex::new(Listener { has_thread: false, command: None });
+static LISTENER: Mutex<Listener> = Mutex::new(Listener { has_thread: false, command: None, signalled_at: None });
 
 struct Listener {
     /// Whether the thread that waits for signals was started.
     has_thread: bool,
     command: Option<Command>,
+    /// When the last command got its first signal. It outlives the command, so that a repeated signal does not kill the
+    /// program while it prints its result.
+    signalled_at: Option<Instant>,
 }
 
 struct Command {
@@ -56,6 +61,7 @@ impl Interrupt {
             listener.has_thread = true;
         }
         listener.command = Some(Command { signal: Arc::clone(&signal), wake: Some(other) });
+        listener.signalled_at = None;
         Ok(Interrupt { signal, wake })
     }
 
@@ -133,6 +139,9 @@ fn listener() -> MutexGuard<'static, Listener> {
 
 fn handle_signal(signal: i32) {
     let mut listener = listener();
+    if listener.signalled_at.is_some_and(|at| at.elapsed() < Duration::from_micros(SIGNAL_REPEAT_MICROS_MAX)) {
+        return;
+    }
     let Some(command) = &mut listener.command else {
         // This only fails for signals that cannot be handled, unlike these.
         let _ = emulate_default_handler(signal);
@@ -154,4 +163,5 @@ fn handle_signal(signal: i32) {
             warn("stopping: waiting for answers to requests in flight; a second Ctrl-C ends at once");
         }
     });
+    listener.signalled_at = Some(Instant::now());
 }

@@ -3,7 +3,7 @@
 
 use dkc::client::blocking::Client;
 use dkc::sim::host::Server;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -371,6 +371,24 @@ fn a_count_under_a_session_that_is_stopped_goes_on_when_it_is_run_again() {
     let (code, said) = Run::start(&server, &args).end();
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(sum_and_highest(&server), (180_000, 267));
+}
+
+/// `timeout` signals its child, and then the whole process group.
+#[test]
+fn two_signals_in_quick_succession_keep_the_resume_point() {
+    let server = Server::start();
+    server.hold_answers(true);
+    let mut run = Run::start(&server, &["count"]);
+    run.write("a\n");
+    wait_for_count(&mut client(&server), "a", 1);
+    // A stopped process receives both signals when it continues. They differ, because the kernel merges equal ones.
+    run.send(Signal::STOP);
+    waitpid(Some(Pid::from_child(&run.child)), WaitOptions::UNTRACED).expect("it stops");
+    [Signal::INT, Signal::TERM, Signal::CONT].into_iter().for_each(|signal| run.send(signal));
+    run.wait_for("waiting for answers");
+    server.hold_answers(false);
+    let (_, said) = run.end();
+    assert!(said.contains("after line 1") && !said.contains("ended at once"), "{said}");
 }
 
 #[test]
