@@ -59,6 +59,7 @@ use super::work::MEMBER_WORK;
 use crate::mutant::mutant;
 use crate::types::ids::{KeyHash, UnixSeconds};
 use crate::types::keys::PackedKeys;
+use crate::types::limits::TREND_SPANS as SPANS;
 use deferred::{PendingMerges, SEQUENTIAL_PER_UNIT};
 use divide::Division;
 #[cfg(test)]
@@ -67,8 +68,6 @@ use packed::{KeyList, Members};
 use read::Reader;
 pub use read::{TrendRead, TrendStep};
 
-/// Seconds of a minute, an hour and a day, and how many of each are kept.
-const SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
 /// An entry that is earlier than the one before by at most this many seconds counts as of the same time: leaders have
 /// slightly different clocks.
 const CLOCK_SKEW_SECONDS: u64 = 60;

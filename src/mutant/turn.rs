@@ -22,6 +22,7 @@ pub const BUDGET: &[Mutant] = &[
     Mutant { name: "bulk-has-no-share", what: "light writes pass the held bulk writes without a limit" },
     Mutant { name: "one-sweep-entry-at-a-time", what: "a sweep waits for each entry, so a bulk load outruns it" },
     Mutant { name: "trend-reads-see-later-counts", what: "a read of trending keys in steps saves no old counts" },
+    Mutant { name: "trends-hide-keys-below-the-floor", what: "a read of trending keys skips small known increases" },
 ];
 
 /// The simulator must find them in slow worlds.

@@ -89,6 +89,12 @@ pub const CALENDAR_BYTES_MAX: usize = TIME_ZONE_NAME_BYTES_MAX + 5 * TIME_ZONE_C
 /// Longest window of time for which clients can ask what rose most, in seconds: 30 days.
 pub const TOP_RECENT_SECONDS_MAX: u32 = 30 * 86_400;
 
+/// The time slices of trending keys: the seconds in a minute, an hour and a day, and how many of each a shard keeps.
+///
+/// Changing this needs a new format level. Checkpoints store the slices, all replicas must compute the same ones, and
+/// gateways round the start of a window to them.
+pub const TREND_SPANS: [(u64, usize); 3] = [(60, 60), (3_600, 24), (86_400, 30)];
+
 /// Size of a frame's header, bytes.
 pub const FRAME_HEADER_BYTES: usize = 24;
 /// Maximum payload of a frame to a server, bytes.

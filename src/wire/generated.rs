@@ -7650,7 +7650,8 @@ pub enum TopRecentRequestOffset {}
 
 /// The keys whose counts rose most in the last minutes, hours or days, from the lowest count that each had since. Kind 20.
 /// Needs format level 3. Answered by a TopKReply (kind 132): `counts` has by how much each key rose, at least. There may be
-/// fewer than `k` keys, because those are left out that rose no more than an unlisted key may have, or perhaps not at all.
+/// fewer than `k` keys, because only keys that are known to have risen are listed. Others may have risen by up to
+/// `unlisted_max`, even if the list is empty, and that can be more than a listed key rose.
 pub struct TopRecentRequest<'a> {
   pub _tab: ::flatbuffers::Table<'a>,
 }

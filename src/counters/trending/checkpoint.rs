@@ -10,8 +10,15 @@ use crate::archive::SlicePiece;
 use crate::counters::table::{MemberHashes, Table};
 use crate::types::ids::{KeyHash, UnixSeconds};
 
-/// A ring never has more slices than this.
-const RING_SLICES_MAX: usize = 2 * SPANS[0].1;
+/// Part of the checkpoint format: released versions refuse a ring with more slices than this.
+const RING_SLICES_MAX: usize = 120;
+
+// A ring holds the slices that it keeps, and up to as many again that are not merged yet.
+const _: () = {
+    let [(_, minutes), (_, hours), (_, days)] = SPANS;
+    let kept_max = RING_SLICES_MAX / 2;
+    assert!(minutes <= kept_max && hours <= kept_max && days <= kept_max, "more slices need a new format level");
+};
 
 impl SlicePiece {
     fn push(&mut self, member: &SliceMember) {

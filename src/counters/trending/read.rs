@@ -242,8 +242,14 @@ impl WindowMerge {
         let old_count = |key| self.old_state(key).map(|old| old.count.unwrap_or(0));
         let (risen, floor) = range.finish(table, self.lowest, old_count);
 
+        // The floor only bounds the keys that no slice has. A key with a known increase is listed even if it is below
+        // the floor, because one flood of keys raises the floor for the rest of the window.
         self.top.unlisted_max = self.top.unlisted_max.max(floor);
-        risen.iter().filter(|one| one.rise_max > floor).for_each(|one| self.offer(table, one));
+        for one in &risen {
+            if one.rise_max > floor || !mutant!("trends-hide-keys-below-the-floor") {
+                self.offer(table, one);
+            }
+        }
         if self.listed.len() > self.k.saturating_mul(2) {
             self.keep_best(table);
         }

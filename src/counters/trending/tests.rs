@@ -163,6 +163,56 @@ fn few_keys_are_exact() {
     assert_eq!(top.total, i128::from(top.rises.iter().sum::<i64>()));
 }
 
+fn change(counters: &mut Counters, update: Update, key: &str, delta: i64) {
+    let key = key.as_bytes();
+    counters.update(update, &[Increment { hash: KeyHash::of(0, key), key, delta }], &mut Vec::new());
+}
+
+fn top_ten(counters: &Counters) -> TrendingTop {
+    counters.top_recent(10, UnixSeconds(0)..=UnixSeconds(u64::MAX))
+}
+
+#[test]
+fn a_key_that_rises_after_a_deleted_flood_is_listed() {
+    let test = || {
+        let mut counters = Counters::new(CountersConfig::of_shard(HashRange::ALL, 0, 4));
+        counters.begin_entry(Index(1), Some(UnixSeconds(60)));
+        for (update, delta) in [(Update::Add, 500), (Update::Delete, 0)] {
+            (0..2_500).for_each(|number| change(&mut counters, update, &format!("spam:{number}"), delta));
+        }
+        counters.begin_entry(Index(2), Some(UnixSeconds(240)));
+        change(&mut counters, Update::Add, "news", 300);
+        change(&mut counters, Update::Add, "undone", 7);
+        change(&mut counters, Update::Add, "undone", -7);
+
+        let top = top_ten(&counters);
+        assert_eq!(top.keys.iter().collect::<Vec<_>>(), [b"news"]);
+        assert_eq!((top.rises, top.errors), (vec![300], vec![0]));
+    };
+    test();
+    mutant::assert_caught("trends-hide-keys-below-the-floor", test);
+}
+
+#[test]
+fn the_key_that_rose_most_stays_listed_during_a_stream_of_new_keys() {
+    let test = || {
+        let mut counters = Counters::new(CountersConfig::of_shard(HashRange::ALL, 0, 4));
+        for minute in 1..=6 {
+            counters.begin_entry(Index(minute), Some(UnixSeconds(60 * minute)));
+            if minute == 1 {
+                change(&mut counters, Update::Add, "star", 25);
+            }
+            (0..750).for_each(|number| change(&mut counters, Update::Add, &format!("{minute}:{number}"), 10));
+
+            let top = top_ten(&counters);
+            assert_eq!((top.keys.iter().next(), top.rises.first()), (Some(&b"star"[..]), Some(&25)), "{minute}");
+            assert!(top.unlisted_max >= 10, "the bound covers the keys that are left out");
+        }
+    };
+    test();
+    mutant::assert_caught("trends-hide-keys-below-the-floor", test);
+}
+
 #[test]
 fn a_checkpoint_keeps_the_slices() {
     for seed in 0..60 {
@@ -349,26 +399,28 @@ fn finish_steps(counters: &mut Counters) {
     }
 }
 
-/// What version 0.3.0 computes, which defers nothing. Replicas of all versions must have the same slices.
-const DIGEST_OF_WORLDS: u64 = 16_403_828_770_556_614_394;
-
-fn steps_never_run() {
-    assert_eq!(digest_of_worlds(|_, _| {}), DIGEST_OF_WORLDS);
+/// Replicas of all versions must have the same slices. The digest is that of version 0.3.0, which defers nothing. It
+/// also covers reads, so the mutant makes them leave out the keys that this version left out.
+#[cfg(feature = "mutants")]
+#[test]
+fn the_slices_are_those_of_released_versions() {
+    let old_reads = mutant::caught_here("trends-hide-keys-below-the-floor");
+    assert_eq!(mutant::with(old_reads, || digest_of_worlds(|_, _| {})), 16_403_828_770_556_614_394);
 }
 
 #[test]
 fn no_result_depends_on_when_deferred_steps_run() {
-    steps_never_run();
-    assert_eq!(digest_of_worlds(|counters, _| finish_steps(counters)), DIGEST_OF_WORLDS);
+    let without_steps = digest_of_worlds(|_, _| {});
+    assert_eq!(digest_of_worlds(|counters, _| finish_steps(counters)), without_steps);
     let some_steps = |counters: &mut Counters, prng: &mut Prng| {
         (0..prng.below(3)).for_each(|_| _ = counters.run_trend_step());
     };
-    assert_eq!(digest_of_worlds(some_steps), DIGEST_OF_WORLDS);
+    assert_eq!(digest_of_worlds(some_steps), without_steps);
 }
 
 #[test]
 fn merges_that_read_later_counts_are_noticed() {
-    mutant::assert_caught("merges-read-later-counts", steps_never_run);
+    mutant::assert_caught("merges-read-later-counts", no_result_depends_on_when_deferred_steps_run);
 }
 
 const BUSY_KEYS: u64 = 250;

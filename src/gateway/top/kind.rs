@@ -4,6 +4,7 @@ use crate::mutant::mutant;
 use crate::store::part::PartBody;
 use crate::types::consistency::ReadConsistency;
 use crate::types::ids::UnixSeconds;
+use crate::types::limits::TREND_SPANS;
 use crate::types::namespace::PartScope;
 use crate::types::prng::mix;
 
@@ -62,11 +63,10 @@ impl RoundKind {
 
 /// When a window of the last seconds begins: with a whole minute, hour or day, depending on its length.
 pub(crate) fn window_start(now: UnixSeconds, last_seconds: u32) -> UnixSeconds {
-    let unit = match last_seconds {
-        0..=3_600 => 60,
-        3_601..=86_400 => 3_600,
-        _ => 86_400,
-    };
+    // Use the shortest slices that reach back far enough.
+    let [.., longest] = TREND_SPANS;
+    let covers_window = |&(seconds, kept): &(u64, usize)| seconds * kept as u64 >= u64::from(last_seconds);
+    let (unit, _) = TREND_SPANS.into_iter().find(covers_window).unwrap_or(longest);
     let start = now.0.saturating_sub(last_seconds.into());
     UnixSeconds(start - start % unit)
 }
