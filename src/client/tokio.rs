@@ -316,6 +316,9 @@ impl Client {
     /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
     /// depending on its length, which is 30 days at most.
     ///
+    /// A short or empty list does not mean that no other key increased: each may have, by up to
+    /// [`unlisted_max`](crate::types::totals::TopWindow::unlisted_max).
+    ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn top_recent(&self, k: u32, last: Duration) -> Result<TopKReply, ClientError> {
@@ -340,6 +343,15 @@ impl Client {
     /// See [`ClientError`].
     pub async fn top_k_local(&self, k: u32) -> Result<TopKReply, ClientError> {
         self.call(Op::TopK { k, reading: ReadConsistency::Local }).await?.into_top()
+    }
+
+    /// Like [`Client::top_recent`], but reads from any replica of each shard, so the result may be stale.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn top_recent_local(&self, k: u32, last: Duration) -> Result<TopKReply, ClientError> {
+        let last_seconds = super::whole_seconds(last);
+        self.call(Op::TopRecent { k, last_seconds, reading: ReadConsistency::Local }).await?.into_top()
     }
 
     /// A handle of the same client whose calls are about these counters: see

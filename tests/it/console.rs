@@ -57,6 +57,7 @@ fn ten_tabs_share_one_view_and_foreign_hosts_get_none() {
         None,
         r#""count":"9223372036854775807","error":"0","key":"<b>\\xff\\x1b\\xe2\\x80\\xae""#,
     );
+    await_text(&server, DEFAULT_KEYS, None, r#""unlisted_max":"0""#);
     for _ in 0..100 {
         for path in ["/console/cluster", DEFAULT_KEYS] {
             request(&server, admin, path, None);

@@ -76,6 +76,7 @@ test("a cluster of three nodes", async (t) => {
     await t.test("is healthy and empty at first", async () => {
         await shows(page, ".banner.good", "All 6 shards have a leader; 3 of 3 nodes are reachable.");
         await shows(page, "#highest", "No keys yet. Count one: dkc incr hello");
+        await shows(page, "#trending", "No count has increased in this time.");
         await shows(page, "#increments p", /^0 \/s$/);
         assert.equal(await page.locator("#nodes tbody tr").count(), 3);
         assert.equal(await page.locator(".square").count(), 6);
@@ -123,6 +124,19 @@ test("a cluster of three nodes", async (t) => {
         await shows(page, "#highest .key", "today");
         await page.reload();
         await shows(page, "#trending", "This namespace resets");
+        await page.selectOption("#namespace", { label: "(default)" });
+    });
+
+    await t.test("does not present flat traffic as no traffic", async () => {
+        // The file is large enough to overflow the sketches, even if a new minute begins during the count.
+        const file = cluster.save("flat.txt", Array.from({ length: 50_000 }, (_, number) => number).join("\n"));
+        await cluster.dkc("namespace", "create", "flat");
+        await cluster.dkc("-n", "flat", "count", file);
+        await page.selectOption("#namespace", { label: "flat" });
+        await shows(page, "#trending", /No key stands out|other keys up to/);
+        await cluster.dkc("-n", "flat", "incr", "star", "300");
+        await shows(page, "#trending", /other keys up to \+\d.*star\+300/);
+        await checkLayout(page, "flat");
         await page.selectOption("#namespace", { label: "(default)" });
     });
 

@@ -74,6 +74,13 @@ export class Cluster {
         return (await promisify(execFile)(program("dkc"), all, { env: ENVIRONMENT })).stdout;
     }
 
+    /** Writes a temporary file, and returns its path. @param {string} name @param {string} text */
+    save(name, text) {
+        const path = join(this.#folder, name);
+        writeFileSync(path, text);
+        return path;
+    }
+
     /** Kills a node for good: without its data directory it is not restarted. @param {number} number */
     kill(number) {
         const node = this.nodes[number - 1];

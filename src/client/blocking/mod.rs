@@ -294,6 +294,9 @@ impl Client {
     /// count, and [`TopKReply::window`] has the error bounds. The window begins with a whole minute, hour or day,
     /// depending on its length, which is 30 days at most.
     ///
+    /// A short or empty list does not mean that no other key increased: each may have, by up to
+    /// [`unlisted_max`](crate::types::totals::TopWindow::unlisted_max).
+    ///
     /// # Errors
     /// See [`ClientError`].
     pub fn top_recent(&mut self, k: u32, last: Duration) -> Result<TopKReply, ClientError> {
@@ -318,6 +321,14 @@ impl Client {
     /// See [`ClientError`].
     pub fn top_k_local(&mut self, k: u32) -> Result<TopKReply, ClientError> {
         self.call(Op::TopK { k, reading: ReadConsistency::Local })?.into_top()
+    }
+
+    /// Like [`Client::top_recent`], but reads from any replica of each shard, so the result may be stale.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub fn top_recent_local(&mut self, k: u32, last: Duration) -> Result<TopKReply, ClientError> {
+        self.call(Op::TopRecent { k, last_seconds: whole_seconds(last), reading: ReadConsistency::Local })?.into_top()
     }
 
     /// Later calls and producers are about these counters: those of a [namespace](Client::namespace), or of one of its

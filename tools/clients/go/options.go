@@ -81,6 +81,8 @@ func Local() Option {
 
 // Last ranks keys by their increase in this window instead of by their counts. The window has
 // 30 days at most, and begins with a whole minute, hour or day; see [Reading.Since].
+//
+// The list is approximate: a short or empty one does not mean that no other key increased.
 func Last(window time.Duration) Option {
 	return func(r *request) {
 		r.require(window > 0, "the window must be longer than 0")

@@ -240,7 +240,7 @@ pub enum Command {
         ///
         /// The start of the window is rounded down to a whole minute; above 1h to a whole hour, and above 1d to a whole
         /// day (UTC). So 61m can cover about 2 hours, and 25h about 2 days.
-        #[arg(long, value_name = "TIME", value_parser = nodes::parse_window, conflicts_with = "local")]
+        #[arg(long, value_name = "TIME", value_parser = nodes::parse_window)]
         last: Option<Duration>,
         /// Rank keys by their sum over N periods, ending with the current period or the one selected by --at
         #[arg(long, value_name = "N", conflicts_with_all = ["local", "last"])]

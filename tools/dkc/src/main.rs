@@ -75,7 +75,8 @@ fn start() -> anyhow::Result<u8> {
         };
     };
     match command.apply_scope(&scope)? {
-        ScopeUse::Selected => namespace::select(&mut client, &scope, command.consistency())?,
+        ScopeUse::Selected => namespace::select(&mut client, &scope, command.consistency())
+            .map_err(|error| usage::explain_namespace(error, &command, &scope))?,
         ScopeUse::Taken => {}
         ScopeUse::Unrelated => scope.refuse_period()?,
     }
@@ -189,8 +190,8 @@ fn dispatch(client: &mut Client, format: Format, command: &Command) -> anyhow::R
         Command::Get { keys, escaped, periods: None, local, watch } => {
             return read::get(client, &mut out, format, &parse(keys, *escaped)?, *local, watch.interval());
         }
-        Command::Top { k, count, last: Some(last), watch, .. } => {
-            return read::trending(client, &mut out, format, count.unwrap_or(*k), *last, watch.interval());
+        Command::Top { k, count, last: Some(last), local, watch, .. } => {
+            return read::trending(client, &mut out, format, count.unwrap_or(*k), *last, *local, watch.interval());
         }
         Command::Top { k, count, periods, local, last: None, watch } => {
             return read::top(client, &mut out, format, count.unwrap_or(*k), *periods, *local, watch.interval());

@@ -42,6 +42,7 @@ fn list(reply: &TopKReply) -> Value {
         "keys": reply.totals.map(|totals| totals.keys),
         "sum": reply.totals.map(|totals| totals.sum.to_string()),
         "since": reply.window.as_ref().map(|window| window.since).or(reply.period).map(|time| time.0),
+        "unlisted_max": reply.window.as_ref().map(|window| window.unlisted_max.to_string()),
         "age_micros": reply.age_micros,
     })
 }

@@ -21,7 +21,8 @@
  *     users: Users}} Cluster
  * @typedef {{id: number, name: string, every?: string, zone?: string}} Namespace
  * @typedef {{key: string, count: string, error: string}} KeyRow
- * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, age_micros: number}} KeyList
+ * @typedef {{rows: KeyRow[], keys: ?number, sum: ?string, since: ?number, unlisted_max: ?string,
+ *     age_micros: number}} KeyList
  * @typedef {{highest: KeyList, trending: KeyList | {error: string} | null}} Keys
  */
 
@@ -689,8 +690,15 @@ function highestKeys(list) {
 function trendingKeys(list) {
     if (!list) return [heading("h3", "Trending", ""), empty("This namespace resets, so it tracks no trends.")];
     if ("error" in list) return [heading("h3", "Trending", ""), empty(capitalized(list.error))];
-    const rows = list.rows.length > 0 ? bars(list, "+") : empty("No count has increased in this time.");
-    return [heading("h3", "Trending", `increase since ${showTime((list.since ?? 0) * 1000)}`), rows];
+    const since = `increase since ${showTime((list.since ?? 0) * 1000)}`;
+    // The sketch forgets keys that rise evenly, so only a bound of 0 means that the list is complete.
+    const bound = WHOLE.format(BigInt(list.unlisted_max ?? 0));
+    if (list.rows.length > 0) {
+        const others = bound === "0" ? "" : `; other keys up to +${bound}`;
+        return [heading("h3", "Trending", since + others), bars(list, "+")];
+    }
+    const flat = `No key stands out. Each may have increased by up to ${bound}.`;
+    return [heading("h3", "Trending", since), empty(bound === "0" ? "No count has increased in this time." : flat)];
 }
 
 function drawKeys() {

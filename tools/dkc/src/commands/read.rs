@@ -78,13 +78,25 @@ pub(crate) fn trending(
     format: Format,
     k: u32,
     last: Duration,
+    is_local: bool,
     watch: Option<Duration>,
 ) -> anyhow::Result<u8> {
-    let Some(interval) = watch else { return recent::print(client, out, format, k, last).map(|()| 0) };
-    watch::counts(client, out, format, interval, |client| {
-        let top = client.top_recent(k, last)?;
-        Ok(Reading::of_top(&top, recent::explanation(&top, k)))
-    })
+    let read =
+        |client: &mut Client| if is_local { client.top_recent_local(k, last) } else { client.top_recent(k, last) };
+    if let Some(interval) = watch {
+        return watch::counts(client, out, format, interval, |client| {
+            let top = read(client)?;
+            Ok(Reading::of_top(&top, is_local, recent::explanation(&top, k)))
+        });
+    }
+    let top = read(client)?;
+    if is_local {
+        warn(&describe_age(top.age_micros));
+    }
+    recent::write(out, format, &top)?;
+    out.flush()?;
+    warn(&recent::explanation(&top, k));
+    Ok(0)
 }
 
 /// Runs `dkc get --periods`.
@@ -139,7 +151,7 @@ fn read_keys(client: &mut Client, keys: &[Vec<u8>], is_local: bool) -> anyhow::R
 fn read_top(client: &mut Client, k: u32, is_local: bool) -> anyhow::Result<Reading> {
     let top = if is_local { client.top_k_local(k)? } else { client.top_k(k)? };
     let totals = top.totals.map(|Totals { keys, sum }| format!("{}, {sum} in all", counted(HumanCount(keys), "key")));
-    Ok(Reading { age_micros: is_local.then_some(top.age_micros), ..Reading::of_top(&top, totals.unwrap_or_default()) })
+    Ok(Reading::of_top(&top, is_local, totals.unwrap_or_default()))
 }
 
 fn print_age(reading: &Reading) {

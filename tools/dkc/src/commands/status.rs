@@ -12,6 +12,7 @@ use dkc::client::blocking::health::Severity;
 use dkc::client::blocking::{NodeReport, QuotaReport, Survey};
 use dkc::types::disk_io::DiskIo;
 use dkc::types::ids::{NodeId, ShardId};
+use dkc::types::plural::counted;
 use dkc::types::status::{CheckpointStatus, ShardStatus, StoreStatus};
 use dkc::types::warning::WarningKind;
 use dkc::wire::client::Status;
@@ -148,9 +149,9 @@ fn write_totals(out: &mut impl Write, nodes: &[NodeReport]) -> io::Result<()> {
         |store: &StoreStatus| u128::from(store.memory_bytes) * 100 / u128::from(store.memory_bytes_max.max(1));
     writeln!(
         out,
-        "stores     {}, {} connections, {} of {}; the fullest uses {} %",
+        "stores     {}, {}, {} of {}; the fullest uses {} %",
         stores().count(),
-        HumanCount(sum(|store| store.connections.into())),
+        counted(HumanCount(sum(|store| store.connections.into())), "connection"),
         HumanBytes(memory),
         HumanBytes(most),
         stores().map(percent).max().unwrap_or(0)
@@ -237,9 +238,9 @@ fn write_summary(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     let memory = HumanBytes(store.memory_bytes);
     let most = HumanBytes(store.memory_bytes_max);
     let number = store.store;
-    let shards = store.shards.len();
-    let connections = HumanCount(store.connections.into());
-    writeln!(out, "  store {number}: leads {leads} of {shards} shards, {connections} connections, {memory} of {most}")?;
+    let shards = counted(store.shards.len(), "shard");
+    let connections = counted(HumanCount(store.connections.into()), "connection");
+    writeln!(out, "  store {number}: leads {leads} of {shards}, {connections}, {memory} of {most}")?;
     write_problems(out, store)
 }
 
@@ -266,7 +267,7 @@ fn write_store(out: &mut impl Write, store: &StoreStatus) -> io::Result<()> {
     let writes = if store.direct_io { "direct I/O" } else { "through the page cache" };
     let behind = store.log_bytes.saturating_sub(store.log_durable_bytes);
     writeln!(out)?;
-    writeln!(out, "store {}, {} connections", store.store, HumanCount(store.connections.into()))?;
+    writeln!(out, "store {}, {}", store.store, counted(HumanCount(store.connections.into()), "connection"))?;
     write_problems(out, store)?;
 
     writeln!(

@@ -55,11 +55,19 @@ pub(crate) fn counts(
     mut read: impl FnMut(&mut Client) -> anyhow::Result<Reading>,
 ) -> anyhow::Result<u8> {
     let mut screen = (format == Format::Text && io::stdout().is_terminal()).then(|| CountsScreen::new(interval));
+    let mut reported_unlisted_max = 0;
     repeat(client, interval, |client| {
         let reading = read(client)?;
         match &mut screen {
             Some(screen) => screen.draw(out, reading)?,
-            None if format == Format::Csv => reading.write_csv(out, Timestamp::now())?,
+            None if format == Format::Csv => {
+                reading.write_csv(out, Timestamp::now())?;
+                // CSV has no column for the bound of unlisted trending keys, so each new maximum goes to standard error.
+                if let Some(bound) = reading.unlisted_max.filter(|bound| *bound > reported_unlisted_max) {
+                    reported_unlisted_max = bound;
+                    warn(&reading.note);
+                }
+            }
             None => reading.write_json(out, Timestamp::now())?,
         }
         Ok(out.flush()?)

@@ -1,9 +1,11 @@
-//! Adds advice to clap's usage errors.
+//! Adds advice to usage errors.
 
-use crate::args::Args;
+use crate::args::{Args, Command, ScopeArgs};
 use crate::commands::programs::PROGRAMS;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use dkc::client::ClientError;
+use dkc::types::error::ErrorCode;
 use std::ffi::OsString;
 
 /// Environment variables, with the long and the short form of their flags.
@@ -14,12 +16,13 @@ const VARIABLES: [(&str, &str, &str); 3] = [
 ];
 
 /// Commands of other databases and programs, and what to use instead.
-const OTHER_DATABASES: [(&[&str], &str); 7] = [
+const OTHER_DATABASES: [(&[&str], &str); 8] = [
     (&PROGRAMS, "in a shell, `dkc server` and `dkc bench` run other programs; all options follow these words"),
     (&["del", "rm", "remove", "unlink", "clear", "flushall"], "to delete keys: `dkc delete KEY...`"),
     (&["put", "reset"], "to set a count: `dkc set KEY COUNT`"),
     (&["incrby", "inc", "add", "decr", "decrby"], "to add to a count: `dkc incr KEY DELTA`"),
     (&["keys", "scan", "ls", "dump"], "to see the highest counts: `dkc top`; to see all: `dkc list`"),
+    (&["trending", "trends", "trend"], "to see the keys that increased most: `dkc top --last 1h`"),
     (&["ping", "info", "health", "stats"], "to see whether the nodes answer, and their state: `dkc status`"),
     (&["version"], "for the version of this program: `dkc --version`; for that of the nodes: `dkc status`"),
 ];
@@ -62,6 +65,19 @@ pub(crate) fn explain(error: Error, arguments: &[OsString]) -> Error {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(arguments)));
     }
     error
+}
+
+/// Points to `-k` if `dkc top -n 5` finds no such namespace: in `head` and `tail`, `-n` is the number of lines.
+pub(crate) fn explain_namespace(error: anyhow::Error, command: &Command, scope: &ScopeArgs) -> anyhow::Error {
+    let number = scope.namespace.as_ref().and_then(|name| name.parse::<u32>().ok());
+    match (command, number, error.downcast_ref().and_then(ClientError::code)) {
+        (Command::Top { .. }, Some(k), Some(code @ ErrorCode::NoNamespace)) => {
+            let text =
+                format!("-n selects a namespace, and there is none named {k}; for the top {k}: `dkc top -k {k}`");
+            ClientError::Refused { code, text }.into()
+        }
+        _ => error,
+    }
 }
 
 /// Advice for a command that other databases have.
@@ -114,6 +130,7 @@ mod tests {
         assert!(said("dkc node remove 3").contains("`dkc node decommission NODE`"));
         assert!(said("dkc cluster add db4").contains("`dkc-server invite`"));
         assert!(said("dkc ping").contains("`dkc status`") && said("dkc INFO").contains("`dkc status`"));
+        assert!(said("dkc trending").contains("`dkc top --last 1h`"));
         assert!(said("dkc version").contains("`dkc --version`"));
         assert!(!said("dkc namespace add views").contains("dkc incr"));
     }

@@ -33,6 +33,8 @@ pub(crate) struct Reading {
     pub(crate) counts: Vec<(Vec<u8>, Option<i64>)>,
     /// Of trending keys: the maximum error of each increase.
     pub(crate) errors: Option<Vec<u64>>,
+    /// Of trending keys: the largest possible increase of a key that is not listed.
+    pub(crate) unlisted_max: Option<u64>,
     /// Of a local read: its maximum age, or `u64::MAX` if that is unknown.
     pub(crate) age_micros: Option<u64>,
     /// A line for people, below the table.
@@ -41,9 +43,15 @@ pub(crate) struct Reading {
 
 impl Reading {
     /// The highest or the trending keys.
-    pub(crate) fn of_top(top: &TopKReply, note: String) -> Reading {
+    pub(crate) fn of_top(top: &TopKReply, is_local: bool, note: String) -> Reading {
         let counts = top.keys.iter().zip(&top.counts).map(|(key, count)| (key.to_vec(), Some(*count))).collect();
-        Reading { counts, errors: top.window.as_ref().map(|window| window.errors.clone()), age_micros: None, note }
+        Reading {
+            counts,
+            errors: top.window.as_ref().map(|window| window.errors.clone()),
+            unlisted_max: top.window.as_ref().map(|window| window.unlisted_max),
+            age_micros: is_local.then_some(top.age_micros),
+            note,
+        }
     }
 
     /// The keys with their counts.
@@ -66,6 +74,9 @@ impl Reading {
         };
         let mut line =
             json!({"time": format!("{time:.3}"), "counts": self.rows().enumerate().map(object).collect::<Value>()});
+        if let Some(increase) = self.unlisted_max {
+            line["unlisted_max"] = json!(increase);
+        }
         if let Some(micros) = self.age_micros {
             line["age_micros"] = json!((micros < u64::MAX).then_some(micros));
         }

@@ -1,9 +1,7 @@
 //! Prints trending keys.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
-use dkc::client::blocking::Client;
 use dkc::types::ids::UnixSeconds;
 use dkc::wire::client::TopKReply;
 use jiff::Timestamp;
@@ -13,28 +11,9 @@ use crate::args::Format;
 use crate::output::add_bytes;
 use crate::output::keys::escape;
 use crate::output::spreadsheet::csv_key;
-use crate::warn;
-
-/// Reads and prints which keys rose most.
-///
-/// # Errors
-/// Those of the cluster and of the output.
-pub(crate) fn print(
-    client: &mut Client,
-    out: &mut impl Write,
-    format: Format,
-    k: u32,
-    last: Duration,
-) -> anyhow::Result<()> {
-    let top = client.top_recent(k, last)?;
-    write(out, format, &top)?;
-    out.flush()?;
-    warn(&explanation(&top, k));
-    Ok(())
-}
 
 /// Prints each key, by how much it rose at least, and by how much more that may have been.
-fn write(out: &mut impl Write, format: Format, top: &TopKReply) -> io::Result<()> {
+pub(crate) fn write(out: &mut impl Write, format: Format, top: &TopKReply) -> io::Result<()> {
     let errors = top.window.iter().flat_map(|window| &window.errors);
     let mut rows = top.keys.iter().zip(&top.counts).zip(errors).map(|((key, rise), error)| (key, rise, error));
     match format {
@@ -56,6 +35,7 @@ pub(crate) fn explanation(top: &TopKReply, k: u32) -> String {
     let window = top.window.clone().unwrap_or_default();
     let others = match window.unlisted_max {
         0 => "no other key increased".to_owned(),
+        rise if top.counts.is_empty() => format!("no key stands out, but each may have increased by up to {rise}"),
         rise if top.counts.len() < k as usize => {
             format!("no other key increased by more than {rise}, and their order is not known")
         }

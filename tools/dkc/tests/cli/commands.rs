@@ -6,7 +6,7 @@ use dkc::types::ids::{Sequence, ShardId, UnixSeconds};
 use dkc::wire::frame::FrameKind;
 use std::ffi::OsStr;
 use std::fs::Permissions;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
@@ -90,6 +90,46 @@ fn keys_are_incremented_and_read() {
     assert!(printed(&endpoint, &["status"]).contains(concat!("version ", env!("CARGO_PKG_VERSION"))));
     let raw = [OsStr::new("get"), OsStr::from_bytes(b"\xff")];
     assert_eq!(dkc_with_input(&endpoint, &raw, b"").stdout, b"7\n");
+}
+
+#[test]
+fn an_empty_list_of_trending_keys_says_how_much_it_may_leave_out() {
+    let server = Server::start();
+    server.set_time(UnixSeconds(1_700_000_000));
+    let endpoint = server.endpoint();
+    let lines: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
+    assert!(dkc_with_input(&endpoint, &["count"], lines.join("\n").as_bytes()).status.success());
+    let note = "no key stands out, but each may have increased by up to 1; total increase 10000";
+    assert_fails(&dkc(&endpoint, &["top", "--last", "1h"]), 0, note);
+
+    for (format, expected) in [("json", r#""unlisted_max":1}"#), ("csv", note)] {
+        let (output, writer) = std::io::pipe().expect("a pipe");
+        let mut watch = Command::new(env!("CARGO_BIN_EXE_dkc"))
+            .args(["top", "--last", "1h", "--watch", "-o", format, "--endpoints", &endpoint])
+            .stdout(writer.try_clone().expect("a descriptor"))
+            .stderr(writer)
+            .spawn()
+            .expect("the binary runs");
+        let line = BufReader::new(output).lines().next().expect("a line").expect("text");
+        watch.kill().and_then(|()| watch.wait()).expect("it ends");
+        assert!(line.ends_with(expected), "{line}");
+    }
+
+    printed(&endpoint, &["incr", "news", "300"]);
+    let local = dkc(&endpoint, &["top", "--last", "1h", "--local"]);
+    assert_eq!(String::from_utf8_lossy(&local.stdout), "news\t300\t0\n");
+    assert!(String::from_utf8_lossy(&local.stderr).contains(" s old"), "{local:?}");
+}
+
+#[test]
+fn top_with_a_number_as_its_namespace_points_to_k() {
+    let server = Server::start();
+    let endpoint = server.endpoint();
+    assert_fails(&dkc(&endpoint, &["top", "-n", "5"]), 4, "`dkc top -k 5`");
+    assert_fails(&dkc(&endpoint, &["top", "-n", "five"]), 4, "`dkc namespace create`");
+    assert_fails(&dkc(&endpoint, &["get", "a", "-n", "5"]), 4, "`dkc namespace create`");
+    assert!(dkc(&endpoint, &["namespace", "create", "5"]).status.success());
+    assert_eq!(printed(&endpoint, &["top", "-n", "5"]), "");
 }
 
 #[test]

@@ -194,7 +194,12 @@ class Namespace:
                 return
 
     async def trending(self, k: int = 10, *, last: Duration, timeout: Duration | None = None) -> list[Trend]:
-        """Returns the `k` keys with the largest increase in the `last` 30 days or less. Not with periods."""
+        """Returns up to `k` keys with the largest increase in the window `last`, which is at most 30 days.
+
+        The list is approximate: a short or empty one does not mean that no other key increased. The start of the
+        window is rounded down to a minute; above an hour to an hour, and above a day to a day. Not available in a
+        namespace with periods, where `top` gives the exact counts of a period.
+        """
         return await self._driver.run(operations.trending(self._scope.request(lib.dkc_top, timeout), k, last))
 
     async def set(
