@@ -386,6 +386,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "silent-members-keep-groups-active", what: "the groups of a dead node never become idle" },
     Mutant { name: "lagging-members-wake-no-group", what: "a member catches up at the pace of an idle group" },
     Mutant { name: "idle-followers-taken-for-late", what: "the leader of an idle group finds no successor" },
+    Mutant { name: "dead-candidates-awaited", what: "voters wait for a candidate although its process has ended" },
     Mutant { name: "local-reads-wake-no-group", what: "steady local reads report the age of an idle group" },
     Mutant { name: "shards-split-without-end", what: "shards are split until clients refuse the map" },
     Mutant { name: "dead-files-recycled", what: "a file of a dead process is reused, and a late write lands in it" },

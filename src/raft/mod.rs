@@ -540,11 +540,22 @@ impl Group {
         Some(entry)
     }
 
-    /// The process of this group's leader has died: this replica may campaign, or vote for another, without waiting for
-    /// the election timeout. Only a connection that was refused to this store itself is evidence enough. A report by
-    /// others could depose a leader that is alive.
+    /// The replica that this follower waits to hear from: its leader, or else the candidate that has its vote.
+    #[must_use]
+    pub fn expected_leader(&self) -> Option<ReplicaId> {
+        if !matches!(self.role, Role::Follower) {
+            return None;
+        }
+        // A replica that defers to others has already given up on the one that it voted for.
+        let awaits_candidate = self.vote != ReplicaId::NONE && self.deferral != Deferral::Running;
+        self.leader.or((awaits_candidate && !mutant!("dead-candidates-awaited")).then_some(self.vote))
+    }
+
+    /// The process of the [expected leader](Group::expected_leader) has died: this replica may campaign, or vote for
+    /// another, without waiting for the election timeout. Only a connection that was refused to this store itself is
+    /// evidence enough. A report by others could depose a leader that is alive.
     pub fn leader_is_gone(&mut self, now: Micros, effects: &mut Effects) {
-        if self.faulty.is_none() && matches!(self.role, Role::Follower) && self.leader.is_some() {
+        if self.faulty.is_none() && self.expected_leader().is_some() {
             self.become_follower(now, None, effects);
             // A random delay: if all followers campaigned at once, they would split the votes.
             self.election_at = now.plus(self.prng.below(FAILOVER_JITTER_MICROS_MAX + 1));

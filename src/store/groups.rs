@@ -240,13 +240,15 @@ impl Store {
         group.set_cache(limits);
     }
 
-    /// Another node's process is down: it refused a new connection. Failover begins at once for the groups that it led.
+    /// Another node's process is down: it refused a new connection. Failover begins at once for the groups that it led
+    /// or was about to lead.
     pub(super) fn peer_down(&mut self, node: NodeId) {
         self.elections.expect(self.now);
         self.health.links.note_process_end(node);
         for position in 0..self.replicas.len() {
             let replica = &mut self.replicas[position];
-            if replica.leader_location().is_some_and(|leader| leader.node == node) {
+            let leader = replica.group.expected_leader().and_then(|leader| replica.locate(leader));
+            if leader.is_some_and(|leader| leader.node == node) {
                 replica.group.leader_is_gone(self.now, &mut self.effects);
                 self.handle_effects(position);
             } else if replica.group.is_transferring() {

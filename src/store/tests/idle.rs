@@ -113,6 +113,22 @@ impl ClusterHost {
         }
     }
 
+    /// Transfers the leadership up to the point where both other replicas have voted. Returns the successor.
+    fn transfer_until_voted(&mut self) -> usize {
+        let ((leader, _), successor) = (self.leadership(), self.follower());
+        let (to, now) = (self.member(successor).replica(), self.now);
+        self.lose(move |sent| {
+            let is_vote =
+                matches!(sent.message, PeerMessage::Raft(Envelope { message: Message::VoteReply { .. }, .. }));
+            is_vote && sent.to == successor
+        });
+        let store = &mut self.hosts[leader].store;
+        let position = store.position_of(SHARD).expect("it leads");
+        store.replicas[position].group.transfer(now, to).expect("a voter");
+        self.run_until(|cluster| (0..3).all(|position| cluster.member(position).leader().is_none()));
+        successor
+    }
+
     /// Cuts the leader off. Returns the time until there is another one.
     fn failover_micros(&mut self) -> u64 {
         let (old, _) = self.leadership();
@@ -273,6 +289,28 @@ fn a_transfer_ends_when_the_process_of_the_successor_does() {
 }
 
 #[test]
+fn a_successor_that_is_killed_during_its_election_is_replaced_at_once() {
+    let mut cluster = ClusterHost::idle();
+    cluster.increment();
+    let successor = cluster.transfer_until_voted();
+    cluster.kill(location(successor).node);
+    let micros = cluster.run_until(|cluster| (0..3).any(|position| cluster.member(position).is_leader()));
+    assert!(micros <= RAFT_HEARTBEAT_MICROS, "{micros}");
+}
+
+#[test]
+fn a_killed_voter_does_not_disturb_the_election_of_a_successor() {
+    let mut cluster = ClusterHost::idle();
+    cluster.increment();
+    let (old, _) = cluster.leadership();
+    cluster.transfer_until_voted();
+    cluster.sent.clear();
+    cluster.kill(location(old).node);
+    cluster.advance(RAFT_ELECTION_MICROS / 2);
+    assert!(!cluster.sent.iter().any(is_pre_vote));
+}
+
+#[test]
 fn idle_replicas_stay_ready_and_steady_local_reads_stay_fresh() {
     let mut cluster = ClusterHost::idle();
     let follower = cluster.follower();
@@ -291,7 +329,7 @@ fn idle_replicas_stay_ready_and_steady_local_reads_stay_fresh() {
 
 #[test]
 fn the_tests_of_idle_groups_catch_their_mutants() {
-    let cases: [(&str, fn()); 8] = [
+    let cases: [(&str, fn()); 9] = [
         ("idle-followers-never-campaign", a_leader_that_is_cut_off_is_replaced_in_time),
         ("idle-followers-grant-pre-votes", a_restarted_follower_changes_no_leader),
         ("woken-leader-checks-quorum-at-once", a_request_wakes_a_group_and_changes_no_leader),
@@ -299,6 +337,7 @@ fn the_tests_of_idle_groups_catch_their_mutants() {
         ("silent-members-keep-groups-active", only_a_member_that_replies_and_lags_keeps_a_group_active),
         ("lagging-members-wake-no-group", only_a_member_that_replies_and_lags_keeps_a_group_active),
         ("idle-followers-taken-for-late", a_stopping_store_hands_its_idle_groups_over_at_once),
+        ("dead-candidates-awaited", a_successor_that_is_killed_during_its_election_is_replaced_at_once),
         ("local-reads-wake-no-group", idle_replicas_stay_ready_and_steady_local_reads_stay_fresh),
     ];
     for (name, test) in cases {
