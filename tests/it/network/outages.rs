@@ -45,6 +45,8 @@ pub(super) fn disk_stalls(report: &mut Report) {
 pub(super) fn election_on_slow_disks(report: &mut Report) {
     let sync = Duration::from_millis(300);
     let mut site = Site::start_balanced(report, Setup { faulty_disks: 3, ..Setup::default() });
+    // The limit below is for one election. A leadership transfer that is left over from startup would add another.
+    site.await_preferred_leaders();
     ALL.into_iter().for_each(|node| site.disk(node).slow_down(125_000_000, sync));
     let clients = LightClients::start(&site, &others(0));
     sleep(2 * SECOND);

@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use dkc::cluster::FoundingMap;
 use dkc::types::cluster::{ClusterChange, ClusterStatus};
-use dkc::types::ids::ShardId;
+use dkc::types::ids::{NodeId, ShardId};
 use rustix::process::Signal;
 
 use super::report::Report;
@@ -187,6 +188,19 @@ impl Site {
     pub(super) fn await_balance(&self) {
         let has_share = |node| get(self.admin(node), "/readyz").0 == 200 && self.cluster.led_by(node).len() >= 3;
         time_until(|| ALL.into_iter().all(has_share)).expect("the leaders are spread");
+    }
+
+    /// Waits until each shard of a new cluster is led by its preferred node, so that no leadership transfer is pending.
+    pub(super) fn await_preferred_leaders(&self) {
+        let nodes = ALL.map(|node| (NodeId(node as u64 + 1), 1));
+        let map = FoundingMap::formatted(0, &nodes, SHARDS, 3);
+        let led_as_preferred = |node: usize| {
+            let led = self.cluster.led_by(node);
+            led.into_iter().filter(|shard| map.locations_of(*shard)[0].node == nodes[node].0).count()
+        };
+        let shards_with_meta = SHARDS as usize + 1;
+        time_until(|| ALL.into_iter().map(led_as_preferred).sum::<usize>() == shards_with_meta)
+            .expect("the leaders settle");
     }
 
     pub(super) fn begin_splits(&self, shards: u32) {
