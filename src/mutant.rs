@@ -606,6 +606,8 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "removals-taken-back", what: "an older cluster state brings a removed node back" },
     Mutant { name: "targets-never-given-up", what: "a shard waits for ever for a new replica on a dead node" },
     Mutant { name: "fast-stores-get-more", what: "re-replication fills the stores of a node unevenly" },
+    Mutant { name: "stalled-targets-awaited", what: "repairs wait for a node whose connections deliver no data" },
+    Mutant { name: "overdue-moves-hold-up-repairs", what: "all repairs queue behind a move that does not finish" },
     Mutant { name: "successors-ignored", what: "the replicas of a rebuilt node go to other nodes first" },
     Mutant { name: "meta-shard-stays-small", what: "the meta shard has three voters although there are five nodes" },
     Mutant { name: "hosts-ignored", what: "two replicas of a shard are placed on one host without need" },

@@ -5,8 +5,8 @@
 //! shard then follows its placement by itself.
 //!
 //! In this order:
-//! 1. moves whose target is unreachable or has no disk space; then lost replicas, first those of the shards that have
-//!    the fewest left
+//! 1. moves whose target is unreachable, has no disk space or has stalled links; then lost replicas, first those of the
+//!    shards that have the fewest left
 //! 2. leaders on drained nodes, and replicas on leaving nodes
 //! 3. the number of replicas
 //! 4. two replicas in one zone, although another zone has room
@@ -22,6 +22,10 @@
 //!
 //! The replicas of a leaving node go to its *successor*, the active node at the same address, unless memory, disk space,
 //! zones or hosts favour another node. They wait a minute for it to start, except in shards that miss another replica.
+//!
+//! A node without disk space or with stalled links is the last choice for a replica, even as a successor, and moves to it
+//! are redirected if another node has room. A move that is only slow is never cancelled, but once it is overdue, other
+//! repairs no longer queue behind it.
 //!
 //! The stores of a returning node start one after another, and each replica counts as dead until its own leader has
 //! reached it. So these replicas get a minute to answer. They move to another store of their own node only when that
@@ -103,6 +107,8 @@ pub struct Observed {
     pub admitted_micros: BTreeMap<NodeId, u64>,
     /// The nodes that have no disk space for replicas.
     pub disk_full: BTreeSet<NodeId>,
+    /// The nodes that are marked for stalled links. They answer heartbeats, but a snapshot does not get through.
+    pub stalled: BTreeSet<NodeId>,
     /// For how long each shard that is moving has had its placement, microseconds.
     pub moving_micros: BTreeMap<ShardId, u64>,
     /// For how long each shard that should split has been told so, microseconds.
@@ -150,7 +156,7 @@ pub fn plan(state: &ClusterState, map: &FoundingMap, observed: &Observed) -> Pla
     // The most urgent steps come first, because a shard gets only one new placement in a plan.
     let mut layout = Layout::new(state, map, observed, false);
     layout.give_up_targets();
-    layout.avoid_full_disks();
+    layout.redirect_blocked_moves();
     layout.replace_dead();
     layout.free_drained_nodes();
     layout.repair();

@@ -119,7 +119,7 @@ impl Layout {
         let donor = self.stores[from].node;
         let keeps_zones = self.in_zone(node, others.clone()) <= self.in_zone(donor, others.clone());
         let keeps_hosts = self.on_host(node, others.clone()) <= self.on_host(donor, others);
-        let has_room = !self.nodes[node].is_disk_full && self.fits(to, self.shards[shard].bytes);
+        let has_room = !self.nodes[node].is_blocked() && self.fits(to, self.shards[shard].bytes);
         let may = is_free && keeps_zones && keeps_hosts && has_room && self.may_receive(to, shard);
         may.then_some(replica)
     }

@@ -34,8 +34,10 @@ pub(super) struct NodeEntry {
     returned_micros: Option<u64>,
     /// Whether it may get replicas and leaders: it is active and not drained, and answers.
     pub(super) is_usable: bool,
-    /// Whether it has no disk space for replicas. It then gets only replicas that must move and have no other place.
+    /// Whether it has no disk space for replicas.
     pub(super) is_disk_full: bool,
+    /// Whether it is marked for stalled links.
+    is_stalled: bool,
     /// Its address for other nodes, or nothing. Replicas need one also to move between the node's own stores.
     pub(super) peer_address: String,
     /// If it is leaving: the active node at its address.
@@ -46,6 +48,13 @@ pub(super) struct NodeEntry {
     pub(super) leader_weight: u64,
     /// Whether a shard has, had or should have a replica here.
     pub(super) has_replicas: bool,
+}
+
+impl NodeEntry {
+    /// Whether a transfer to it is expected to fail. It then gets only replicas that must move and have no other place.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_disk_full || self.is_stalled
+    }
 }
 
 /// A store of such a node.
@@ -67,6 +76,8 @@ pub(super) struct StoreEntry {
     is_suspect: bool,
     /// Whether a replica here does not answer at the moment.
     is_silent: bool,
+    /// Whether a move to it is taking much longer than its size explains.
+    is_overdue: bool,
     /// The shards that should have a replica here, their bytes, and their weight for balancing.
     pub(super) shards: Vec<usize>,
     pub(super) bytes: u64,
@@ -116,7 +127,7 @@ pub(super) struct Stuck {
     pub(super) lost: Vec<usize>,
 }
 
-/// A shard whose new replica cannot arrive, because the node has no disk space.
+/// A shard whose new replica cannot arrive, because the node has no disk space or has stalled links.
 pub(super) struct Blocked {
     pub(super) shard: usize,
     /// Its replicas that vote.
@@ -165,7 +176,7 @@ pub(super) struct Layout {
 /// One of the stores that could get a replica. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    is_disk_full: bool,
+    is_blocked: bool,
     /// Number of other replicas in its zone.
     in_zone: usize,
     /// Number of other replicas on its host.
@@ -263,6 +274,7 @@ impl Layout {
                 receives_next: false,
                 is_suspect: false,
                 is_silent: false,
+                is_overdue: false,
                 shards: Vec::new(),
                 bytes: 0,
                 weight: 0.0,
@@ -295,6 +307,7 @@ impl Layout {
                 returned_micros: returned_micros.filter(|_| is_seen && record.state == NodeState::Active),
                 is_usable: record.state == NodeState::Active && !is_drained && is_seen,
                 is_disk_full: observed.disk_full.contains(&described.node),
+                is_stalled: observed.stalled.contains(&described.node) && !mutant!("stalled-targets-awaited"),
                 peer_address: described.peers.clone(),
                 successor: None,
                 is_awaited: false,
@@ -418,9 +431,11 @@ impl Layout {
                 }
                 _ if !missing.contains(&store) => continue,
                 _ if node.is_disk_full => Problem::DiskFull(node.number),
+                _ if node.is_stalled => Problem::Stalled(node.number),
                 _ if moving_micros > slow_move_micros(bytes) => Problem::Slow(node.number),
                 _ => continue,
             };
+            self.stores[store].is_overdue |= matches!(problem, Problem::Slow(_));
             self.problems.add(problem, id);
         }
     }
@@ -452,8 +467,8 @@ impl Layout {
             silent.into_iter().for_each(|store| self.note_waiting(shard, store, Problem::Waiting));
         }
 
-        let full = wanted.iter().find(|store| !votes(store) && self.node_of(**store).is_disk_full);
-        if can_change && let Some(&store) = full {
+        let blocked = wanted.iter().find(|store| !votes(store) && self.node_of(**store).is_blocked());
+        if can_change && let Some(&store) = blocked {
             self.blocked.push(Blocked { shard, voters, store });
         }
     }
@@ -682,10 +697,10 @@ impl Layout {
 
                 let share = self.share(store) + self.share_of(shard, store);
                 let level = (share / step) as u64;
-                let is_disk_full = node.is_disk_full;
+                let is_blocked = node.is_blocked();
                 let share_bits = share.to_bits();
                 let candidate =
-                    Candidate { is_disk_full, in_zone, on_host, is_elsewhere, level, strangers, share_bits, store };
+                    Candidate { is_blocked, in_zone, on_host, is_elsewhere, level, strangers, share_bits, store };
                 if best.is_none_or(|best| candidate < best) {
                     best = Some(candidate);
                 }
@@ -702,24 +717,26 @@ impl Layout {
             return Err(Obstacle::Successor(self.node_of(best.store).number));
         }
 
-        // Even an urgent replica waits for a busy store, rather than go to a node without disk space, or to the host of
-        // another replica: nothing would move it away from there.
-        let is_as_safe = |free: &Candidate| free.is_disk_full == best.is_disk_full && free.on_host <= best.on_host;
+        // Even an urgent replica waits for a busy store, rather than go to a blocked node, or to the host of another
+        // replica: nothing would move it away from there.
+        let is_as_safe = |free: &Candidate| free.is_blocked == best.is_blocked && free.on_host <= best.on_host;
         let free = best_free.filter(is_as_safe).ok_or(Obstacle::Busy)?;
         let excess = f64::from_bits(free.share_bits) - f64::from_bits(best.share_bits);
 
         // The stores of a node share its network and disk, so another one would not be done much earlier. And each has
-        // only its part of the memory and of a quota. So they are filled evenly, unless the emptiest does not answer.
+        // only its part of the memory and of a quota. So they are filled evenly, unless the emptiest is held up.
         let emptiest = &self.stores[best.store];
+        let is_worth_waiting =
+            !emptiest.is_silent && (!emptiest.is_overdue || mutant!("overdue-moves-hold-up-repairs"));
         let is_uneven = emptiest.node == self.stores[free.store].node && excess > self.step();
-        if is_uneven && !emptiest.is_silent && !mutant!("fast-stores-get-more") {
+        if is_uneven && is_worth_waiting && !mutant!("fast-stores-get-more") {
             return Err(Obstacle::Busy);
         }
 
         // A replica that may wait for a successor also waits while that is busy, or while a better zone is. From another
         // node, it would have to move again.
         let is_detour = (free.in_zone, free.is_elsewhere) > (best.in_zone, best.is_elsewhere);
-        if successor.is_some() && is_detour && !emptiest.is_silent {
+        if successor.is_some() && is_detour && is_worth_waiting {
             return Err(Obstacle::Busy);
         }
 

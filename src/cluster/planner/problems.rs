@@ -45,6 +45,8 @@ pub(super) enum Problem {
     PortClosed(NodeNumber, String),
     /// The node should get a replica, and has no disk space.
     DiskFull(NodeNumber),
+    /// The node should get a replica, and is marked for stalled links.
+    Stalled(NodeNumber),
     /// The node should get a replica, and that takes too long for no known reason.
     Slow(NodeNumber),
     /// The shard's leader does not carry out a split.
@@ -63,14 +65,13 @@ impl Problem {
     fn kind(&self) -> WarningKind {
         use Problem::{
             Awaited, Copies, Dead, DiskFull, Full, Leaderless, Leaving, Paused, PortClosed, SingleServer, Slow,
-            SlowSplit, Waiting, Zone,
+            SlowSplit, Stalled, Waiting, Zone,
         };
         match self {
             Leaderless => WarningKind::Leaderless,
             Paused(_) | Dead(..) | Copies(..) | SingleServer(_) => WarningKind::UnderReplicated,
-            Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Slow(_) | SlowSplit => {
-                WarningKind::MoveBlocked
-            }
+            Leaving(..) | Awaited(..) | Waiting(_) | PortClosed(..) | DiskFull(_) | Stalled(_) | Slow(_)
+            | SlowSplit => WarningKind::MoveBlocked,
             Full(_) => WarningKind::MemoryLow,
             Zone(_) => WarningKind::Zones,
         }
@@ -96,8 +97,8 @@ impl Problems {
 
     /// Drops the problems that the next round of a forecast finds again, if they remain.
     pub(super) fn begin_again(&mut self) {
-        use Problem::{DiskFull, Leaderless, PortClosed, Slow};
-        self.0.retain(|problem, _| matches!(problem, Leaderless | PortClosed(..) | DiskFull(_) | Slow(_)));
+        use Problem::{DiskFull, Leaderless, PortClosed, Slow, Stalled};
+        self.0.retain(|problem, _| matches!(problem, Leaderless | PortClosed(..) | DiskFull(_) | Stalled(_) | Slow(_)));
     }
 
     /// A warning for each. The limit is for each kind, so that many problems of one kind hide no other.
@@ -145,6 +146,11 @@ impl fmt::Display for Problem {
             Problem::DiskFull(node) => {
                 write!(f, "node {node} has no disk space for replicas: free or add space there, or add a node")
             }
+            Problem::Stalled(node) => write!(
+                f,
+                "a move waits for node {node}, whose connections deliver no data: check its MTU and its firewall, or \
+                 add a node"
+            ),
             Problem::Slow(node) => {
                 write!(f, "a move to node {node} has not finished for minutes: check its log, its disk and the network")
             }

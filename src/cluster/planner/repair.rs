@@ -84,15 +84,15 @@ impl Layout {
         }
     }
 
-    /// Finds other stores for replicas whose target has no disk space. That may be the store that a replica was to
-    /// leave. Without another store, the transfer is retried, so it succeeds as soon as there is space.
-    pub(super) fn avoid_full_disks(&mut self) {
+    /// Finds other stores for replicas whose target has no disk space or has stalled links. That may be the store that
+    /// a replica was to leave. Without another store, the transfer is retried, so it succeeds once the fault is fixed.
+    pub(super) fn redirect_blocked_moves(&mut self) {
         for Blocked { shard, voters, store } in std::mem::take(&mut self.blocked) {
             let mut replicas = self.shards[shard].replicas.clone();
             let Some(at) = replicas.iter().position(|replica| replica.store == store) else { continue };
             let Ok(found) = self.target(shard, &self.others(shard, at).collect::<Vec<_>>(), true) else { continue };
             replicas[at].store = found;
-            let is_better = !self.node_of(found).is_disk_full && !mutant!("full-disks-awaited");
+            let is_better = !self.node_of(found).is_blocked() && !mutant!("full-disks-awaited");
             if is_better && is_safe(&voters, &replicas) && !self.is_complete() {
                 self.place(shard, replicas);
             }
@@ -266,7 +266,7 @@ impl Layout {
             let is_better = |node: usize| self.in_zone(node, others.iter().copied()) < neighbours;
             if self.is_healthy(shard) && zones.iter().copied().any(is_better) {
                 match self.target(shard, &others, false) {
-                    Ok(store) if is_better(self.stores[store].node) && !self.node_of(store).is_disk_full => {
+                    Ok(store) if is_better(self.stores[store].node) && !self.node_of(store).is_blocked() => {
                         self.move_replica(shard, at, store);
                         continue;
                     }
@@ -323,7 +323,7 @@ impl Layout {
         let at = at.ok_or(Obstacle::Nodes)?;
         let others: Vec<usize> = self.others(shard, at).collect();
         let target = self.target(shard, &others, false)?;
-        if self.node_of(target).is_disk_full {
+        if self.node_of(target).is_blocked() {
             Err(Obstacle::Nodes)
         } else {
             Ok(Move { shard, replica: at, to: target })

@@ -52,6 +52,10 @@ struct World {
     copied: Vec<(ShardId, StoreLocation)>,
     /// Nodes on which no new replica catches up.
     disk_full: BTreeSet<NodeId>,
+    /// The same, for nodes that are marked for stalled links.
+    stalled: BTreeSet<NodeId>,
+    /// Nodes whose moves are overdue, and do not finish while they are listed here.
+    slow: BTreeSet<NodeId>,
     /// The problems of the last plan. The second list has those about zones, which excuse no unfinished work.
     problems: Vec<String>,
     zone_problems: Vec<String>,
@@ -100,6 +104,8 @@ impl World {
             prng: Prng::new(seed),
             copied: Vec::new(),
             disk_full: BTreeSet::new(),
+            stalled: BTreeSet::new(),
+            slow: BTreeSet::new(),
             problems: Vec::new(),
             zone_problems: Vec::new(),
         };
@@ -137,7 +143,11 @@ impl World {
     fn observe(&self) -> Observed {
         let mut observed = Observed { silent_micros: self.silent_micros.clone(), ..Observed::default() };
         observed.disk_full.clone_from(&self.disk_full);
+        observed.stalled.clone_from(&self.stalled);
         for (shard, group) in &self.groups {
+            if group.learners.iter().any(|at| self.slow.contains(&at.node)) {
+                observed.moving_micros.insert(*shard, slow_move_micros(group.bytes) + 1);
+            }
             for at in group.voters.iter().chain(&group.learners) {
                 *observed.stores.entry(*at).or_default() += group.bytes;
             }
@@ -209,8 +219,9 @@ impl World {
         if 2 * group.voters.iter().filter(|at| is_up(at)).count() <= group.voters.len() {
             return false;
         }
-        let has_log =
-            |at: &StoreLocation| is_up(at) && (group.voters.contains(at) || !self.disk_full.contains(&at.node));
+        let receives =
+            |node: NodeId| [&self.disk_full, &self.stalled, &self.slow].iter().all(|nodes| !nodes.contains(&node));
+        let has_log = |at: &StoreLocation| is_up(at) && (group.voters.contains(at) || receives(at.node));
         let keeps_up = |replica| group.configuration.member(replica).is_some_and(|member| has_log(&member.location));
         let placement = Placement { revision, locations };
         let Some(change) = next_membership_change(&group.configuration, &placement, keeps_up) else { return false };
@@ -258,7 +269,8 @@ impl World {
             };
             let is_reached = wanted.len() == group.voters.len() && wanted.iter().all(|at| group.voters.contains(at));
             let is_there = group.revision == revision && is_reached && group.learners.is_empty();
-            let is_blocked = wanted.iter().any(|at| self.disk_full.contains(&at.node) && !group.voters.contains(at));
+            let blocked = &self.disk_full | &self.stalled;
+            let is_blocked = wanted.iter().any(|at| blocked.contains(&at.node) && !group.voters.contains(at));
             assert!(is_there || is_blocked || wanted.iter().any(is_lost), "it is still moving: {context}");
             let added: Vec<_> = stores.iter().filter(|at| !group.voters.contains(at)).collect();
             let removed: Vec<_> = group.voters.iter().filter(|at| !stores.contains(at)).collect();

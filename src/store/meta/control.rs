@@ -90,6 +90,7 @@ impl Store {
         let nodes = nodes.map(|(_, node)| node.description.node).collect();
         let present: Vec<Mark> = self.health.marks.at(self.now).collect();
         let marks = self.controller.diagnosis.decide(self.now, &nodes, &present);
+        self.controller.note_marks(&marks);
 
         let diagnosis = |mark: &Mark| (mark.node, mark.sickness);
         if marks.iter().map(diagnosis).ne(present.iter().map(diagnosis)) || (is_poll_due && !marks.is_empty()) {

@@ -30,11 +30,12 @@ mod splits;
 mod tests;
 mod warnings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::cluster::FoundingMap;
 use crate::cluster::control::ControlMessage;
+use crate::cluster::health::{Mark, Sickness};
 use crate::cluster::planner::{ANSWER_MICROS_MAX, NODE_UNREACHABLE_MICROS_MAX, Observed, plan};
 use crate::cluster::state::{ClusterCommand, ClusterState};
 use crate::mutant::mutant;
@@ -94,6 +95,8 @@ pub(crate) struct Controller {
     described: BTreeMap<NodeId, NodeDescription>,
     /// When nodes last said that they have no disk space for replicas.
     disk_full: BTreeMap<NodeId, Micros>,
+    /// The nodes that are marked for stalled links.
+    stalled: BTreeSet<NodeId>,
     /// The placement of each shard that is moving, and when it was first sent.
     moves: BTreeMap<ShardId, (Revision, Micros)>,
     /// The shards that should split, and when that was first ordered.
@@ -177,6 +180,7 @@ impl Controller {
 
         let full = self.disk_full.iter().filter(|(_, at)| since(now, **at) <= DISK_FULL_POLLS * self.poll_micros);
         observed.disk_full.extend(full.map(|(node, _)| *node));
+        observed.stalled.clone_from(&self.stalled);
         observed.moving_micros.extend(self.moves.iter().map(|(shard, (_, began))| (*shard, since(now, *began))));
         observed.splitting_micros.extend(self.ordered_splits.iter().map(|(shard, at)| (*shard, since(now, *at))));
 
@@ -260,6 +264,12 @@ impl Controller {
     /// Notes that a node has no disk space for replicas.
     pub(super) fn note_disk_full(&mut self, now: Micros, node: NodeId) {
         self.disk_full.insert(node, now);
+    }
+
+    /// Notes the marks of sick nodes for the planner. Only stalled links stop a transfer; other faults slow it down.
+    pub(super) fn note_marks(&mut self, marks: &[Mark]) {
+        let stalled = marks.iter().filter(|mark| mark.sickness == Sickness::StalledLinks);
+        self.stalled = stalled.map(|mark| mark.node).collect();
     }
 
     /// The stores to poll now, and whether a new interval begins. Stores that have not reported are polled more often,

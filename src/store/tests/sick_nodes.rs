@@ -9,10 +9,11 @@ use crate::sim::host::{ClusterHost, SentMessage, location};
 use crate::store::StoreConfig;
 use crate::store::health::marks::Marks;
 use crate::store::input::Input;
-use crate::store::part::PartResult;
+use crate::store::part::{PartBody, PartResult};
 use crate::store::peer::Lane;
 use crate::types::clock::WallClock;
-use crate::types::ids::{FormatLevel, Micros, ShardId};
+use crate::types::cluster::ClusterChange;
+use crate::types::ids::{FormatLevel, Micros, NodeNumber, ShardId};
 use crate::types::limits::RAFT_ELECTION_MICROS;
 use crate::types::warning::WarningKind;
 
@@ -208,4 +209,41 @@ fn a_shard_warns_while_entries_wait_and_none_commits() {
     cluster.heal();
     cluster.run_until(|cluster| stalled(cluster).is_none());
     assert_eq!(count(&mut cluster), 2);
+}
+
+#[test]
+fn a_move_leaves_a_target_with_stalled_links_but_not_one_that_is_only_slow() {
+    for is_stalled in [true, false] {
+        let addresses = ["a:1", "b:1", "c:1", "d:1", "e:1"].map(String::from);
+        let mut cluster = ClusterHost::found(&addresses, 1, WallClock::showing(Micros(0), 1 << 50), |config| config);
+        assert_eq!(count(&mut cluster), 1);
+        let (voters, spare): (Vec<usize>, Vec<usize>) = (0..5).partition(|site| cluster.group(*site, SHARD).is_some());
+        let member = |cluster: &ClusterHost, site: usize| {
+            let group = cluster.group(cluster.leader(SHARD)?, SHARD)?;
+            group.current_configuration().member_at(location(site)).map(|member| member.incoming)
+        };
+
+        // A replica has to move. No data reaches the node that is chosen for it.
+        let controller = cluster.leader(ShardId::META).expect("a leader");
+        let leader = cluster.leader(SHARD).expect("a leader");
+        let leaving = *voters.iter().find(|site| ![controller, leader].contains(site)).expect("there are three");
+        let cut_off = spare.clone();
+        cluster.lose(move |sent| cut_off.contains(&sent.to) && is_data(sent));
+        let change = ClusterChange::Decommission(NodeNumber(leaving as u32 + 1));
+        cluster.ask_shard(controller, ShardId::META, PartBody::ChangeCluster(change));
+        cluster.run_until(|cluster| spare.iter().any(|site| member(cluster, *site).is_some()));
+        let (target, other) =
+            if member(&cluster, spare[0]).is_some() { (spare[0], spare[1]) } else { (spare[1], spare[0]) };
+        cluster.lose(move |sent| sent.to == target && is_data(sent));
+
+        let sickness = if is_stalled { Sickness::StalledLinks } else { Sickness::SlowDisk };
+        let mark = Mark { node: location(target).node, sickness, micros_left: 30 * SECOND };
+        let now = cluster.now;
+        cluster.hosts.iter_mut().for_each(|host| host.store.health.marks = Marks::new(now, vec![mark]));
+        if !is_stalled {
+            cluster.advance(3 * SECOND);
+            cluster.heal();
+        }
+        cluster.run_until(|cluster| member(cluster, if is_stalled { other } else { target }) == Some(true));
+    }
 }

@@ -73,6 +73,7 @@ cases! {
     sick_mtu_tls_out: |report| sick::wrong_mtu(report, Direction::Out, Role::Controller, Transport::Tls),
     sick_mtu_tls_in: |report| sick::wrong_mtu(report, Direction::In, Role::Other, Transport::Tls),
     sick_mtu_handshake: |report| sick::wrong_mtu(report, Direction::Out, Role::Other, Transport::TlsWithoutHandshakes),
+    sick_mtu_successor: sick::successor_with_wrong_mtu,
     sick_starved: sick::starved,
     sick_disk: sick::slow_disk,
     sick_flapping: sick::flapping,

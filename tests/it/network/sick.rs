@@ -15,7 +15,7 @@ use super::namespace::Namespace;
 use super::report::{Report, figure};
 use super::site::{ALL, Site, others, time_within};
 use super::{seconds, times};
-use crate::harness::cluster::Setup;
+use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::server::dkc;
 
@@ -204,6 +204,43 @@ pub(super) fn wrong_mtu(report: &mut Report, direction: Direction, role: Role, t
     let mut operator = Client::with_options(&site.cluster.options(&healthy_endpoints(&site, sick), 10 * SECOND));
     let drained = operator.change_cluster(site.cluster.operator_key(), drain).map(drop);
     report.check("it can be drained", format!("{drained:?}"), drained.is_ok());
+}
+
+/// One of five nodes is replaced, and no large packet reaches its successor. The other nodes have room for its replicas.
+pub(super) fn successor_with_wrong_mtu(report: &mut Report) {
+    const LOST: usize = 4;
+    let Some(namespace) = Namespace::enter(report) else { return };
+    namespace.run("ip link set lo mtu 1500");
+    let mut cluster = Cluster::start(Setup { nodes: 5, shards: 60, checkpoints: true, ..Setup::default() });
+    let mut client = Client::with_options(&cluster.options(&cluster.endpoints()[..LOST], 30 * SECOND));
+    let batch: Vec<(String, i64)> = random_keys(2_000_000, 200).into_iter().map(|key| (key, 1)).collect();
+    for part in batch.chunks(1_000) {
+        client.increment_many(part).expect("counted");
+    }
+
+    let [_, peers] = cluster.addresses(LOST);
+    let port = peers.rsplit(':').next().expect("a port");
+    cluster.lose(LOST);
+    namespace.run("nft add table ip dkc");
+    namespace.run("nft add chain ip dkc drops { type filter hook input priority 0 ; }");
+    namespace.run(&format!("nft add rule ip dkc drops tcp dport {port} meta length > 1400 drop"));
+    let successor = cluster.join(0, Some(LOST));
+
+    // The meta shard has a replica on each of five nodes, so that one has nowhere else to go.
+    let mut replicas = |node: usize| {
+        let status = client.cluster_status().ok().filter(|status| status.shards_without_leader == 0)?;
+        Some(status.nodes[node].replicas)
+    };
+    figure("replicas of the lost node", format!("{:?}", replicas(LOST)));
+    check_within(report, "the counting shards are repaired after", 150 * SECOND, || {
+        replicas(LOST).is_some_and(|count| count <= 1)
+    });
+    figure("replicas of the successor", format!("{:?}", replicas(successor)));
+
+    namespace.run("nft flush chain ip dkc drops");
+    check_within(report, "with a correct MTU, it has its share after", 150 * SECOND, || {
+        replicas(LOST) == Some(0) && replicas(successor) >= Some(30)
+    });
 }
 
 fn check_leaders_leave(report: &mut Report, site: &Site, sick: usize, reason: &str) {

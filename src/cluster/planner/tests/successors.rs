@@ -211,3 +211,68 @@ fn memory_disk_space_zones_and_drains_count_for_a_successor_too() {
         assert!(world.copied.iter().all(|(shard, at)| *shard == ShardId::META || at.node != successor), "{obstacle}");
     }
 }
+
+/// Rebuilds node 2, and starts the first move to its successor.
+fn begin_rebuild(nodes: u64) -> (World, NodeId) {
+    let mut world = World::new(1, nodes, shape(1), 60, 3, SHARD_BYTES);
+    world.settle(false);
+    let successor = world.rebuild(2, 1);
+    while world.copied.is_empty() {
+        assert!(world.step(false));
+    }
+    (world, successor)
+}
+
+#[test]
+fn repairs_go_around_a_successor_with_stalled_links_and_it_is_filled_when_it_recovers() {
+    let (mut world, successor) = begin_rebuild(5);
+    world.stalled.insert(successor);
+    world.settle(true);
+    assert_eq!(world.shards_of(NodeId(2)), [ShardId::META].into(), "only the meta shard needs all five nodes");
+    assert!(world.groups.iter().all(|(shard, group)| *shard == ShardId::META || group.learners.is_empty()));
+
+    world.stalled.clear();
+    world.settle(true);
+    assert!(world.is_removed(2) && world.problems.is_empty(), "{:?}", world.problems);
+    world.check_end(true);
+}
+
+#[test]
+fn a_wait_for_a_stalled_successor_is_noticed() {
+    assert_caught(
+        "stalled-targets-awaited",
+        repairs_go_around_a_successor_with_stalled_links_and_it_is_filled_when_it_recovers,
+    );
+}
+
+#[test]
+fn a_move_to_a_stalled_node_is_reported_and_kept_if_no_other_node_has_room() {
+    let (mut world, successor) = begin_rebuild(3);
+    world.stalled.insert(successor);
+    world.settle(true);
+    assert!(world.problems[0].contains("node 4, whose connections deliver no data"), "{:?}", world.problems);
+
+    world.stalled.clear();
+    world.settle(true);
+    assert!(world.is_removed(2));
+    assert_eq!(world.copied.len(), 61, "no transfer was started twice");
+}
+
+#[test]
+fn a_slow_move_finishes_and_other_repairs_do_not_queue_behind_it() {
+    let (mut world, successor) = begin_rebuild(5);
+    world.slow.insert(successor);
+    world.settle(true);
+    let moving: BTreeSet<_> =
+        world.copied.iter().filter(|(_, at)| at.node == successor).map(|(shard, _)| *shard).collect();
+    assert_eq!(world.shards_of(NodeId(2)), &moving | &[ShardId::META].into());
+
+    world.slow.clear();
+    world.settle(true);
+    assert!(world.is_removed(2) && moving.is_subset(&world.shards_of(successor)));
+}
+
+#[test]
+fn repairs_that_queue_behind_a_slow_move_are_noticed() {
+    assert_caught("overdue-moves-hold-up-repairs", a_slow_move_finishes_and_other_repairs_do_not_queue_behind_it);
+}
