@@ -123,6 +123,8 @@ report! {
     newest_worlds: "worlds that reached the newest format level",
     times_checked: "times of stores that were compared with the true time while a clock was faulty",
     jumping_worlds: "worlds of the newest level in which a clock jumped by years",
+    clock_shifts: "times that both clocks of a machine stopped or jumped together",
+    clock_faults_moved: "clock faults that moved to another node",
     clock_jumps: "jumps of the server's clock",
     suspensions: "processes suspended",
     backlogs: "turns that left committed entries for later",

@@ -372,7 +372,7 @@ impl ClusterHost {
 
     fn wake_due(&mut self) {
         for site in 0..self.hosts.len() {
-            if self.hosts[site].has_work(self.now) {
+            if self.hosts[site].has_work(self.hosts[site].monotonic(self.now)) {
                 self.wake(site);
             }
         }
@@ -390,7 +390,7 @@ impl ClusterHost {
         if !self.is_running(site) {
             return false;
         }
-        let (now, host) = (self.now, &mut self.hosts[site]);
+        let (now, host) = (self.hosts[site].monotonic(self.now), &mut self.hosts[site]);
         let mut outbox = self.spare_outbox.take().unwrap_or_else(|| Box::new(Outbox::new(FormatLevel::FIRST)));
         outbox.reset(host.config.adopted_level);
         outbox.refusing = self.refusing;
@@ -482,7 +482,8 @@ impl ClusterHost {
     /// Gives a site some input, if it runs.
     fn deliver(&mut self, site: usize, give: impl FnOnce(&mut CoreHost, Micros)) {
         if self.is_running(site) {
-            give(&mut self.hosts[site], self.now);
+            let now = self.hosts[site].monotonic(self.now);
+            give(&mut self.hosts[site], now);
             self.wake(site);
         }
     }

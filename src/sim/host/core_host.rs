@@ -59,6 +59,8 @@ pub struct CoreHost {
     pub discards_log: bool,
     /// Its clock, if that differs from the clock of the other nodes.
     pub own_clock: Option<WallClock>,
+    /// How far both its clocks have jumped ahead. Negative after a pause in which they stood still.
+    pub clock_shift_micros: i64,
     /// Whether messages between its store and other stores are lost.
     pub is_cut_off: bool,
     log_ops: Vec<DiskOp>,
@@ -80,11 +82,17 @@ impl CoreHost {
             is_log_stalled: false,
             discards_log: false,
             own_clock: None,
+            clock_shift_micros: 0,
             is_cut_off: false,
             log_ops: Vec::new(),
             parts: Vec::new(),
             is_queued: false,
         })
+    }
+
+    /// What its monotonic clock shows at a time of the cluster.
+    pub(super) fn monotonic(&self, now: Micros) -> Micros {
+        Micros(now.0.saturating_add_signed(self.clock_shift_micros))
     }
 
     /// Replaces the gateway by a new one, which knows only the cluster state of its store.

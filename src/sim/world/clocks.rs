@@ -1,9 +1,14 @@
 //! Clocks. Each machine has a wall clock of its own, and each process a monotonic one. The world has the true time.
 //!
 //! Some machines have *faulty* clocks, which show another time after each start and each step: seconds to years from the true
-//! time, ahead or behind. The others are within a tenth of a second. The laws, from [`FormatLevel::CLOCK_REQUESTS`] on:
+//! time, ahead or behind. The others are within a tenth of a second. Such a fault may move to another node. A machine
+//! may also be *shifted*: both its clocks stop or jump together, so that it sees no step.
+//!
+//! The laws, from [`FormatLevel::CLOCK_REQUESTS`] on:
 //!
 //! - While only a minority of the clocks is faulty, no store has a wrong time. It may have none.
+//! - In a healed world, a shifted machine gives no other node a wrong time, and gets the true time back. During faults it
+//!   may be the only node that another one can ask, so there a shift suspends the first law.
 //! - A single server deletes nothing by a time that has not held yet.
 //! - No leader sweeps event ids by a time that it has not reached.
 //! - In a healed world every store gets the true time, and due keys and event ids go without any request.
@@ -12,10 +17,10 @@ use super::World;
 use crate::sim::workload::CountersAsked;
 use crate::types::clock::WallClock;
 use crate::types::cluster::NodeState;
-use crate::types::ids::{FormatLevel, Micros, UnixMillis};
+use crate::types::ids::{FormatLevel, Micros, ShardId, UnixMillis};
 use crate::types::limits::{CLOCK_SKEW_MICROS_MAX, DRIVER_SLEEP_MICROS_MAX};
 use crate::types::namespace::Periods;
-use crate::types::prng::Prng;
+use crate::types::prng::{Prng, mix};
 
 /// When simulated worlds begin, in microseconds since 1970.
 const WORLD_BEGINS: u64 = 1_700_000_000_000_000;
@@ -31,6 +36,8 @@ const QUIET_MICROS: u64 = 300_000;
 const STALL_MICROS_MAX: u64 = 160_000;
 /// The shortest TTL of an event id. A new time need not hold for longer than the TTL.
 const ID_TTL_MICROS_MIN: u64 = 1_000_000;
+/// Within this many polls, the controller has sampled all clocks and every store has asked it for the time.
+const SETTLE_POLLS: u64 = 3;
 /// Periods that are kept for longer than any hold.
 const DAILY: Periods = Periods { seconds: 86_400, kept: 1 };
 
@@ -45,16 +52,30 @@ pub(super) struct Clocks {
     leaped_micros: u64,
     /// The nodes with faulty clocks.
     faulty: Vec<usize>,
-    /// Whether half of the voters or more may have had faulty clocks. Then stores may have a wrong time.
+    /// Whether half of the voters or more may have had faulty clocks, or a machine was shifted during faults. Then stores
+    /// may have a wrong time.
     may_be_wrong: bool,
+    /// The node that was shifted in a healed world. Only its stores may have a wrong time.
+    shifted: Option<usize>,
     /// For how long a new time must hold before periods are deleted by it.
     pub(super) hold_micros: u64,
+}
+
+/// A fault of both clocks of a machine, with its length in microseconds.
+#[derive(Clone, Copy, Debug)]
+enum Shift {
+    /// The machine is paused, like a virtual machine whose clocks stop with it.
+    Pause(u64),
+    /// Its clock source jumps ahead.
+    Jump(u64),
 }
 
 /// The clocks of a running process.
 pub(super) struct ProcessClocks {
     /// What its monotonic clock shows at time 0 of the world.
-    origin: u64,
+    origin: i64,
+    /// Until this time of the world, both clocks stand still at what they will show then.
+    stopped_until: Micros,
     /// How far the wall clock is ahead of the true time.
     error_micros: i64,
     /// What each store has seen of the wall clock. A store misses a step that is undone before it reads the clock.
@@ -86,6 +107,7 @@ impl Clocks {
             leaped_micros: 0,
             faulty: (first..first + faulty).map(|node| node % nodes).collect(),
             may_be_wrong: false,
+            shifted: None,
             hold_micros: if prng.chance(1, 2) { 0 } else { 10_000 << prng.below(8) },
         }
     }
@@ -104,7 +126,7 @@ impl Clocks {
 impl ProcessClocks {
     /// What the monotonic clock shows at a time of the world.
     pub(super) fn monotonic(&self, now: Micros) -> Micros {
-        Micros(now.0 + self.origin)
+        Micros(now.max(self.stopped_until).0.saturating_add_signed(self.origin))
     }
 
     /// A store has read the wall clock. Returns when it last saw a step.
@@ -123,6 +145,7 @@ impl World {
         let (origin, error_micros) = (1 << self.prng.below(40), self.clock_error(node));
         ProcessClocks {
             origin,
+            stopped_until: Micros(0),
             error_micros,
             seen: vec![SeenClock { error_micros, stepped_at: self.now }; self.stores],
         }
@@ -144,7 +167,8 @@ impl World {
     /// What the wall clock of a running node shows.
     pub(super) fn wall_clock(&self, node: usize) -> Option<WallClock> {
         let clocks = &self.nodes[node].process.as_ref()?.clocks;
-        let shown = self.clocks.true_micros(self.now).saturating_add_signed(clocks.error_micros);
+        let shown =
+            self.clocks.true_micros(self.now.max(clocks.stopped_until)).saturating_add_signed(clocks.error_micros);
         Some(WallClock::showing(clocks.monotonic(self.now), shown))
     }
 
@@ -165,8 +189,57 @@ impl World {
         }
     }
 
-    /// A fault of one node's clocks: the monotonic clock jumps ahead, and the wall clock steps.
+    /// Whether the nodes ask each other for the time, at least after an upgrade.
+    fn synchronizes_clocks(&self) -> bool {
+        self.is_cluster() && self.levels.last >= FormatLevel::CLOCK_REQUESTS
+    }
+
+    /// Both clocks of a machine stop or jump. Its wall clock stays wrong until it steps.
+    fn shift_machine(&mut self, node: usize, shift: Shift) {
+        let Some(process) = &mut self.nodes[node].process else { return };
+        let micros = match shift {
+            Shift::Pause(micros) => {
+                process.clocks.stopped_until = process.clocks.stopped_until.max(self.now).plus(micros);
+                process.suspended_until = process.suspended_until.max(process.clocks.stopped_until);
+                -(micros as i64)
+            }
+            Shift::Jump(micros) => micros as i64,
+        };
+        process.clocks.origin += micros;
+        process.clocks.error_micros += micros;
+        self.report.clock_shifts += 1;
+        self.note(&format!("both clocks of node {node}: {shift:?}"));
+    }
+
+    /// A faulty wall clock is corrected, and at the same moment that of this node goes wrong.
+    fn move_clock_fault(&mut self, node: usize) {
+        if self.clocks.faulty.is_empty() || self.clocks.faulty.contains(&node) {
+            return;
+        }
+        let corrected = self.clocks.faulty.remove(0);
+        self.clocks.faulty.push(node);
+        self.step_wall_clock(corrected);
+        self.step_wall_clock(node);
+        self.report.clock_faults_moved += 1;
+    }
+
+    /// A fault of one node's clocks. Mostly the monotonic clock jumps ahead, and the wall clock steps.
     pub(super) fn disturb_clocks(&mut self, node: usize) {
+        // Few worlds have shifts during faults, because the times of their stores cannot be checked afterwards.
+        if self.synchronizes_clocks() && mix(self.seed ^ 0x5417).is_multiple_of(6) {
+            let shift = match self.prng.chance(1, 2) {
+                true => Shift::Pause(1 << (18 + self.prng.below(4))),
+                false => Shift::Jump(1 << (18 + self.prng.below(16))),
+            };
+            self.clocks.may_be_wrong = true;
+            self.clocks.faulty.retain(|faulty| *faulty != node);
+            self.clocks.faulty.push(node);
+            return self.shift_machine(node, shift);
+        }
+        if self.synchronizes_clocks() && self.prng.chance(1, 2) {
+            self.move_clock_fault(node);
+        }
+
         let micros = 1 << self.prng.below(38);
         if let Some(process) = &mut self.nodes[node].process {
             // For all that the process can tell, this time has passed.
@@ -179,6 +252,59 @@ impl World {
         if self.prng.chance(1, 4) {
             self.leap();
         }
+    }
+
+    /// The last phase of some worlds: clock faults in a cluster that has no other fault.
+    pub(super) fn shift_one_machine_sometimes(&mut self) -> Result<(), String> {
+        if self.synchronizes_clocks() && self.prng.chance(1, 4) { self.shift_one_machine() } else { Ok(()) }
+    }
+
+    /// A wrong wall clock moves from node to node. Then a machine is shifted, mostly that of the controller.
+    fn shift_one_machine(&mut self) -> Result<(), String> {
+        // The correct clocks must be a majority, and stay one.
+        self.come_to_rest()?;
+        let state_of = |node: usize| self.roster.find(self.nodes[node].id).map(|(_, record)| record.state);
+        let members: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_member(*node)).collect();
+        let serves = |node: &usize| self.nodes[*node].process.is_some() && state_of(*node) == Some(NodeState::Active);
+        if members.len() < 3 || !members.iter().all(serves) {
+            return Ok(());
+        }
+        let random_member = |world: &mut World| members[world.prng.below(members.len() as u64) as usize];
+        let poll_micros = self.config.controller_poll_micros;
+
+        self.clocks.faulty = vec![random_member(self)];
+        for _ in 0..6 {
+            let node = random_member(self);
+            self.move_clock_fault(node);
+            let micros = self.prng.below(poll_micros);
+            self.let_pass(micros)?;
+        }
+        self.repair_clocks();
+        self.await_true_time()?;
+        self.let_pass(SETTLE_POLLS * poll_micros)?;
+
+        let controller = self.leader_of(ShardId::META).map(|(store, _)| self.site(store.location()) / self.stores);
+        let node = controller.filter(|_| self.prng.chance(3, 4)).unwrap_or_else(|| random_member(self));
+        let micros = ERROR_MICROS_MAX + CLOCK_SKEW_MICROS_MAX;
+        self.clocks.shifted = Some(node);
+        if self.prng.chance(1, 2) {
+            self.shift_machine(node, Shift::Pause(micros));
+            self.let_pass(micros)?;
+        } else {
+            let micros = micros << (5 * self.prng.below(3));
+            self.shift_machine(node, Shift::Jump(micros));
+        }
+        self.await_true_time()?;
+        self.let_pass(poll_micros)?;
+
+        // Its wall clock is still wrong, so from now on it counts as faulty.
+        self.clocks.faulty.extend(self.clocks.shifted.take());
+        Ok(())
+    }
+
+    fn let_pass(&mut self, micros: u64) -> Result<(), String> {
+        let until = self.now.plus(micros);
+        self.fast_forward("time does not pass", |world| world.now >= until)
     }
 
     /// All faulty clocks step, and the true time leaps.
@@ -204,6 +330,10 @@ impl World {
     fn note_clock_majority(&mut self) {
         let voters_min = self.config.founding_map.meta.len().min(self.replication_factor_min);
         self.clocks.may_be_wrong |= 2 * self.clocks.faulty.len() >= voters_min;
+    }
+
+    fn is_member(&self, node: usize) -> bool {
+        self.roster.find(self.nodes[node].id).is_some_and(|(_, record)| record.state != NodeState::Removed)
     }
 
     /// How far the time of a running store is from the true time. `None` if it has none.
@@ -239,7 +369,12 @@ impl World {
             };
         }
         let level = self.config.level.max(store.known_cluster().level());
-        if !is_cluster || level < FormatLevel::CLOCK_REQUESTS || self.clocks.may_be_wrong {
+        let node = site / self.stores;
+        let may_be_wrong = match self.clocks.shifted {
+            Some(shifted) => node == shifted || !self.is_member(node),
+            None => self.clocks.may_be_wrong,
+        };
+        if !is_cluster || level < FormatLevel::CLOCK_REQUESTS || may_be_wrong {
             return Ok(());
         }
         let error = self.time_error_micros(site);
@@ -323,14 +458,13 @@ impl World {
 
     /// In a healed world with right clocks, every running store of the cluster gets the true time.
     pub(super) fn await_true_time(&mut self) -> Result<(), String> {
-        if !self.is_cluster() || self.levels.last < FormatLevel::CLOCK_REQUESTS {
+        if !self.synchronizes_clocks() {
             return Ok(());
         }
         let is_right = |world: &World, site: usize| {
             let node = &world.nodes[site / world.stores];
-            let is_member = world.roster.find(node.id).is_some_and(|(_, node)| node.state != NodeState::Removed);
             node.process.is_none()
-                || !is_member
+                || !world.is_member(site / world.stores)
                 || world.time_error_micros(site).is_some_and(|micros| micros <= ERROR_MICROS_MAX)
         };
         // Each store reads its wall clock first.
@@ -338,5 +472,42 @@ impl World {
         self.fast_forward("a store does not get the true time", |world| {
             world.now >= awake && (0..world.sites()).all(|at| is_right(world, at))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutant::assert_caught;
+    use crate::sim::sabotage::Sabotage;
+
+    /// Runs only the phase with clock faults, in this many clusters.
+    fn shift_machines(worlds: usize) {
+        let fits = |world: &World| world.synchronizes_clocks() && !world.is_slow() && !world.levels.is_upgrading();
+        for mut world in (0..).map(|seed| World::new(seed, Sabotage::None, None)).filter(fits).take(worlds) {
+            let mut run = || {
+                world.repair_clocks();
+                world.heal()?;
+                world.away.clear();
+                world.shift_one_machine()
+            };
+            assert_eq!(run(), Ok(()), "seed {}", world.seed);
+        }
+    }
+
+    #[test]
+    fn clock_faults_of_one_machine_give_no_other_node_a_wrong_time() {
+        shift_machines(3);
+    }
+
+    #[test]
+    #[ignore = "takes long"]
+    fn the_phase_with_clock_faults_passes_in_many_worlds_and_finds_injected_bugs() {
+        shift_machines(400);
+        for mutant in
+            ["new-controller-trusts-its-time", "pause-within-a-term-not-noticed", "corrected-clocks-still-vote"]
+        {
+            assert_caught(mutant, || shift_machines(400));
+        }
     }
 }

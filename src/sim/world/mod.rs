@@ -423,6 +423,7 @@ impl World {
         if self.splits.count() > 0 {
             self.read_all_tables()?;
         }
+        self.shift_one_machine_sometimes()?;
         self.check_at_end()
     }
 

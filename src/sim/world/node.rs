@@ -80,7 +80,7 @@ pub(super) struct Process {
     pub(super) to_server: VecDeque<(usize, ConnectionId, OwnedFrame)>,
     pub(super) to_client: VecDeque<(ConnectionId, Vec<u8>)>,
     /// Until then it is suspended, and its input waits.
-    suspended_until: Micros,
+    pub(super) suspended_until: Micros,
     pub(super) clocks: ProcessClocks,
     /// Connections of raw clients.
     pub(super) raw_connections: BTreeSet<ConnectionId>,

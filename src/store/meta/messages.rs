@@ -60,7 +60,11 @@ impl Store {
             // The cluster's clock.
             ControlMessage::Clock(unix_micros) => self.clock.note_clock(self.now, from.node, unix_micros),
             ControlMessage::Time(unix_micros) => self.clock.set_time(self.now, &self.cluster, from, unix_micros),
-            ControlMessage::ClockRequest(probe) => self.send_all(self.clock.reply(self.now, from, probe)),
+            ControlMessage::ClockRequest(probe) => {
+                let meta = MetaLeader::find(&self.replicas);
+                let messages = self.clock.reply(self.now, &self.cluster, meta, from, probe);
+                self.send_all(messages);
+            }
             ControlMessage::ClockReply(reading) => {
                 let meta = MetaLeader::find(&self.replicas);
                 let polls = self.clock.take_reply(self.now, &self.cluster, meta, from, reading);

@@ -16,9 +16,11 @@
 //!   the clock runs on unchanged (holdover).
 //! - **A step needs a majority at one moment.** Otherwise the old sample of a clock that was corrected, and the new
 //!   sample of another wrong clock, would outvote the right clocks.
+//! - **The controller withholds a time that is in doubt**, because its own machine may have been paused
+//!   (`confirmation.rs`).
 //! - **A store starts without a time.** It takes its first time from any store that has one, or from narrow bounds of
-//!   the median. Until then, requests that need the time wait (`gateway/in_flight/parked.rs`). Only a single server
-//!   trusts its own clock.
+//!   the median. It prefers a time that agrees with its own clock. Until then, requests that need the time wait
+//!   (`gateway/in_flight/parked.rs`). Only a single server trusts its own clock.
 //! - **A step of the node's own clock is like a start.** The machine may have been suspended, and the monotonic clock
 //!   with it.
 //! - **Nothing is deleted by a new time** until it has held for a while ([`ClusterTime::retention_time`]). A single
@@ -27,6 +29,9 @@
 //! Below [`FormatLevel::CLOCK_REQUESTS`] other nodes may know only one-way messages, `Clock` and `Time`. Then the
 //! controller announces the median of the reported clocks, and a store uses its own clock until it is told.
 
+#[cfg(test)]
+mod cluster_tests;
+mod confirmation;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -42,10 +47,11 @@ use crate::mutant::mutant;
 use crate::store::meta::cluster_view::{ClusterView, MetaLeader, Outgoing};
 use crate::types::clock::{ClockBounds, WallClock};
 use crate::types::cluster::{NodeState, since};
-use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId};
+use crate::types::ids::{FormatLevel, Micros, NodeId, ShardId, Term};
 use crate::types::limits::{CLOCK_HOLD_MICROS, CLOCK_SKEW_MICROS_MAX};
 use crate::types::location::StoreLocation;
 use crate::types::prng::mix;
+use confirmation::Confirmation;
 
 /// The node's own clock has stepped if it has moved by more than this against the monotonic clock. NTP slews both
 /// alike.
@@ -56,6 +62,9 @@ const SAMPLE_POLLS_MAX: u64 = 5;
 const FIRST_BACKOFF_DIVISOR: u64 = 64;
 /// The same for its longest backoff.
 const LONGEST_BACKOFF_DIVISOR: u64 = 2;
+/// For a poll interval divided by this, which covers its first two attempts, a store accepts only a time that agrees with
+/// its own clock. So a correct node wins against a node that has just been paused, whichever replies first.
+const HEAD_START_DIVISOR: u64 = 24;
 /// How many other nodes a store without a time asks at once, beside the controller.
 const NODES_ASKED_AT_ONCE: usize = 2;
 /// A leader without a time holds increments back for a poll interval divided by this. Then it logs them without a time.
@@ -72,6 +81,9 @@ pub(crate) struct ClusterClock {
     epoch: u64,
     /// As the controller: the clocks of other nodes.
     samples: BTreeMap<NodeId, Sample>,
+    /// The term in which this store last acted as the controller, and when.
+    led: Option<(Term, Micros)>,
+    confirmation: Confirmation,
     /// [`CLOCK_HOLD_MICROS`], except in simulations.
     pub(crate) hold_micros: u64,
     /// Below [`FormatLevel::CLOCK_REQUESTS`]: what the controller has announced last.
@@ -84,6 +96,8 @@ pub(crate) struct ClusterClock {
 #[derive(Clone, Copy)]
 struct Sample {
     bounds: ClockBounds,
+    /// What the node takes for the cluster's time, if it has one.
+    cluster: Option<ClockBounds>,
     /// When the request was sent.
     sent: Micros,
     /// From this time until `sent`, no sample has shown a step. It may be after `sent` until a second sample agrees.
@@ -120,6 +134,8 @@ impl Default for ClusterClock {
             has_jumped: false,
             epoch: 0,
             samples: BTreeMap::new(),
+            led: None,
+            confirmation: Confirmation::default(),
             hold_micros: CLOCK_HOLD_MICROS,
             announced: None,
             reported: BTreeMap::new(),
@@ -175,6 +191,7 @@ impl ClusterClock {
             self.epoch = mix(self.epoch ^ own.unix_micros(now)) ^ now.0;
             self.state = Synchronization::Searching(Search::default());
             self.samples.clear();
+            self.confirmation.begin_round(now);
         }
         if cluster.is_single_server() {
             self.correct(ClockBounds::exactly(own), 0);
@@ -267,7 +284,21 @@ impl ClusterClock {
         Some((controller, ControlMessage::Clock(own.unix_micros(now))))
     }
 
-    /// As the controller: samples the clocks of all nodes if `is_poll`, and otherwise only the clocks without a sample.
+    /// Comes before anything that this store does as the controller. Discards the samples unless it has been the
+    /// controller all along: they age by the monotonic clock, so they would look fresh after a pause.
+    fn lead(&mut self, now: Micros, cluster: &ClusterView, term: Term) {
+        let is_recent = |at| since(now, at) <= SAMPLE_POLLS_MAX * cluster.poll_micros;
+        if !self.led.replace((term, now)).is_some_and(|(known, at)| known == term && is_recent(at)) {
+            self.samples.clear();
+            self.confirmation = Confirmation::default();
+            if !mutant!("new-controller-trusts-its-time") {
+                self.confirmation.begin_round(now);
+            }
+        }
+    }
+
+    /// As the controller: samples the clocks of all nodes if `is_poll` or while its time is in doubt, and otherwise only
+    /// the clocks without a sample.
     pub(crate) fn sample(
         &mut self,
         now: Micros,
@@ -281,24 +312,50 @@ impl ClusterClock {
         if !self.probes_clocks(cluster) {
             return Vec::new();
         }
+        self.lead(now, cluster, meta.term);
         let mut messages = self.follow_median(now, cluster, meta);
-        let nodes = cluster.other_nodes().filter(|to| is_poll || !self.samples.contains_key(&to.node));
+        let asks_all = is_poll || !self.confirmation.is_trusted();
+        let nodes = cluster.other_nodes().filter(|to| asks_all || !self.samples.contains_key(&to.node));
         messages.extend(nodes.map(|to| self.request(now, to)));
         messages
     }
 
     /// Another store asks what the clocks here show.
-    pub(crate) fn reply(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<Outgoing> {
-        let own = self.own?;
-        let cluster = self.synchronized();
+    pub(crate) fn reply(
+        &mut self,
+        now: Micros,
+        cluster: &ClusterView,
+        meta: Option<MetaLeader<'_>>,
+        from: StoreLocation,
+        probe: ClockProbe,
+    ) -> Vec<Outgoing> {
+        let Some(own) = self.own else { return Vec::new() };
+        let mut messages = Vec::new();
+        let shares_time = if let Some(meta) = meta.filter(|_| self.probes_clocks(cluster)) {
+            self.lead(now, cluster, meta.term);
+            if self.confirmation.note_request(now, from, probe) {
+                messages.extend(cluster.other_nodes().map(|to| self.request(now, to)));
+            }
+            self.confirmation.is_trusted()
+        } else {
+            // A controller that resumes after a pause may send a poll, and step down before the requests arrive.
+            cluster.controller.is_some_and(|(_, at)| at == from) || !self.confirmation.is_in_doubt(now, from, probe)
+        };
+
+        let shared = self.synchronized().filter(|_| shares_time);
         let reading = ClockReading {
             probe,
             own: own.unix_micros(now),
-            is_synchronized: cluster.is_some(),
-            cluster: cluster.map_or(0, |clock| clock.unix_micros(now)),
+            is_synchronized: shared.is_some(),
+            cluster: shared.map_or(0, |clock| clock.unix_micros(now)),
             held_micros: self.held_micros(now),
         };
-        Some((from, ControlMessage::ClockReply(reading)))
+        messages.push((from, ControlMessage::ClockReply(reading)));
+        messages
+    }
+
+    fn agrees_with_own(&self, bounds: ClockBounds) -> bool {
+        self.own.is_some_and(|own| bounds.gap_micros(ClockBounds::exactly(own)) <= CLOCK_SKEW_MICROS_MAX)
     }
 
     /// Another store says what its clocks showed.
@@ -319,44 +376,62 @@ impl ClusterClock {
         // A store without a time takes it from any store. Afterwards it follows only the controller.
         let was_searching = self.synchronized().is_none();
         let is_from_controller = meta.is_none() && cluster.controller.is_some_and(|(_, at)| at == from);
-        if reading.is_synchronized && (was_searching || is_from_controller) {
-            self.correct(ClockBounds::of_round_trip(sent, now, reading.cluster), reading.held_micros);
+        let offered = reading.is_synchronized.then(|| ClockBounds::of_round_trip(sent, now, reading.cluster));
+        let is_accepted = |time: &ClockBounds| match &self.state {
+            Synchronization::Searching(search) => {
+                let head_start = cluster.poll_micros / HEAD_START_DIVISOR;
+                let has_waited = search.began.is_some_and(|began| since(sent, began) >= head_start);
+                has_waited || self.agrees_with_own(*time) || mutant!("first-reply-sets-the-time")
+            }
+            Synchronization::Synchronized { .. } => is_from_controller,
+        };
+        if let Some(time) = offered.filter(is_accepted) {
+            self.correct(time, reading.held_micros);
+            if is_from_controller {
+                // That ends any doubts from this store's own term as the controller.
+                self.confirmation = Confirmation::default();
+            }
         }
 
         // The controller keeps the newest sample of each node's own clock.
+        let Some(meta) = meta else { return Vec::new() };
+        self.lead(now, cluster, meta.term);
         let known = self.samples.get(&from.node);
-        if let Some(meta) = meta
-            && known.is_none_or(|known| known.sent < sent)
-        {
-            let bounds = ClockBounds::of_round_trip(sent, now, reading.own);
-            let steady_since = match known {
-                Some(known) if known.bounds.gap_micros(bounds) <= CLOCK_SKEW_MICROS_MAX => known.steady_since,
-                // Requests wait for the first time. So for it, the prompt replies of one round count as one moment.
-                _ if self.synchronized().is_none() && since(now, sent) <= CLOCK_SKEW_MICROS_MAX => sent,
-                _ => now,
-            };
-            self.samples.insert(from.node, Sample { bounds, sent, steady_since });
-            if was_searching {
-                return self.follow_median(now, cluster, meta);
-            }
+        if known.is_some_and(|known| sent <= known.sent) {
+            return Vec::new();
         }
-        Vec::new()
+        let bounds = ClockBounds::of_round_trip(sent, now, reading.own);
+        let agrees = self.agrees_with_own(bounds) || mutant!("one-round-is-one-moment");
+        let steady_since = match known {
+            Some(known) if known.bounds.gap_micros(bounds) <= CLOCK_SKEW_MICROS_MAX => known.steady_since,
+            // Requests wait for the first time. So for it, prompt replies that agree with the own clock count as one
+            // moment. Outvoting the own clock takes a second round, because a fault may move between two replies.
+            _ if self.synchronized().is_none() && agrees && since(now, sent) <= CLOCK_SKEW_MICROS_MAX => sent,
+            _ => now,
+        };
+        self.samples.insert(from.node, Sample { bounds, cluster: offered, sent, steady_since });
+        if was_searching || !self.confirmation.is_trusted() {
+            self.follow_median(now, cluster, meta)
+        } else {
+            Vec::new()
+        }
     }
 
-    /// As the controller: corrects the cluster's clock by the clocks of the nodes.
+    /// As the controller: corrects the cluster's clock by the clocks of the nodes, and decides whether to pass it on.
     fn follow_median(&mut self, now: Micros, cluster: &ClusterView, meta: MetaLeader<'_>) -> Vec<Outgoing> {
         let state = meta.state;
         let poll_micros = cluster.poll_micros;
         let Some(own) = self.own else { return Vec::new() };
         self.samples.retain(|_, sample| since(now, sample.sent) <= SAMPLE_POLLS_MAX * poll_micros);
         // A step of the own clock clears all samples.
-        let own_sample = Sample { bounds: ClockBounds::exactly(own), sent: now, steady_since: Micros(0) };
+        let own_sample =
+            Sample { bounds: ClockBounds::exactly(own), cluster: None, sent: now, steady_since: Micros(0) };
         self.samples.insert(cluster.here.node, own_sample);
 
         // The failure of a node without replicas must stop nothing. So it has no vote once it has had time to reply.
         let has_waited = match &self.state {
             Synchronization::Searching(search) => search.began.is_some_and(|began| since(now, began) > poll_micros),
-            Synchronization::Synchronized { .. } => true,
+            Synchronization::Synchronized { .. } => !self.confirmation.awaits_replies(now),
         };
         let map = cluster.map();
         // Mostly all nodes have replied, so the shards need not be visited.
@@ -369,14 +444,27 @@ impl ClusterClock {
 
         let samples: Vec<_> = voters.iter().filter_map(|node| self.samples.get(node)).copied().collect();
         let voters = if mutant!("median-of-those-that-answer") { samples.len() } else { voters.len() };
+        let was_searching = self.synchronized().is_none();
+        self.correct_by_median(&samples, voters);
+
+        // Each store replies to a poll by asking for the time.
+        let Some(clock) = self.synchronized() else { return Vec::new() };
+        let mut waiting = self.confirmation.judge(now, clock, &samples, voters);
+        if was_searching {
+            waiting.extend(cluster.stores().iter());
+        }
+        waiting.into_iter().map(|to| (to, ControlMessage::Poll(meta.term))).collect()
+    }
+
+    /// Brings the clock within the bounds of the median of `voters` clocks, if a majority has samples.
+    fn correct_by_median(&mut self, samples: &[Sample], voters: usize) {
         let median = |counts: &dyn Fn(&Sample) -> bool| {
             let bounds: Vec<_> = samples.iter().copied().filter(counts).map(|sample| sample.bounds).collect();
             ClockBounds::of_median(&bounds, voters)
         };
-        let Some(bounds) = median(&|_| true) else { return Vec::new() };
+        let Some(bounds) = median(&|_| true) else { return };
 
         // A step or a first time tries each moment, so that a clock that keeps jumping cannot block the majority.
-        let was_searching = self.synchronized().is_none();
         let is_near = |clock| bounds.gap_micros(ClockBounds::exactly(clock)) <= CLOCK_SKEW_MICROS_MAX;
         if self.synchronized().is_some_and(is_near) || mutant!("corrected-clocks-still-vote") {
             self.correct(bounds, 0);
@@ -387,11 +475,6 @@ impl ClusterClock {
                 }
             }
         }
-        if was_searching && self.synchronized().is_some() {
-            // Each store replies to a poll by asking for the time.
-            return cluster.stores().iter().map(|to| (*to, ControlMessage::Poll(meta.term))).collect();
-        }
-        Vec::new()
     }
 
     /// As the controller at [`FormatLevel::TIMES`]: a node says what its clock shows.

@@ -151,7 +151,7 @@ fn a_controller_with_a_wrong_clock_takes_the_median_and_then_polls_all_stores() 
     let mut steps = Vec::new();
     for (node, request) in clock.sample(NOW, &cluster, meta, true) {
         let ControlMessage::ClockRequest(probe) = request else { panic!("{request:?}") };
-        let reply = clock_of(&cluster, 100).reply(NOW, cluster.here, probe);
+        let reply = clock_of(&cluster, 100).reply(NOW, &cluster, None, cluster.here, probe).pop();
         let Some((_, ControlMessage::ClockReply(reading))) = reply else { panic!("{reply:?}") };
         let polls = clock.take_reply(NOW, &cluster, Some(meta), node, reading);
         steps.push((polls.len(), clock.at(NOW.plus(SECOND / 2), &cluster).entry_time()));
@@ -194,18 +194,43 @@ fn clocks_that_are_wrong_in_turn_are_no_majority() {
 }
 
 #[test]
+fn a_first_time_takes_a_second_round_to_outvote_the_controllers_clock() {
+    let check = || {
+        let both_wrong = &[(2, 9), (3, 9)];
+        assert_eq!(hours_off(3, &[both_wrong, &[(2, 0), (3, 9)]]), [None, Some(0)], "the fault has moved");
+        assert_eq!(hours_off(3, &[both_wrong, both_wrong]), [None, Some(9)]);
+    };
+    check();
+    crate::mutant::assert_caught("one-round-is-one-moment", check);
+}
+
+#[test]
 fn a_late_reply_gives_no_majority_for_the_first_time() {
     let cluster = view_of(3);
     for (delay, has_time) in [(1_000, true), (2 * SECOND, false)] {
-        let (mut clock, meta) = (clock_of(&cluster, 100), MetaLeader { term: Term(4), state: &cluster.state });
+        let (mut clock, meta) =
+            (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
         let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
-        for (node, micros) in [(NodeId(2), 0), (NodeId(3), delay)] {
-            let reading =
-                ClockReading { probe, own: BOOT + micros, is_synchronized: false, cluster: 0, held_micros: 0 };
-            clock.take_reply(NOW.plus(micros), &cluster, Some(meta), StoreLocation { node, ..CONTROLLER }, reading);
-        }
+        let reading = ClockReading { probe, own: BOOT + delay, is_synchronized: false, cluster: 0, held_micros: 0 };
+        clock.take_reply(NOW.plus(delay), &cluster, Some(meta), CONTROLLER, reading);
         assert_eq!(clock.synchronized().is_some(), has_time);
     }
+}
+
+#[test]
+fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
+    let cluster = view_of(3);
+    let (mut clock, meta) = (clock_of(&cluster, BOOT / SECOND), MetaLeader { term: Term(4), state: &cluster.state });
+    let probe = ClockProbe { epoch: clock.epoch, sent: NOW.0 };
+    let reading = ClockReading { probe, own: BOOT, is_synchronized: false, cluster: 0, held_micros: 0 };
+    clock.take_reply(NOW, &cluster, Some(meta), CONTROLLER, reading);
+
+    let asker = StoreLocation { node: NodeId(3), ..CONTROLLER };
+    let shared = [(Some(meta), 0), (None, 0), (None, 20 * SECOND)].map(|(meta, sent)| {
+        let reply = clock.reply(NOW, &cluster, meta, asker, ClockProbe { epoch: 7, sent }).pop();
+        matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
+    });
+    assert_eq!(shared, [true, true, false]);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Which time may be used for what: log entries, deadlines, and the deletion of periods and event ids.
 
+use super::confirmation::Verdict;
 use super::{ClusterClock, Search, Synchronization};
 use crate::mutant::mutant;
 use crate::store::meta::cluster_view::ClusterView;
@@ -103,6 +104,13 @@ impl ClusterTime<'_> {
                         are refused; most nodes must be reachable, and their clocks must agree: start the missing \
                         nodes, and check NTP";
             return (since(self.now, began) > SEARCH_POLLS_MAX * self.cluster.poll_micros).then(|| text.into());
+        }
+
+        let is_controller = self.cluster.controller.is_some_and(|(_, at)| at == self.cluster.here);
+        if is_controller && self.clock.confirmation.verdict() == Verdict::Disputed {
+            let text = "the nodes disagree about the cluster's time, and too few are reachable to tell which is correct; \
+                        this machine may have been paused: start the missing nodes, and check NTP";
+            return Some(text.into());
         }
 
         let offset = self.offset_micros().filter(|micros| micros.unsigned_abs() > CLOCK_SKEW_MICROS_MAX)?;

@@ -1,0 +1,133 @@
+//! Whether the controller may pass its time on to other stores.
+//!
+//! A paused virtual machine can stop its monotonic clock together with its wall clock, and a faulty clock source makes
+//! both jump. The node then sees no step, and its samples of other clocks are off by the same amount. So the controller
+//! withholds its time until it has new samples whenever that may have happened:
+//!
+//! - in a new term, after a step of its own clock, and after it has not run for so long that its samples have expired;
+//! - when a request is *out of step*. Each request carries the sender's monotonic time, so two requests from one store
+//!   show whether the two monotonic clocks have kept pace. This covers a pause or a jump without an election.
+//!
+//! Meanwhile the other stores keep running on the time that they have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Sample;
+use crate::cluster::control::ClockProbe;
+use crate::mutant::mutant;
+use crate::types::clock::{ClockBounds, WallClock};
+use crate::types::cluster::since;
+use crate::types::ids::Micros;
+use crate::types::limits::CLOCK_SKEW_MICROS_MAX;
+use crate::types::location::StoreLocation;
+
+/// How long a round of samples waits for missing nodes. A later reply would be too imprecise to confirm a time.
+const ROUND_MICROS_MAX: u64 = CLOCK_SKEW_MICROS_MAX;
+/// A request is out of step if the two monotonic clocks have moved apart by more than this. A delayed message looks
+/// the same, and costs only a round of samples.
+const OUT_OF_STEP_MICROS_MIN: u64 = CLOCK_SKEW_MICROS_MAX / 2;
+
+/// What the new samples say about the controller's time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// A majority confirms it, or the round has ended and nothing contradicts it (holdover).
+    #[default]
+    Trusted,
+    /// The round has not ended yet.
+    Pending,
+    /// The median contradicts it, so it is about to step.
+    Contradicted,
+    /// Too few nodes reply to tell, and one of them has a later time that is just as plausible. A pause leaves a clock
+    /// behind, so that node must not be set back. Nor is its time adopted, because a wrong one would delete keys.
+    Disputed,
+}
+
+/// The controller's check of its own time.
+#[derive(Default)]
+pub(super) struct Confirmation {
+    verdict: Verdict,
+    /// When the latest round began. Samples that were requested earlier confirm nothing.
+    began: Micros,
+    /// The latest request from each store, and when it arrived.
+    requests: BTreeMap<StoreLocation, (ClockProbe, Micros)>,
+    /// The stores that have asked while the time was withheld.
+    waiting: BTreeSet<StoreLocation>,
+}
+
+impl Confirmation {
+    pub(super) fn verdict(&self) -> Verdict {
+        self.verdict
+    }
+
+    pub(super) fn is_trusted(&self) -> bool {
+        self.verdict == Verdict::Trusted
+    }
+
+    /// Whether nodes still have time to reply to the present round.
+    pub(super) fn awaits_replies(&self, now: Micros) -> bool {
+        self.verdict == Verdict::Pending && since(now, self.began) < ROUND_MICROS_MAX
+    }
+
+    /// Withholds the time until there are new samples.
+    pub(super) fn begin_round(&mut self, now: Micros) {
+        self.verdict = Verdict::Pending;
+        self.began = now;
+    }
+
+    /// Whether a request is in step with the previous one from its store. `None` if there was none.
+    fn is_in_step(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<bool> {
+        let (previous, arrived) = self.requests.get(&from).filter(|(previous, _)| previous.epoch == probe.epoch)?;
+        let expected = previous.sent.saturating_add(since(now, *arrived));
+        Some(probe.sent.abs_diff(expected) <= OUT_OF_STEP_MICROS_MIN || mutant!("pause-within-a-term-not-noticed"))
+    }
+
+    /// As the controller: notes a request for the time. Returns whether it begins a round. It never prolongs one, so
+    /// that a store on an erratic link cannot keep the time from the others.
+    pub(super) fn note_request(&mut self, now: Micros, from: StoreLocation, probe: ClockProbe) -> bool {
+        let begins_round = self.is_trusted() && self.is_in_step(now, from, probe) == Some(false);
+        if begins_round {
+            self.begin_round(now);
+        }
+        self.requests.insert(from, (probe, now));
+        if !self.is_trusted() {
+            self.waiting.insert(from);
+        }
+        begins_round
+    }
+
+    /// As a former controller: whether it has reason to withhold its time from a store that may still follow it.
+    pub(super) fn is_in_doubt(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> bool {
+        self.is_in_step(now, from, probe).is_some_and(|is_in_step| !is_in_step || !self.is_trusted())
+    }
+
+    /// Compares the controller's clock with the samples of `voters` nodes. Returns the stores that should ask again.
+    pub(super) fn judge(
+        &mut self,
+        now: Micros,
+        clock: WallClock,
+        samples: &[Sample],
+        voters: usize,
+    ) -> BTreeSet<StoreLocation> {
+        let fresh = || samples.iter().filter(|sample| sample.sent >= self.began);
+        let bounds: Vec<ClockBounds> = fresh().map(|sample| sample.bounds).collect();
+        let median = ClockBounds::of_median(&bounds, voters);
+        let is_plausible =
+            |time: ClockBounds| median.is_none_or(|median| median.gap_micros(time) <= CLOCK_SKEW_MICROS_MAX);
+        let is_rival = |time: ClockBounds| {
+            time.nearest(clock).micros_ahead_of(clock) > CLOCK_SKEW_MICROS_MAX as i64 && is_plausible(time)
+        };
+
+        self.verdict = if !is_plausible(ClockBounds::exactly(clock)) {
+            Verdict::Contradicted
+        } else if median.and_then(|median| median.middle(CLOCK_SKEW_MICROS_MAX)).is_some() {
+            Verdict::Trusted
+        } else if bounds.len() < voters && (self.awaits_replies(now) || mutant!("holdover-time-withheld")) {
+            Verdict::Pending
+        } else if fresh().filter_map(|sample| sample.cluster).any(is_rival) && !mutant!("holdover-sets-clocks-back") {
+            Verdict::Disputed
+        } else {
+            Verdict::Trusted
+        };
+        if self.is_trusted() { std::mem::take(&mut self.waiting) } else { BTreeSet::new() }
+    }
+}
