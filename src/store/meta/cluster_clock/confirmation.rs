@@ -75,7 +75,7 @@ impl Confirmation {
     }
 
     /// Whether a request is in step with the previous one from its store. `None` if there was none.
-    fn is_in_step(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<bool> {
+    pub(super) fn is_in_step(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> Option<bool> {
         let (previous, arrived) = self.requests.get(&from).filter(|(previous, _)| previous.epoch == probe.epoch)?;
         let expected = previous.sent.saturating_add(since(now, *arrived));
         Some(probe.sent.abs_diff(expected) <= OUT_OF_STEP_MICROS_MIN || mutant!("pause-within-a-term-not-noticed"))
@@ -93,11 +93,6 @@ impl Confirmation {
             self.waiting.insert(from);
         }
         begins_round
-    }
-
-    /// As a former controller: whether it has reason to withhold its time from a store that may still follow it.
-    pub(super) fn is_in_doubt(&self, now: Micros, from: StoreLocation, probe: ClockProbe) -> bool {
-        self.is_in_step(now, from, probe).is_some_and(|is_in_step| !is_in_step || !self.is_trusted())
     }
 
     /// Compares the controller's clock with the samples of `voters` nodes. Returns the stores that should ask again.

@@ -284,11 +284,18 @@ impl ClusterClock {
         Some((controller, ControlMessage::Clock(own.unix_micros(now))))
     }
 
+    /// The term in which this store last acted as the controller, unless all samples from then have expired.
+    fn recent_term(&self, now: Micros, cluster: &ClusterView) -> Option<Term> {
+        let (term, at) = self.led?;
+        (since(now, at) <= SAMPLE_POLLS_MAX * cluster.poll_micros).then_some(term)
+    }
+
     /// Comes before anything that this store does as the controller. Discards the samples unless it has been the
     /// controller all along: they age by the monotonic clock, so they would look fresh after a pause.
     fn lead(&mut self, now: Micros, cluster: &ClusterView, term: Term) {
-        let is_recent = |at| since(now, at) <= SAMPLE_POLLS_MAX * cluster.poll_micros;
-        if !self.led.replace((term, now)).is_some_and(|(known, at)| known == term && is_recent(at)) {
+        let is_new = self.recent_term(now, cluster) != Some(term);
+        self.led = Some((term, now));
+        if is_new {
             self.samples.clear();
             self.confirmation = Confirmation::default();
             if !mutant!("new-controller-trusts-its-time") {
@@ -339,7 +346,9 @@ impl ClusterClock {
             self.confirmation.is_trusted()
         } else {
             // A controller that resumes after a pause may send a poll, and step down before the requests arrive.
-            cluster.controller.is_some_and(|(_, at)| at == from) || !self.confirmation.is_in_doubt(now, from, probe)
+            let is_unconfirmed = self.recent_term(now, cluster).is_some() && !self.confirmation.is_trusted();
+            let is_in_doubt = is_unconfirmed || self.confirmation.is_in_step(now, from, probe) == Some(false);
+            !is_in_doubt || cluster.controller.is_some_and(|(_, at)| at == from)
         };
 
         let shared = self.synchronized().filter(|_| shares_time);

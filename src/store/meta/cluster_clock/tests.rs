@@ -231,6 +231,14 @@ fn a_former_controller_withholds_its_time_from_a_store_whose_clock_ran_on() {
         matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
     });
     assert_eq!(shared, [true, true, false]);
+
+    // After a jump it polls, and steps down before any store has asked. Much later, no store follows it any more.
+    clock.sample(NOW.plus(HOUR), &cluster, meta, true);
+    let shared = [HOUR, 2 * HOUR].map(|micros| {
+        let reply = clock.reply(NOW.plus(micros), &cluster, None, asker, ClockProbe { epoch: 7, sent: 0 }).pop();
+        matches!(reply, Some((_, ControlMessage::ClockReply(reading))) if reading.is_synchronized)
+    });
+    assert_eq!(shared, [false, true]);
 }
 
 #[test]
