@@ -82,7 +82,7 @@ impl Expected {
 
 /// A request that has no reply yet.
 #[derive(Debug)]
-struct Waiting {
+struct Unanswered {
     expected: Expected,
     /// Offset of the frame's end in the stream of all bytes sent. No server can act on the request before it has the
     /// whole frame.
@@ -98,7 +98,7 @@ pub(super) struct Pipeline {
     /// Whether the driver calls [`seal_unsent`](Self::seal_unsent). Otherwise each request is sealed when it is queued.
     is_sealed_by_driver: bool,
     last_id: u64,
-    waiting: BTreeMap<u64, Waiting>,
+    unanswered: BTreeMap<u64, Unanswered>,
     replies: VecDeque<(u64, Reply)>,
     /// The server has announced that the shard map of its last welcome is out of date.
     map_changed: bool,
@@ -117,7 +117,7 @@ impl Pipeline {
             transport,
             is_sealed_by_driver: false,
             last_id: 0,
-            waiting: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
             replies: VecDeque::new(),
             map_changed: false,
             has_received_frame: false,
@@ -193,7 +193,7 @@ impl Pipeline {
         if !self.is_sealed_by_driver {
             self.transport.seal();
         }
-        self.waiting.insert(self.last_id, Waiting { expected, end });
+        self.unanswered.insert(self.last_id, Unanswered { expected, end });
         self.last_id
     }
 
@@ -261,7 +261,7 @@ impl Pipeline {
             }
 
             let reply = decode_reply(frame.kind, frame.payload).map_err(|error| violation(error.text))?;
-            let Some(waiting) = self.waiting.get(&frame.request_id) else {
+            let Some(request) = self.unanswered.get(&frame.request_id) else {
                 return Err(match reply {
                     // An error that answers no request says why the server ends the connection.
                     Reply::Error { code: code @ (ErrorCode::Unauthenticated | ErrorCode::Overloaded), text } => {
@@ -273,14 +273,14 @@ impl Pipeline {
                     _ => violation(format!("a reply to request {}, which is not in flight", frame.request_id)),
                 });
             };
-            if !waiting.expected.fits(&reply) {
+            if !request.expected.fits(&reply) {
                 return Err(violation(format!("the reply to request {} does not fit the request", frame.request_id)));
             }
 
             if matches!(reply, Reply::Status(_)) {
                 self.disk_io = decode_disk_io(frame.payload);
             }
-            self.waiting.remove(&frame.request_id);
+            self.unanswered.remove(&frame.request_id);
             self.replies.push_back((frame.request_id, reply));
         }
     }
@@ -319,37 +319,37 @@ impl Pipeline {
 
     /// Requests whose reply was not yet taken.
     pub(super) fn in_flight(&self) -> usize {
-        self.waiting.len() + self.replies.len()
+        self.unanswered.len() + self.replies.len()
     }
 
     /// Whether any request awaits its reply.
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(super) fn awaits_replies(&self) -> bool {
+        !self.unanswered.is_empty()
     }
 
     /// Number of requests that await their reply.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.len()
+    pub(super) fn unanswered(&self) -> usize {
+        self.unanswered.len()
     }
 
     /// Whether a server may have received a request: all of its bytes were sent, or its reply is here and was not taken
     /// yet.
     pub(super) fn was_sent(&self, request_id: u64) -> bool {
-        self.waiting.get(&request_id).is_some_and(|waiting| waiting.end <= self.transport.sent_bytes())
+        self.unanswered.get(&request_id).is_some_and(|request| request.end <= self.transport.sent_bytes())
             || self.replies.iter().any(|(answered, _)| *answered == request_id)
     }
 
     /// Number of increments that a server may have received and has not answered.
     pub(super) fn unknown_increments(&self) -> u64 {
-        let increments = |waiting: &Waiting| match waiting.expected {
+        let increments = |request: &Unanswered| match request.expected {
             Expected::Increments { count, .. } | Expected::Operations { count }
-                if waiting.end <= self.transport.sent_bytes() =>
+                if request.end <= self.transport.sent_bytes() =>
             {
                 count as u64
             }
             _ => 0,
         };
-        self.waiting.values().map(increments).sum()
+        self.unanswered.values().map(increments).sum()
     }
 }
 
@@ -399,7 +399,7 @@ mod tests {
         assert_eq!(answer(&mut pipeline, |e, out| e.increment_reply(out, second, &increments(3))), Ok(()));
         assert_eq!(answer(&mut pipeline, |e, out| e.increment_reply(out, first, &increments(2))), Ok(()));
         assert_eq!(pipeline.in_flight(), 2);
-        assert!(!pipeline.is_waiting());
+        assert!(!pipeline.awaits_replies());
         assert_eq!(pipeline.take_reply(Some(first)), Some((first, Reply::Increment(increments(2)))));
         assert_eq!(pipeline.take_reply(Some(first)), None);
         assert_eq!(pipeline.take_reply(None), Some((second, Reply::Increment(increments(3)))));

@@ -403,7 +403,7 @@ impl Connection {
                 // Other frames may have kept coming, so that waiting never timed out.
                 return Err(self.fail(unreachable(TOO_LATE)));
             }
-            if !self.pipeline.is_waiting() {
+            if !self.pipeline.awaits_replies() {
                 let reason = "nothing is in flight that could be received".to_owned();
                 return Err(self.failure.clone().unwrap_or(ClientError::Protocol { reason }));
             }

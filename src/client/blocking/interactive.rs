@@ -15,7 +15,7 @@ type OutageCallback = Box<dyn FnMut(&str) + Send>;
 
 /// The time that a call has waited for one reason.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct Delay {
     since: Instant,
     is_reported: bool,
 }
@@ -26,9 +26,9 @@ pub(super) struct Interactive {
     on_outage: Option<OutageCallback>,
     on_refusal: Option<OutageCallback>,
     /// Set while a call waits for a connection to a server.
-    outage: Option<Waiting>,
+    outage: Option<Delay>,
     /// Set while increments are refused for the moment.
-    refusal: Option<Waiting>,
+    refusal: Option<Delay>,
     stop: Option<Box<dyn Fn() -> bool + Send>>,
 }
 
@@ -45,9 +45,9 @@ impl Interactive {
 
     /// How long to sleep at most, so that outages are reported in time, and cancelled calls end soon.
     pub(super) fn sleep_max(&self) -> Option<Duration> {
-        let due = |waiting: Option<Waiting>, callback: &Option<OutageCallback>| {
-            let waiting = waiting.filter(|waiting| !waiting.is_reported && callback.is_some())?;
-            OUTAGE_AFTER.checked_sub(waiting.since.elapsed())
+        let due = |delay: Option<Delay>, callback: &Option<OutageCallback>| {
+            let delay = delay.filter(|delay| !delay.is_reported && callback.is_some())?;
+            OUTAGE_AFTER.checked_sub(delay.since.elapsed())
         };
         let reports = [due(self.outage, &self.on_outage), due(self.refusal, &self.on_refusal)];
         reports.into_iter().flatten().chain(self.stop.as_ref().map(|_| STOP_EVERY)).min()
@@ -55,21 +55,21 @@ impl Interactive {
 
     /// A call begins. The time between calls does not count as an outage.
     pub(super) fn resume(&mut self) {
-        self.outage = self.outage.filter(|waiting| waiting.is_reported);
-        self.refusal = self.refusal.filter(|waiting| waiting.is_reported);
+        self.outage = self.outage.filter(|delay| delay.is_reported);
+        self.refusal = self.refusal.filter(|delay| delay.is_reported);
     }
 }
 
 /// Reports once that a call waits, after half a second. `reason` is `None` if there is nothing to say yet.
-fn report(waiting: &mut Option<Waiting>, callback: &mut Option<OutageCallback>, reason: impl Fn() -> Option<String>) {
-    let waiting = waiting.get_or_insert_with(|| Waiting { since: Instant::now(), is_reported: false });
-    if !waiting.is_reported
-        && waiting.since.elapsed() >= OUTAGE_AFTER
+fn report(delay: &mut Option<Delay>, callback: &mut Option<OutageCallback>, reason: impl Fn() -> Option<String>) {
+    let delay = delay.get_or_insert_with(|| Delay { since: Instant::now(), is_reported: false });
+    if !delay.is_reported
+        && delay.since.elapsed() >= OUTAGE_AFTER
         && let Some(callback) = callback
         && let Some(reason) = reason()
     {
         callback(&reason);
-        waiting.is_reported = true;
+        delay.is_reported = true;
     }
 }
 

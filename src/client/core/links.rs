@@ -106,7 +106,7 @@ pub(super) struct Link {
 impl Link {
     fn has_room(&self) -> bool {
         self.phase == Phase::Up
-            && self.pipeline.waiting() < CONNECTION_REQUESTS_MAX
+            && self.pipeline.unanswered() < CONNECTION_REQUESTS_MAX
             && self.pipeline.backlog_bytes() < CLIENT_LINK_BYTES_MAX
     }
 
@@ -147,7 +147,7 @@ impl Link {
 
     /// Call this before a request is queued.
     pub(super) fn note_request(&mut self, now: Micros) {
-        if self.pipeline.waiting() == 0 {
+        if self.pipeline.unanswered() == 0 {
             self.silent_since = now;
         }
     }
@@ -169,18 +169,18 @@ impl Link {
 
     /// When the server will have been silent for too long. Until then it answers each request, if only with an error.
     fn silence_deadline(&self) -> Option<Micros> {
-        let waits = self.phase == Phase::Up && self.pipeline.waiting() > 0;
+        let waits = self.phase == Phase::Up && self.pipeline.unanswered() > 0;
         waits.then(|| self.silent_since.plus(CLIENT_SILENCE_MICROS_MAX))
     }
 
     /// The link's load: requests in flight, then bytes to send.
     fn load(&self) -> (usize, usize) {
-        (self.pipeline.waiting(), self.pipeline.backlog_bytes())
+        (self.pipeline.unanswered(), self.pipeline.backlog_bytes())
     }
 
     /// Whether the link takes no more requests because it waits for answers to operations that have ended.
     fn is_clogged(&self) -> bool {
-        self.pipeline.waiting() >= CONNECTION_REQUESTS_MAX && self.operations.len() < CONNECTION_REQUESTS_MAX / 2
+        self.pipeline.unanswered() >= CONNECTION_REQUESTS_MAX && self.operations.len() < CONNECTION_REQUESTS_MAX / 2
     }
 
     /// Asks for the shard map. The first time, this also introduces the client.

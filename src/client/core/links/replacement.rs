@@ -143,7 +143,7 @@ impl Links {
         };
 
         // A firewall may still drop the connection. Then the refusals stop.
-        link.pipeline.is_waiting().then(|| endpoint.redial_at.max(link.silent_since.plus(REFUSAL_MICROS_MAX)))
+        link.pipeline.awaits_replies().then(|| endpoint.redial_at.max(link.silent_since.plus(REFUSAL_MICROS_MAX)))
     }
 
     /// Dials a replacement if one is due. If there is no room for it, returns the link to close first.
