@@ -29,6 +29,21 @@ const LONG_PAUSE_MICROS_MAX: u64 = 250_000;
 /// A large part pauses longer, because each retry carries it there and back.
 const RETRY_BYTES_PER_MICRO: u64 = 2;
 
+/// The pause before a redirected part is sent again: the longest of an exponential backoff, a pause for the number of
+/// parts that wait for a leader, and a pause for the part's size.
+fn retry_pause_micros(body: &PartBody, redirects: u32, waiting_parts: u64, micros_left: u64) -> u64 {
+    let backoff = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
+    let for_load = match redirects > SHORT_PAUSES_MAX {
+        true => (waiting_parts * PAUSE_MICROS_PER_PART).min(LONG_PAUSE_MICROS_MAX).min(micros_left),
+        false => 0,
+    };
+    let for_size = match body {
+        PartBody::Increment { encoded, .. } => encoded.len() as u64 / RETRY_BYTES_PER_MICRO,
+        _ => 0,
+    };
+    backoff.max(for_load).max(for_size)
+}
+
 impl Gateway {
     /// Follows a redirect: sends the part to the leader if it is known, else retries after a pause. A part that has
     /// waited too long is refused: it was not applied, and never will be.
@@ -94,14 +109,9 @@ impl Gateway {
         if knows_leader && redirects <= REDIRECTS_AT_ONCE {
             self.resend(part);
         } else {
-            let wait = (LEADER_RETRY_MICROS_MIN << redirects.min(16)).min(LEADER_RETRY_MICROS_MAX);
-            let crowd = if redirects > SHORT_PAUSES_MAX && !knows_leader { self.timers.len() as u64 } else { 0 };
-            let wait = wait.max((crowd * PAUSE_MICROS_PER_PART).min(LONG_PAUSE_MICROS_MAX).min(until.0 - now.0));
-            let wait = match &part.body {
-                PartBody::Increment { encoded, .. } => wait.max(encoded.len() as u64 / RETRY_BYTES_PER_MICRO),
-                _ => wait,
-            };
-            self.timers.set(now.plus(wait), Timer::Resend(part));
+            let waiting_parts = if knows_leader { 0 } else { self.timers.len() as u64 };
+            let pause = retry_pause_micros(&part.body, redirects, waiting_parts, until.0 - now.0);
+            self.timers.set(now.plus(pause), Timer::Resend(part));
         }
     }
 
