@@ -152,7 +152,7 @@ mod tests {
                 deadline: Micros(0),
                 report: None,
                 retry: None,
-                is_finding_namespace: false,
+                unsent_read: None,
             };
             Gathered { pending: Box::new(pending), op: None, scope: Scope::default(), limit }
         };

@@ -18,23 +18,20 @@ impl Client {
         }
         let call = ReadLocalState::Namespace(named.name.clone()).into();
         let sent = self.send(call, Scope::default(), pending.deadline);
-        pending.retry = Some(named);
-        pending.is_finding_namespace = true;
+        pending.unsent_read = Some(Box::new(named));
         self.await_operation(sent, pending);
     }
 
     /// Sends a local read whose namespace the node has named. Otherwise the read waits for a lookup.
     pub(super) fn continue_local_read(&mut self, id: OpId, result: Result<Answer, ClientError>) {
         // The request stays in the map for now, so that a panic cannot lose it.
-        let pending = &self.in_flight[&id];
+        let pending = self.in_flight.get_mut(&id).expect("it was found");
         let deadline = pending.deadline;
-        let Named { work, at, .. } = pending.retry.as_ref().expect("it has its request");
-        let work = work.clone();
-        let at = *at;
+        let named = *pending.unsent_read.take().expect("it has its request");
 
         let sent = match found_locally(result) {
-            Ok(Some(info)) if let Ok(scope) = scope_in(&info, at) => {
-                let start = work.start(&info, scope);
+            Ok(Some(info)) if let Ok(scope) = scope_in(&info, named.at) => {
+                let start = named.work.clone().start(&info, scope);
                 self.local_namespaces.insert(info.namespace.name.clone(), self.just_read(info));
                 Some(start.and_then(|Start { op, scope, .. }| self.send(op, scope, deadline)))
             }
@@ -43,10 +40,11 @@ impl Client {
         };
 
         let mut pending = self.in_flight.remove(&id).expect("it was found");
-        pending.is_finding_namespace = false;
         if let Some(sent) = sent {
+            // The node may have named a namespace that was dropped since.
+            pending.retry = Some(named);
             self.await_operation(sent, pending);
-        } else if let Some(named) = pending.retry.take() {
+        } else {
             self.defer(pending, named);
         }
     }

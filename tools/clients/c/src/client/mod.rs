@@ -78,8 +78,8 @@ struct Pending {
     report: Option<Box<dyn AnyReport>>,
     /// A copy of the request, if it was sent with a cached id.
     retry: Option<Named>,
-    /// Whether its operation in flight only asks a node for the namespace. Then `retry` has the request.
-    is_finding_namespace: bool,
+    /// A local read whose operation in flight only asks a node for the namespace. Boxed, because that is rare.
+    unsent_read: Option<Box<Named>>,
 }
 
 /// A result that C may be reading.
@@ -306,16 +306,8 @@ impl Client {
             self.start_gathered();
         }
         let deadline = self.polled.deadline(timeout);
-        let mut pending = Box::new(Pending {
-            tag,
-            kind,
-            bytes,
-            timeout,
-            deadline,
-            report: None,
-            retry: None,
-            is_finding_namespace: false,
-        });
+        let mut pending =
+            Box::new(Pending { tag, kind, bytes, timeout, deadline, report: None, retry: None, unsent_read: None });
 
         // A request in a named namespace starts with the cached id, or is deferred until a lookup has found the id.
         let Start { op, scope, report } = match name {
@@ -372,7 +364,7 @@ impl Client {
                 self.continue_lookup(lookup, result);
                 continue;
             }
-            if self.in_flight.get(&id).is_some_and(|pending| pending.is_finding_namespace) {
+            if self.in_flight.get(&id).is_some_and(|pending| pending.unsent_read.is_some()) {
                 self.continue_local_read(id, result);
                 continue;
             }
