@@ -57,7 +57,8 @@ type Options struct {
 	// order, until there is room or their context ends. Their Timeout begins after this wait.
 	//
 	// Requests that wait for a lost shard or a quota get half of these places, and by default
-	// 16,384 more. A further such call lets the others pass, and is tried within its Timeout.
+	// 16,384 more. A further such call lets the others pass while its Timeout runs. If it has found
+	// no room by then, it ends with [ErrUnreachable], and nothing was applied.
 	MaxRequests int
 	// ShareEvents lets concurrent calls of [Counters.IncrementOnce] share a batch, if they have the
 	// same namespace, time and options. Each caller gets its own count, and learns whether its

@@ -195,7 +195,11 @@ func (c Counters) do(ctx context.Context, r request, options []Option) (reply, e
 	if call.wait(ctx) {
 		return call.reply, call.reply.err()
 	}
-	if c.driver.queue.remove(call) || !call.operation.writes() {
+	if c.driver.queue.remove(call) {
+		call.finish(reply{failure: notApplied(ctx.Err())})
+		return call.reply, call.reply.err()
+	}
+	if !call.operation.writes() {
 		return reply{}, notApplied(ctx.Err())
 	}
 	return reply{}, call.abandoned(ctx.Err())

@@ -195,12 +195,8 @@ func (d *driver) submit(g group, more bool) bool {
 	}
 	if c := g[0]; !c.deadline.IsZero() {
 		if r.timeout = time.Until(c.deadline); r.timeout < minTimeLeft {
-			// It has found no room within its timeout. Only the context ends a wait for room.
-			if d.queue.hasLeft(c) {
-				c.finish(reply{failure: notApplied(os.ErrDeadlineExceeded)})
-				return true
-			}
-			c.deadline, r.timeout = time.Time{}, 0
+			c.finish(reply{failure: timedOutUnsent()})
+			return true
 		}
 	}
 	d.lastTag++
@@ -226,6 +222,7 @@ func (d *driver) submit(g group, more bool) bool {
 func (d *driver) letOthersPass(c *call) {
 	if c.deadline.IsZero() {
 		c.deadline, c.shareable = time.Now().Add(d.library.timeout), false
+		c.expiry = time.AfterFunc(d.library.timeout, func() { d.expire(c) })
 	}
 	left := time.Until(c.deadline)
 	pause := d.library.timeout - left + minPause
@@ -236,6 +233,23 @@ func (d *driver) letOthersPass(c *call) {
 		pause = left - lastChance
 	}
 	d.queue.pushAfter(c, pause)
+}
+
+// expire ends a call that has let others pass and is still unsent at its deadline. It runs in a
+// timer's goroutine, because the driver does not read the queue while the library is full.
+func (d *driver) expire(c *call) {
+	if d.queue.remove(c) {
+		c.finish(reply{failure: timedOutUnsent()})
+		return
+	}
+	// The call may be the first in ready. The driver then ends it when it tries to submit it.
+	d.queue.wake()
+}
+
+func timedOutUnsent() *Error {
+	failure := notApplied(os.ErrDeadlineExceeded)
+	failure.Message += ", because too many calls wait for a lost shard, a quota or a full disk"
+	return failure
 }
 
 // receive sends the gathered requests, and delivers all replies that the library has. Their

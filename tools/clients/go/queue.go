@@ -68,12 +68,6 @@ func (q *queue) endPause(c *call) bool {
 	return ok
 }
 
-func (q *queue) hasLeft(c *call) bool {
-	q.mutex.Lock()
-	defer q.mutex.Unlock()
-	return c.left
-}
-
 // pop returns the oldest call, or nil.
 func (q *queue) pop() *call {
 	q.mutex.Lock()
@@ -91,7 +85,6 @@ func (q *queue) pop() *call {
 func (q *queue) remove(c *call) bool {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
-	c.left = true
 	if c.place == nil {
 		return q.endPause(c)
 	}

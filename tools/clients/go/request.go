@@ -181,13 +181,16 @@ func (r *reply) explain(failure *Error) {
 type call struct {
 	request
 	place    *list.Element // In the queue, whose mutex guards this field.
-	left     bool          // Its caller has returned. The same mutex guards this field.
 	deadline time.Time     // Set by the driver, if the call has let others pass.
+	expiry   *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
 	reply    reply         // Written before done is closed.
 	done     chan struct{}
 }
 
 func (c *call) finish(r reply) {
+	if c.expiry != nil {
+		c.expiry.Stop()
+	}
 	c.reply = r
 	close(c.done)
 }

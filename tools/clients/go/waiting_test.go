@@ -2,6 +2,7 @@ package dkc
 
 import (
 	"context"
+	"os"
 	"testing"
 	"time"
 )
@@ -42,7 +43,7 @@ func overQuota(t *testing.T) (client *Client, full Counters, lift func()) {
 // startWaiting starts a write that takes the only place for requests that wait.
 func startWaiting(client *Client, full Counters) <-chan outcome {
 	first := start(background, full, "new", 1)
-	// Enough writes for a second session, which the client opens only after it has seen the refusal.
+	// More than a session's window holds, so these end only after the client has seen the refusal.
 	for key, i := unique(), 0; i < 24; i++ {
 		increments := make([]Increment, MaxBatchKeys)
 		for j := range increments {
@@ -75,6 +76,39 @@ func TestCallsThatWouldWaitLetOthersPass(t *testing.T) {
 		want += 100
 	}
 	equal(t, must(full.Get(background, "new")), want)
+}
+
+func TestOnlyCallsThatHaveLetOthersPassTimeOutWaitingForRoom(t *testing.T) {
+	options := plain(t)
+	options.MaxRequests = 1
+	client, key := openManual(t, options), unique()
+	client.warmUp(client.Counters)
+	resume := pause(t)
+	inFlight := client.enqueue(background, client.Counters, key, 1)
+	client.driver.work()
+
+	// Only the calls that let others pass get this timeout, so the one slot stays taken.
+	// The first of them waits in the driver, and the others wait in the queue.
+	client.driver.library.timeout = 200 * time.Millisecond
+	var yielded []<-chan outcome
+	for i := 0; i < 3; i++ {
+		yielded = append(yielded, client.enqueue(background, client.Counters, key, 100))
+	}
+	for range yielded {
+		client.driver.letOthersPass(client.driver.queue.pop())
+	}
+	eventually(t, "the pauses ended", func() bool { return pausedCalls(client.Client) == 0 })
+	ordinary := start(background, client.Counters, key, 10)
+	client.run()
+	for _, done := range yielded {
+		matches(t, (<-done).err, ErrUnreachable, os.ErrDeadlineExceeded)
+	}
+	equal(t, len(inFlight)+len(ordinary), 0)
+
+	resume()
+	check(t, (<-inFlight).err)
+	check(t, (<-ordinary).err)
+	equal(t, must(client.Get(background, key)), 11)
 }
 
 func TestCloseEndsCallsThatLetOthersPass(t *testing.T) {
