@@ -8,6 +8,8 @@ use dkc::client::tokio::Client;
 use dkc::types::ids::ShardId;
 use tokio::task::JoinSet;
 
+use super::balancer_check::CHECK;
+use crate::admin::get;
 use crate::harness::cluster::{Cluster, Setup};
 use crate::harness::operator::SECURE;
 use crate::harness::server::{TEST_TIMEOUT, await_that};
@@ -59,6 +61,17 @@ fn start(client: &Client, key: &str, calls: i64) -> JoinSet<i64> {
     (0..calls).map(call).collect()
 }
 
+/// A node with a replica of the lost shard is not ready, but a load balancer must keep it: it serves the other shards.
+fn assert_balancer_keeps_the_survivors(cluster: &Cluster) {
+    let statuses = |path| -> Vec<_> {
+        let survivors = (0..cluster.len()).filter_map(|node| cluster.node(node));
+        survivors.map(|server| get(server.admin.as_ref().expect("it has an admin port"), path).0).collect()
+    };
+    await_that("a survivor reports the lost shard", || statuses("/readyz").contains(&503));
+    await_that("all survivors pass the balancer's check", || statuses(CHECK) == [200; 3]);
+    assert!(statuses("/readyz").contains(&503), "the shard is still lost");
+}
+
 #[test]
 fn calls_for_a_lost_shard_let_others_pass_and_count_once_when_it_returns() {
     let mut cluster = Cluster::with_login(Setup { nodes: 5, stores: 2, shards: 10, flags: SECURE, ..Setup::default() });
@@ -71,7 +84,7 @@ fn calls_for_a_lost_shard_let_others_pass_and_count_once_when_it_returns() {
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        // The healthy calls of the first round need a second session, so by then the client has noticed the fault.
+        // The first round overfills a session's window, so the client has noticed the fault when it ends.
         let clients = options.each_ref().map(Client::with_options);
         let mut waiting = Vec::new();
         for _ in 0..2 {
@@ -81,6 +94,7 @@ fn calls_for_a_lost_shard_let_others_pass_and_count_once_when_it_returns() {
             }
         }
         assert!(waiting.iter_mut().all(|calls| calls.try_join_next().is_none()));
+        assert_balancer_keeps_the_survivors(&cluster);
 
         nodes.into_iter().for_each(|node| cluster.start_node(node));
         let mut counts = BTreeSet::new();
