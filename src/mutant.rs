@@ -93,6 +93,7 @@ pub const NODE: &[Mutant] = &[
         name: "full-windows-move-their-writes",
         what: "a write that holds up a window is sent again in the next session",
     },
+    Mutant { name: "writes-in-doubt-renumbered", what: "a waiting write gets a new number although it may be applied" },
     Mutant { name: "numbers-after-close", what: "a client sends requests in a session that it is closing" },
     Mutant {
         name: "openings-not-told-apart",

@@ -4,7 +4,11 @@ use super::Mutant;
 
 /// Each is named in the test that finds it.
 pub const PARTIAL_FAILURES: &[Mutant] = &[
-    Mutant { name: "writes-in-doubt-renumbered", what: "a waiting write gets a new number although it may be applied" },
+    Mutant { name: "refused-writes-keep-their-numbers", what: "servers keep all outcomes behind a refused write" },
+    Mutant { name: "waiting-writes-share-the-session", what: "writes for a lost shard end unknown in large sessions" },
+    Mutant { name: "held-up-sessions-filled", what: "a whole window of outcomes piles up behind a write in doubt" },
+    Mutant { name: "retries-use-up-the-last-window", what: "retries take new numbers although no session can follow" },
+    Mutant { name: "full-stores-tried-to-the-end", what: "a retry just before the deadline leaves a write unknown" },
     Mutant { name: "waiting-writes-fill-the-window", what: "one write that waits stops all writes of its client" },
     Mutant { name: "full-sessions-retired-first", what: "a client gives up its session although it can open no other" },
     Mutant { name: "waiting-retries-unlimited", what: "thousands of waiting requests are retried twice a second" },

@@ -144,6 +144,7 @@ report! {
     resolved_otherwise: "unknown requests that can no longer be resolved",
     named: "named sessions opened",
     taken_over: "named sessions taken over",
+    side_sessions: "real clients that had a side session for writes that wait",
     small_windows: "real clients whose session windows hold only a few requests",
     client_deaths: "crashes of real clients",
     elections: "leaders elected",

@@ -217,9 +217,9 @@ impl Client {
         }
     }
 
-    /// No session can be opened: ends the increments that wait for one, unless the current session can still be used.
+    /// No session can be opened: ends the increments that wait for one, unless the main session can still be used.
     fn refuse_unnumbered(&mut self) {
-        if self.current.is_some() {
+        if self.current.main.is_some() {
             return;
         }
         for id in std::mem::take(&mut self.unnumbered) {
@@ -351,7 +351,7 @@ impl Client {
         let is_named = matches!(pending.request, Request::OpenNamed { .. });
         let session = opened.credentials.session;
 
-        // A session without a name replaces the current one. It must be new, or its numbers would be used twice.
+        // A session without a name replaces a current one. It must be new, or its numbers would be used twice.
         if !is_named {
             if session <= self.newest || opened.resumed || opened.progress != Sequence(0) {
                 self.retry_unless_in_flight(now, id);
@@ -360,14 +360,14 @@ impl Client {
 
             self.newest = session;
             self.opening_refusal = None;
-            if let Some(before) = self.current.take() {
-                self.retire(before);
-            }
             let mut numbers = SequenceNumbers::new(opened.credentials, Sequence(0), rotate_at);
             numbers.stale_at = rotate_at.plus(time);
             numbers.auto_close = true;
             numbers.span_max = self.session_sizes.span_max;
-            self.current = Some(self.install(numbers));
+            let key = self.install(numbers);
+            if let Some(before) = self.current.replace(key) {
+                self.retire(before);
+            }
             self.end(id, Ok(Answer::Connected));
             return Ok(());
         }

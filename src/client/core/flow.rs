@@ -181,6 +181,10 @@ impl Client {
                 continue;
             }
             let stage = pending.stage;
+            if stage == Stage::BackOff && pending.skips_last_attempt(now) {
+                self.set_timer(id, Micros(u64::MAX));
+                continue;
+            }
             if matches!(stage, Stage::BackOff | Stage::InFlight) && !self.waiting.take_retry(now, pending) {
                 self.postpone(now, id);
                 continue;
@@ -356,12 +360,10 @@ impl Client {
         if pending.stage == Stage::InFlight {
             pending.stage = Stage::BackOff;
             let at = now.plus(wait / 2 + self.prng.below(wait / 2 + 1));
-            // A definite refusal is better than a last attempt that stays in doubt.
-            let gives_up = is_overloaded && !pending.history.may_be_applied() && pending.is_nearly_over(at);
-            self.set_timer(id, if gives_up { Micros(u64::MAX) } else { at });
-            if has_met_fault {
-                self.release_number(id);
-            }
+            self.set_timer(id, at);
+        }
+        if has_met_fault {
+            self.release_number(id);
         }
     }
 

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `verdict` | what an answer means for a request that was sent several times: a table |
 //! | `numbers` | which sequence numbers of a session are in use, and up to which all are answered |
-//! | `sessions` | when to open the next session |
+//! | `sessions` | in which session a write gets its number, and when to open the next one |
 //! | `waiting` | which operations wait for a lost shard or a quota, and how often they are retried |
 //! | `places` | which request is accepted, and which has to let others pass |
 //! | `links` | which servers to connect to, on which connection to send a request, and when to replace one |
@@ -34,7 +34,7 @@
 //! content. No number is ever used for a second request.
 //!
 //! **Sessions.** The first increment opens a session. The client replaces it by a new one after a minute, when a server
-//! says that it has expired, and when its window is full because of a request that waits for a fault or ended unknown.
+//! says that it has expired, and when outcomes pile up behind a request that waits for a fault or ended unknown.
 //! The client never acknowledges an unknown request, so that servers keep its outcome for a later `resolve`. An old
 //! session is closed once all of its requests are answered. Servers have a limited number of slots for sessions, and
 //! evict the oldest when they run out. So a session that was idle for long is used again only if no new one can be
@@ -99,6 +99,7 @@ use operation::{Pending, Request, Stage};
 pub use outcome::{Answer, Named};
 use pacing::Pacer;
 pub use places::{Places, Taken};
+use sessions::CurrentSessions;
 pub(crate) use sessions::SessionSizes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -331,8 +332,7 @@ pub struct Client {
     unnumbered: VecDeque<OpId>,
     sessions: BTreeMap<SessionKey, SequenceNumbers>,
     last_session: SessionKey,
-    /// The session in which new increments get their sequence numbers.
-    current: Option<SessionKey>,
+    current: CurrentSessions,
     named: Option<SessionKey>,
     /// The operation that opens the next session.
     opening: Option<OpId>,
@@ -382,7 +382,7 @@ impl Client {
             unnumbered: VecDeque::new(),
             sessions: BTreeMap::new(),
             last_session: SessionKey(0),
-            current: None,
+            current: CurrentSessions::default(),
             named: None,
             opening: None,
             opening_refusal: None,
@@ -714,10 +714,10 @@ impl Client {
         }
     }
 
-    /// Closes the client's session, unless it has a request without an answer. Call this before dropping the client,
+    /// Closes the client's sessions, except those with an unanswered request. Call this before dropping the client,
     /// and then send what is in [`Client::unsent`]. There is no need to wait for the answer.
     pub fn leave(&mut self, now: Micros) {
-        if let Some(key) = self.current {
+        for key in [self.current.main, self.current.side].into_iter().flatten() {
             self.retire(key);
         }
         self.close_old_sessions(now);

@@ -115,6 +115,16 @@ impl SequenceNumbers {
             || ((self.window.len() as u64) < self.span_max && self.window_bytes + bytes <= CLIENT_WINDOW_BYTES_MAX)
     }
 
+    /// Whether more than three quarters of the window are used.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        4 * self.window.len() as u64 > 3 * self.span_max || 4 * self.window_bytes > 3 * CLIENT_WINDOW_BYTES_MAX
+    }
+
+    /// Estimated bytes of the outcomes that are not acknowledged.
+    pub(super) fn window_bytes(&self) -> usize {
+        self.window_bytes
+    }
+
     /// Whether it is useless to wait for room, because the window begins with an unresolved number.
     pub(super) fn is_stuck(&self) -> bool {
         self.window.front().is_some_and(|item| item.number_state == NumberState::Unresolved)

@@ -6,6 +6,7 @@ use super::{Closing, ClusterOp, Delivery, LinkId, Op, SessionNumber};
 use crate::client::batch::Batch;
 use crate::client::pipeline::{Expected, Pipeline};
 use crate::client::request_id::RequestId;
+use crate::mutant::mutant;
 use crate::types::consistency::ReadConsistency;
 use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, NameVersion, OpeningId, Sequence};
@@ -213,6 +214,15 @@ impl Pending {
     pub(super) fn is_nearly_over(&self, now: Micros) -> bool {
         let time = self.deadline.0.saturating_sub(self.submitted.0);
         self.deadline < now.plus((time / 2).min(OVERLOADED_REPLY_MICROS))
+    }
+
+    /// Whether a refused write is not retried any more. Its definite refusal is better than a last attempt that will
+    /// hardly succeed, and may be in doubt at the deadline.
+    pub(super) fn skips_last_attempt(&self, now: Micros) -> bool {
+        let history = &self.history;
+        let is_overloaded = history.hindrance() == Some(ErrorCode::Overloaded) && !history.may_be_applied();
+        let is_full = history.is_storage_full() && !history.is_in_doubt() && !mutant!("full-stores-tried-to-the-end");
+        (is_overloaded || is_full) && self.is_nearly_over(now)
     }
 
     /// How long to wait for the answer to an attempt, while this many others are not answered either.

@@ -1,10 +1,15 @@
 //! The client's own sessions: when to open the next one, and which number an increment gets.
 //!
-//! A write that waits for a fault keeps the first number of its session's window, so the window fills. The client then
-//! opens the next session. It keeps the old one until that has succeeded, because the meta shard may be lost too.
+//! Acknowledgements are cumulative, so servers keep the outcome of every write behind the first one without an answer.
+//! If that write ends unknown, they keep them until they evict the session, and then it can no longer be resolved.
+//! Three rules keep the outcomes of healthy writes from piling up behind a write that waits for a fault:
 //!
-//! Each such session keeps a window of outcomes on the servers, so their number is limited. From half of that limit on,
-//! a write gives up its number when all its attempts were refused. Its retry gets a new one.
+//! 1. A write gives up its number when all its attempts were wholly refused. Its retry gets a new one.
+//! 2. Waiting writes get their numbers in a *side session*. It holds few outcomes, and servers spare small sessions.
+//! 3. A write that may have been applied must keep its number. If it holds up the *main session*, that is replaced.
+//!
+//! The meta shard may be lost too. So a session stays in use until its successor is open, and waiting writes use the
+//! main session while they have no other.
 
 use super::numbers::SequenceNumbers;
 use super::operation::{Pending, Request, Stage};
@@ -19,6 +24,50 @@ use crate::types::session::Credentials;
 const OPENING_MICROS_MAX: u64 = 8 * CLIENT_DIAL_MICROS_MAX;
 /// Sessions that wait to be closed, at most. If there are more, the oldest is dropped, and expires on the servers.
 const SESSIONS_TO_CLOSE_MAX: usize = 64;
+/// A main session that is held up is replaced once its outcomes take this much memory, by the client's estimate. That
+/// is well below the size from which servers evict idle sessions.
+const HELD_UP_BYTES_MAX: usize = 16 << 10;
+/// After such an early replacement, only a full window causes another one within this time. Otherwise a steady trickle
+/// of writes in doubt would use up the client's sessions.
+const EARLY_REPLACEMENT_PAUSE_MICROS: u64 = 5_000_000;
+
+/// Which writes a session is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Role {
+    #[default]
+    Main,
+    Side,
+}
+
+/// The sessions in which writes get new sequence numbers.
+#[derive(Debug, Default)]
+pub(super) struct CurrentSessions {
+    pub(super) main: Option<SessionKey>,
+    /// For writes that wait for a fault.
+    pub(super) side: Option<SessionKey>,
+    /// The role of the session that is being opened.
+    next_role: Role,
+    next_early_replacement: Micros,
+}
+
+impl CurrentSessions {
+    /// Starts to use a session that was just opened. Returns the one that it replaces.
+    pub(super) fn replace(&mut self, key: SessionKey) -> Option<SessionKey> {
+        match self.next_role {
+            Role::Main => self.main.replace(key),
+            Role::Side => self.side.replace(key),
+        }
+    }
+
+    fn remove(&mut self, key: SessionKey) {
+        self.main.take_if(|main| *main == key);
+        self.side.take_if(|side| *side == key);
+    }
+
+    fn contains(&self, key: SessionKey) -> bool {
+        self.main == Some(key) || self.side == Some(key)
+    }
+}
 
 /// The limits of a client's own sessions. The simulator lowers them, so that a few requests reach them.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +88,8 @@ impl Client {
     /// Gives sequence numbers to the increments that wait for one, and sends them.
     pub(super) fn assign_numbers(&mut self, now: Micros) {
         self.session_wait_until = None;
+        self.retire_unneeded_side_session(now);
+
         while let Some(&id) = self.unnumbered.front() {
             let Some(pending) = self.operations.get(&id).filter(|pending| pending.stage == Stage::Unnumbered) else {
                 self.unnumbered.pop_front();
@@ -46,38 +97,8 @@ impl Client {
             };
 
             let bytes = pending.outcome_bytes();
-            let current = self.current.and_then(|key| Some((key, self.sessions.get(&key)?)));
-            let Some((key, numbers)) = current else { return self.open_session(now) };
-            let is_due = numbers.rotate_at <= now;
-            let is_stale = numbers.stale_at <= now;
-
-            // Answers make room in a full window, unless its first number is unresolved or waits for a fault.
-            if !numbers.has_room(bytes) {
-                if let Some(first) = numbers.first_operation().filter(|_| mutant!("full-windows-move-their-writes")) {
-                    return self.renumber(first);
-                }
-                let is_held_up = self.is_held_up(now, numbers);
-                if numbers.is_stuck() || (is_held_up && mutant!("full-sessions-retired-first")) {
-                    self.retire(key);
-                    continue;
-                }
-                if is_held_up && !self.is_opening_refused() {
-                    self.open_session(now);
-                }
-                return;
-            }
-
-            // The old session is used while the next one is opened. But servers may have evicted a stale one, so
-            // increments then wait a while for the next.
-            if is_due {
-                self.open_session(now);
-            }
-            if is_stale && !mutant!("stale-sessions-used") {
-                self.session_wait_until = self.new_session_deadline().filter(|by| now < *by);
-                if self.session_wait_until.is_some() {
-                    return;
-                }
-            }
+            let side = if pending.waits_in.is_some() { self.side_session_for(now, id, bytes) } else { None };
+            let Some(key) = side.or_else(|| self.main_session_for(now, bytes)) else { return };
 
             // An increment gets its number only when it is first sent, so it needs a link first.
             let Some(link) = self.route(now, id) else {
@@ -95,6 +116,105 @@ impl Client {
         }
     }
 
+    fn session(&self, key: Option<SessionKey>) -> Option<(SessionKey, &SequenceNumbers)> {
+        Some((key?, self.sessions.get(&key?)?))
+    }
+
+    /// The main session, if it can take a write whose outcome has `bytes`. Opens its successor when that is due.
+    fn main_session_for(&mut self, now: Micros, bytes: usize) -> Option<SessionKey> {
+        let Some((key, numbers)) = self.session(self.current.main) else {
+            self.open_session(now, Role::Main);
+            return None;
+        };
+
+        // Answers make room in a full window, unless its first number is unresolved or waits for a fault.
+        if !numbers.has_room(bytes) {
+            if let Some(first) = numbers.first_operation().filter(|_| mutant!("full-windows-move-their-writes")) {
+                self.renumber(first);
+                return None;
+            }
+            let is_held_up = self.is_held_up(now, numbers);
+            if numbers.is_stuck() || (is_held_up && mutant!("full-sessions-retired-first")) {
+                self.retire(key);
+                self.open_session(now, Role::Main);
+            } else if is_held_up && !self.is_opening_refused() {
+                self.open_session(now, Role::Main);
+            }
+            return None;
+        }
+
+        // The old session is used while the next one is opened.
+        let is_stale = numbers.stale_at <= now;
+        if numbers.rotate_at <= now {
+            self.open_session(now, Role::Main);
+        } else if numbers.window_bytes() > HELD_UP_BYTES_MAX && (numbers.is_stuck() || self.is_held_up(now, numbers)) {
+            self.replace_main_session_early(now);
+        }
+
+        // Servers may have evicted a stale session, so increments wait a while for the next.
+        if is_stale && !mutant!("stale-sessions-used") {
+            self.session_wait_until = self.new_session_deadline().filter(|by| now < *by);
+        }
+        self.session_wait_until.is_none().then_some(key)
+    }
+
+    /// Replaces a main session that is held up, before its window is full.
+    fn replace_main_session_early(&mut self, now: Micros) {
+        let is_due = self.current.next_early_replacement <= now && !mutant!("held-up-sessions-filled");
+        if !is_due || !self.may_open_extra_session(now) {
+            return;
+        }
+
+        // The side session comes first, or the next waiting write would hold up the new main session too.
+        if self.current.side.is_none() && self.waiting().requests > 0 {
+            return self.open_session(now, Role::Side);
+        }
+        self.current.next_early_replacement = now.plus(EARLY_REPLACEMENT_PAUSE_MICROS);
+        self.open_session(now, Role::Main);
+    }
+
+    /// The side session, if it can take this waiting write. Opens one when that is due.
+    fn side_session_for(&mut self, now: Micros, id: OpId, bytes: usize) -> Option<SessionKey> {
+        let pending = self.operations.get(&id).filter(|_| !mutant!("waiting-writes-share-the-session"))?;
+
+        // Servers may have evicted a stale session, so it is used only if no other can be opened.
+        let side = self.session(self.current.side).filter(|(_, numbers)| {
+            numbers.has_room(bytes) && (now < numbers.stale_at || self.opening_refusal.is_some())
+        });
+        let key = side.map(|(key, _)| key);
+
+        // The successor is opened ahead of time, so that no write needs the main session meanwhile. A shard that is
+        // only slow is no reason for another session.
+        let is_due = side.is_none_or(|(_, numbers)| numbers.rotate_at <= now || numbers.is_nearly_full());
+        let has_fault = pending.has_met_fault() || self.waiting.is_lost(now, pending);
+        if is_due && has_fault && self.may_open_extra_session(now) {
+            self.open_session(now, Role::Side);
+        }
+        key
+    }
+
+    /// Whether to open a session that only saves memory on the servers. While no call succeeds there are no outcomes
+    /// to keep, and the attempts would only add load to a cluster that is down.
+    fn may_open_extra_session(&self, now: Micros) -> bool {
+        self.opening.is_none() && !self.is_opening_refused() && self.waiting.has_recent_result(now)
+    }
+
+    /// The side session outlasts its fault until it is due, so that a fault that comes and goes needs few sessions.
+    fn retire_unneeded_side_session(&mut self, now: Micros) {
+        if let Some((key, numbers)) = self.session(self.current.side)
+            && numbers.rotate_at <= now
+            && self.waiting().requests == 0
+        {
+            self.retire(key);
+        }
+    }
+
+    /// Whether the client has a side session. The simulator reports how often it gets that far.
+    #[cfg(feature = "sim")]
+    pub(crate) fn has_side_session(&self) -> bool {
+        self.current.side.is_some()
+    }
+
     /// Whether the first write of a window waits for a fault. If all writes are slow, another session would not help.
     fn is_held_up(&self, now: Micros, numbers: &SequenceNumbers) -> bool {
         let Some(first) = numbers.first_operation().and_then(|id| self.operations.get(&id)) else { return false };
@@ -102,20 +222,31 @@ impl Client {
             && !mutant!("waiting-writes-fill-the-window")
     }
 
-    /// Frees the number of a refused write, if the client is short of sessions. No attempt under that number was
-    /// applied or will be, so the retry still counts once.
+    /// Frees the number of a write in back-off, if all its attempts were wholly refused. No attempt under that number
+    /// was applied or will be, so the retry still counts once.
     pub(super) fn release_number(&mut self, id: OpId) {
-        let Some(pending) = self.operations.get_mut(&id) else { return };
+        let Some(pending) = self.operations.get(&id) else { return };
         let is_refused = !pending.history.may_be_applied() || mutant!("writes-in-doubt-renumbered");
         if is_refused
+            && pending.stage == Stage::BackOff
             && pending.delivery() == Some(Delivery::ExactlyOnce)
-            && self.sessions.len() >= self.session_sizes.sessions_max / 2
-            && let Some(SessionNumber { key, sequence }) = pending.number.take()
-            && let Some(numbers) = self.sessions.get_mut(&key)
+            && let Some(SessionNumber { key, sequence }) = pending.number
+            && !(self.is_short_of_numbers(key) || mutant!("refused-writes-keep-their-numbers"))
+            && let (Some(pending), Some(numbers)) = (self.operations.get_mut(&id), self.sessions.get_mut(&key))
         {
+            pending.number = None;
             numbers.mark_answered(sequence);
             self.drop_unused_session(key);
         }
+    }
+
+    /// Whether a write in doubt holds up a session that cannot be replaced. New numbers for retries would then only use
+    /// up the rest of the window, which healthy writes need.
+    fn is_short_of_numbers(&self, key: SessionKey) -> bool {
+        let Some(numbers) = self.sessions.get(&key).filter(|_| self.opening_refusal.is_some()) else { return false };
+        let first = numbers.first_operation().and_then(|id| self.operations.get(&id));
+        let is_in_doubt = first.is_some_and(|first| first.stage == Stage::BackOff && first.history.may_be_applied());
+        (numbers.is_stuck() || is_in_doubt) && !mutant!("retries-use-up-the-last-window")
     }
 
     /// Whether the last attempt to open a session was refused for good.
@@ -123,8 +254,10 @@ impl Client {
         self.opening_refusal.as_ref().is_some_and(|(code, _)| !code.is_transient())
     }
 
-    /// Starts to open the next session, unless that is in progress or the client has too many.
-    fn open_session(&mut self, now: Micros) {
+    /// Starts to open the next session, unless that is in progress or the client has too many. An opening in progress
+    /// takes the new role, so the main session never waits behind the side session.
+    fn open_session(&mut self, now: Micros, role: Role) {
+        self.current.next_role = role;
         if self.opening.is_some() || self.sessions.len() >= self.session_sizes.sessions_max {
             return;
         }
@@ -174,14 +307,12 @@ impl Client {
 
     /// Uses a session for no further requests. It is kept while requests in it are in flight.
     pub(super) fn retire(&mut self, key: SessionKey) {
-        if self.current == Some(key) {
-            self.current = None;
-        }
+        self.current.remove(key);
         self.drop_unused_session(key);
     }
 
     pub(super) fn drop_unused_session(&mut self, key: SessionKey) {
-        let in_use = self.current == Some(key) || self.named == Some(key);
+        let in_use = self.current.contains(key) || self.named == Some(key);
         if !in_use
             && self.sessions.get(&key).is_some_and(|numbers| !numbers.is_busy())
             && let Some(numbers) = self.sessions.remove(&key)

@@ -367,7 +367,7 @@ fn an_expired_session_that_had_another_copy_makes_it_unknown() {
 }
 
 #[test]
-fn a_number_that_ended_unknown_holds_up_the_mark_until_the_session_is_full_and_left() {
+fn a_number_that_ended_unknown_holds_up_the_mark_until_the_session_is_replaced() {
     let (mut script, link) = Script::warm();
     script.submit("lost", 1_000_000).expect("room");
     script.increment(link);

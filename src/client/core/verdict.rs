@@ -82,6 +82,11 @@ impl AttemptHistory {
         self.in_doubt > 0 || self.partial.is_some()
     }
 
+    /// Whether some attempt has no definite answer.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.in_doubt > 0
+    }
+
     /// An attempt was answered, increment by increment.
     pub(super) fn answered(&mut self, reply: IncrementReply) -> Verdict {
         let codes = || (0..reply.len()).map(|position| reply.outcome(position));

@@ -242,8 +242,13 @@ impl Waiting {
         let has_tried_several = pending.attempts as usize >= CLIENT_ATTEMPTS_MAX
             && (pending.waits_in.is_some() || matches!(pending.request, Request::OpenSession));
         (has_tried_several || self.is_one_of_many(pending))
-            && self.last_result.is_some_and(|at| now < at.plus(RECENT_RESULT_MICROS))
+            && self.has_recent_result(now)
             && !mutant!("nodes-blamed-for-lost-shards")
+    }
+
+    /// Whether some operation that needs a leader has just succeeded.
+    pub(super) fn has_recent_result(&self, now: Micros) -> bool {
+        self.last_result.is_some_and(|at| now < at.plus(RECENT_RESULT_MICROS))
     }
 
     /// Whether an operation may take only the share of a link that waiting operations have.

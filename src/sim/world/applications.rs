@@ -79,6 +79,10 @@ impl Application {
         !self.waiting.is_empty()
     }
 
+    pub(super) fn has_side_session(&self) -> bool {
+        self.client.as_ref().is_some_and(Client::has_side_session)
+    }
+
     /// What it waits for, for people.
     pub(super) fn waits_for(&self) -> String {
         let state = self.client.as_ref().map(Client::in_flight);

@@ -16,6 +16,7 @@
 //! | `network` | client connections, which delay, split and lose bytes; duplicates of requests that arrive much later |
 //! | `full_disk` | the last phase of some runs: one disk is full, and the others have room |
 //! | `broken_links` | a phase of some runs: one link is down for long, and every node must serve |
+//! | `stalled_writes` | phases of some runs: applications keep writing at a quota, or through an outage |
 //! | `namespaces` | clients create, clear and drop namespaces, and choose the counters of their requests |
 //! | `users` | an admin creates and drops users; which nodes accept their tokens |
 //! | `quotas` | an admin sets and removes memory quotas; which namespaces may be refused |
@@ -64,6 +65,7 @@ mod resizing;
 mod shape;
 mod slow;
 mod splits;
+mod stalled_writes;
 mod users;
 mod windows;
 
@@ -375,6 +377,7 @@ impl World {
         self.run_with_faults(events)?;
         self.heal()?;
         self.fast_forward("the upgrade cannot be finalized", |world| !world.levels.is_upgrading())?;
+        self.write_at_a_quota()?;
         self.remove_quotas()?;
         let keys = self.workload.all_keys();
         for ask in [
@@ -413,6 +416,7 @@ impl World {
         if self.has_controller() {
             self.clear_while_a_node_lags()?;
             self.break_links()?;
+            self.write_through_an_outage()?;
             self.resize()?;
         }
         if self.has_disk_to_fill() {

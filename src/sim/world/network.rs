@@ -166,6 +166,19 @@ impl World {
         }
     }
 
+    /// Breaks each connection that has a reply on its way. The clients cannot know what became of their requests.
+    pub(super) fn lose_replies(&mut self) -> Result<(), String> {
+        for position in 0..self.network.sockets.len() {
+            let socket = &mut self.network.sockets[position];
+            if socket.is_client_open && !socket.to_client.is_empty() {
+                socket.is_client_open = false;
+                self.report.links_broken += 1;
+                self.disconnect(position, "the connection broke")?;
+            }
+        }
+        Ok(())
+    }
+
     /// Lets the connections of a healed world deliver what they have.
     pub(super) fn deliver_to_sockets(&mut self) -> Result<(), String> {
         // Backwards, because closed connections are removed.

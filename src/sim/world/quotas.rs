@@ -116,6 +116,18 @@ impl World {
         Ok(())
     }
 
+    /// Whether the admin of this world may give the default namespace a quota.
+    pub(super) fn may_limit_default_namespace(&self) -> bool {
+        self.has_quota_admin() && self.quota_admin.patterns.iter().any(|pattern| pattern.matches(None))
+    }
+
+    /// The admin gives all its patterns this quota, or none. The request may be lost.
+    pub(super) fn set_all_quotas(&mut self, size: Option<QuotaSize>) {
+        let Some(site) = self.present_stores().map(|(site, _)| site).next() else { return };
+        let changes = self.quota_admin.patterns.iter().map(|pattern| QuotaChange::new(pattern.clone(), size));
+        self.send_quotas(site, SetQuotas::new(changes.collect(), self.roster.quotas().revision));
+    }
+
     fn send_quotas(&mut self, site: usize, call: SetQuotas) {
         self.note(&format!("an admin sends store {site} {call:?}"));
         let connection = self.send_as(site, SECRET.operator_key().into(), Some(&call.clone().into()));

@@ -1,11 +1,17 @@
 //! A busy client while some shards or keys have a fault.
 
 use super::*;
-use crate::types::limits::{CLIENT_REQUESTS_DEFAULT, CLIENT_SESSIONS_MAX, LEADER_WAIT_MICROS_MAX};
+use crate::sessions::window::{Decision, DedupTable};
+use crate::types::ids::Index;
+use crate::types::limits::{CLIENT_REQUESTS_DEFAULT, LEADER_WAIT_MICROS_MAX};
+use crate::types::session::RequestSeq;
 
 const SECOND: u64 = 1_000_000;
 const STEP: u64 = SECOND / 50;
 const SHARDS: u16 = 4;
+const DEFAULT_TIMEOUT: u64 = 15 * SECOND;
+/// Servers do not evict smaller sessions, unless counts need the memory.
+const SPARED_BYTES: u64 = 32 << 10;
 
 /// How the servers answer the writes of shard 1, which is the first in the map.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +25,7 @@ const HEALTHY: Fault = Fault { code: None, after_micros: 0 };
 const LOST: Fault = Fault { code: Some(ErrorCode::Unavailable), after_micros: 0 };
 /// Older servers wait for a leader each time.
 const LOST_AND_AWAITED: Fault = Fault { after_micros: LEADER_WAIT_MICROS_MAX, ..LOST };
+const IN_DOUBT: Fault = Fault { code: Some(ErrorCode::Unknown), after_micros: 0 };
 const FULL: Fault = Fault { code: Some(ErrorCode::MemoryFull), after_micros: 0 };
 
 /// A client with many callers, and four nodes that lead one shard each. Each key is written once.
@@ -26,7 +33,16 @@ struct Service {
     script: Script,
     map: Welcome,
     fault: Fault,
+    /// Whether the fault hits a tenth of the keys of all shards instead, as a quota hits the new keys.
+    hits_new_keys: bool,
     has_meta_shard: bool,
+    timeout: u64,
+    /// What a store with replicas of all shards keeps of the sessions.
+    outcomes: DedupTable,
+    most_outcome_bytes: u64,
+    /// The sessions of the calls that have ended unknown.
+    unknown: Vec<SessionId>,
+    refused: usize,
     /// Requests without a reply: when they have arrived, their link and their id.
     requests: Vec<(Micros, LinkId, u64, Said)>,
     /// The number under which each key was applied.
@@ -52,7 +68,13 @@ impl Service {
             script: Script::new(&["s0"]),
             map,
             fault: HEALTHY,
+            hits_new_keys: false,
             has_meta_shard: true,
+            timeout: LONG,
+            outcomes: DedupTable::default(),
+            most_outcome_bytes: 0,
+            unknown: Vec::new(),
+            refused: 0,
             requests: Vec::new(),
             applied: BTreeMap::new(),
             calls: 0,
@@ -77,12 +99,12 @@ impl Service {
         for _ in 0..seconds * SECOND / STEP {
             for _ in 0..rate * STEP / SECOND {
                 let key = self.calls.to_string();
-                let Ok(id) = self.script.submit(&key, LONG) else {
+                let Ok(id) = self.script.submit(&key, self.timeout) else {
                     rejected += 1;
                     continue;
                 };
                 self.calls += 1;
-                if self.script.client.shard_of(key.as_bytes()) > 0 {
+                if !self.is_hit(key.as_bytes()) {
                     self.healthy.insert(id, self.script.now);
                 }
             }
@@ -90,8 +112,12 @@ impl Service {
             self.script.wait(STEP);
 
             for (id, result) in self.script.done.drain(..) {
-                assert!(result.is_ok(), "{result:?}");
-                self.healthy.remove(&id);
+                match (result, self.healthy.remove(&id)) {
+                    (Ok(_), _) => {}
+                    (Err(ClientError::Unknown { id: Some(id), .. }), None) => self.unknown.push(id.credentials.session),
+                    (Err(ClientError::Refused { .. }), None) => self.refused += 1,
+                    (Err(error), _) => panic!("{error:?}"),
+                }
             }
             let oldest = self.healthy.values().next().map_or(0, |since| self.script.now.0 - since.0);
             self.longest_healthy_micros = self.longest_healthy_micros.max(oldest);
@@ -100,8 +126,12 @@ impl Service {
         rejected
     }
 
+    fn is_hit(&self, key: &[u8]) -> bool {
+        if self.hits_new_keys { key.ends_with(b"0") } else { self.script.client.shard_of(key) == 0 }
+    }
+
     fn is_faulty(&self, said: &Said) -> bool {
-        matches!(said, Said::Increment(_, key) if self.script.client.shard_of(key) == 0)
+        matches!(said, Said::Increment(_, key) if self.is_hit(key))
     }
 
     fn serve(&mut self) {
@@ -134,7 +164,13 @@ impl Service {
                 self.detours += usize::from(!is_faulty && self.script.client.shard_of(&key) != self.store_of(link));
                 let number = (stamp.credentials.session, stamp.sequence);
                 assert_eq!(*self.applied.entry(key).or_insert(number), number, "a write counts twice");
+                self.keep_outcome(stamp);
                 self.script.acknowledge(link, id);
+            }
+            (Said::Close(session, _), _) if self.has_meta_shard => {
+                assert!(!self.unknown.contains(&session), "a write can no longer be resolved");
+                self.outcomes.end(&[(session, session)]);
+                self.script.write(link, |encoder, out| encoder.close_session_reply(out, id));
             }
             (_, code) => {
                 let code = code.unwrap_or(ErrorCode::Unavailable);
@@ -143,14 +179,103 @@ impl Service {
         }
     }
 
-    /// Ends the fault. All calls must then count soon, and the old sessions must be closed.
+    fn keep_outcome(&mut self, SessionStamp { credentials, sequence, acked_up_to }: SessionStamp) {
+        let stamp = RequestSeq { session: credentials.session, epoch: credentials.epoch, sequence, acked_up_to };
+        if self.outcomes.decide(&stamp, 0, Index(1), 0, 1) == Decision::Apply {
+            self.most_outcome_bytes = self.most_outcome_bytes.max(self.outcomes.memory_bytes());
+        }
+    }
+
+    /// Ends the fault. All calls in flight must then count soon, and only the main session may remain.
     fn recover(&mut self) {
         self.fault = HEALTHY;
         self.run(4, 0);
+        assert_eq!(self.applied.len() + self.refused + self.unknown.len(), self.calls);
+        assert_eq!(self.script.client.in_flight(), 0);
+        self.script.wait(CLIENT_SESSION_MICROS_MAX);
         let client = &self.script.client;
-        assert_eq!((self.applied.len(), client.in_flight()), (self.calls, 0));
         assert_eq!((client.waiting(), client.sessions.len()), (Taken::default(), 1));
     }
+}
+
+/// Loses a shard for a while. The writes that end unknown must be in sessions that servers do not evict.
+fn check_outage(fault: Fault, seconds: u64) {
+    // The requests that are in flight when the nodes die stay in doubt.
+    let mut service = Service { timeout: DEFAULT_TIMEOUT, ..Service::new(IN_DOUBT) };
+    service.run(1, 100);
+    service.fault = fault;
+    assert_eq!(service.run(seconds, 100), 0);
+
+    assert!(service.unknown.len() > 20, "{fault:?}: {}", service.unknown.len());
+    assert!(service.most_outcome_bytes < SPARED_BYTES, "{fault:?}: {}", service.most_outcome_bytes);
+    assert!(service.longest_healthy_micros <= 3 * STEP, "{fault:?}: {}", service.longest_healthy_micros);
+    assert!(service.script.sessions <= 4 + seconds / 20, "{fault:?}: {}", service.script.sessions);
+}
+
+#[test]
+fn the_unknown_writes_of_a_long_outage_stay_in_small_sessions() {
+    check_outage(Fault { after_micros: 2 * STEP, ..LOST }, 210);
+    let check = || check_outage(LOST_AND_AWAITED, 20);
+    check();
+    mutant::assert_caught("waiting-writes-share-the-session", check);
+    mutant::assert_caught("held-up-sessions-filled", check);
+}
+
+#[test]
+fn new_keys_at_a_quota_are_refused_definitely_and_keep_no_outcomes_of_known_keys() {
+    fn check() {
+        let fault = Fault { after_micros: 2 * STEP, ..FULL };
+        let mut service = Service { hits_new_keys: true, timeout: 5 * SECOND, ..Service::new(fault) };
+        assert_eq!(service.run(15, 400), 0);
+        assert!(service.refused >= 400 && service.unknown.is_empty(), "{} {:?}", service.refused, service.unknown);
+        assert!(service.most_outcome_bytes < SPARED_BYTES, "{}", service.most_outcome_bytes);
+        assert!(service.longest_healthy_micros <= 3 * STEP, "{}", service.longest_healthy_micros);
+        assert_eq!(service.script.sessions, 2);
+        service.recover();
+    }
+    check();
+    mutant::assert_caught("refused-writes-keep-their-numbers", check);
+    mutant::assert_caught("full-stores-tried-to-the-end", check);
+}
+
+#[test]
+fn a_trickle_of_unknown_writes_in_all_shards_opens_few_sessions() {
+    let mut service = Service { hits_new_keys: true, timeout: SECOND / 5, ..Service::new(IN_DOUBT) };
+    service.run(12, 400);
+    assert!((3..=5).contains(&service.script.sessions), "{}", service.script.sessions);
+}
+
+#[test]
+fn a_client_that_leaves_closes_its_side_session_too() {
+    let mut service = Service::new(FULL);
+    service.run(2, 100);
+    service.fault = HEALTHY;
+    service.run(3, 0);
+    assert_eq!(service.outcomes.len(), 2);
+    service.script.client.leave(service.script.now);
+    service.serve();
+    assert!(service.outcomes.is_empty());
+}
+
+#[test]
+fn without_the_meta_shard_refused_writes_hold_up_no_others() {
+    let mut service = Service { has_meta_shard: false, ..Service::new(LOST) };
+    assert_eq!(service.run(3, 2_000), 0);
+    assert!(service.longest_healthy_micros <= 3 * STEP, "{}", service.longest_healthy_micros);
+    service.recover();
+}
+
+#[test]
+fn without_the_meta_shard_retries_leave_the_window_to_healthy_writes() {
+    fn check() {
+        let mut service = Service { has_meta_shard: false, timeout: DEFAULT_TIMEOUT, ..Service::new(IN_DOUBT) };
+        service.run(1, 100);
+        service.fault = LOST;
+        service.run(34, 100);
+        assert!(service.longest_healthy_micros <= 3 * STEP, "{}", service.longest_healthy_micros);
+    }
+    check();
+    mutant::assert_caught("retries-use-up-the-last-window", check);
 }
 
 #[test]
@@ -187,7 +312,9 @@ fn many_waiting_calls_cause_few_retries_and_no_detours_or_dials() {
 #[test]
 fn without_the_meta_shard_a_full_window_is_kept() {
     fn check() {
-        let mut service = Service { has_meta_shard: false, ..Service::new(LOST) };
+        let mut service = Service { has_meta_shard: false, ..Service::new(IN_DOUBT) };
+        service.run(1, 100);
+        service.fault = LOST;
         assert_eq!(service.run(4, 2_000), 0);
         service.recover();
         assert_eq!(service.script.sessions, 1);
@@ -198,13 +325,13 @@ fn without_the_meta_shard_a_full_window_is_kept() {
 
 #[test]
 fn sessions_are_limited_and_refused_writes_do_not_use_them_up() {
-    for (fault, is_in_doubt) in [(FULL, false), (Fault { code: Some(ErrorCode::Unknown), after_micros: 0 }, true)] {
+    for (fault, is_in_doubt) in [(FULL, false), (IN_DOUBT, true)] {
         let mut service = Service::new(fault);
         let client = &mut service.script.client;
-        client.session_sizes.span_max = 32;
+        client.session_sizes = SessionSizes { span_max: 32, sessions_max: 16 };
         client.sessions.values_mut().for_each(|numbers| numbers.span_max = 32);
         service.run(15, 200);
-        assert!((CLIENT_SESSIONS_MAX / 2..=CLIENT_SESSIONS_MAX).contains(&service.most_sessions), "{fault:?}");
+        assert_eq!(service.most_sessions, if is_in_doubt { 16 } else { 2 }, "{fault:?}");
         assert_eq!(service.longest_healthy_micros > SECOND, is_in_doubt, "{}", service.longest_healthy_micros);
         service.recover();
     }
@@ -215,7 +342,8 @@ fn a_write_keeps_its_number_while_any_attempt_may_be_applied() {
     fn check() {
         for (first_answer, is_kept) in [(ErrorCode::Unknown, true), (ErrorCode::Overloaded, false)] {
             let (mut script, link) = Script::warm();
-            script.client.session_sizes.sessions_max = 2;
+            // Without a side session, the retry is the only request.
+            script.client.session_sizes.sessions_max = 1;
             script.submit("a", LONG).expect("room");
             for code in [first_answer, ErrorCode::Unavailable] {
                 let (id, stamp) = script.increment(link);
@@ -228,6 +356,19 @@ fn a_write_keeps_its_number_while_any_attempt_may_be_applied() {
     }
     check();
     mutant::assert_caught("writes-in-doubt-renumbered", check);
+}
+
+#[test]
+fn a_write_with_two_attempts_in_flight_gives_up_its_number_at_the_second_refusal() {
+    let (mut script, link) = Script::warm();
+    let write = script.submit("a", LONG).expect("room");
+    let (first, _) = script.increment(link);
+    script.wait(CLIENT_RETRY_MICROS_MAX);
+    let (second, _) = script.increment(link);
+    for (id, is_kept) in [(second, true), (first, false)] {
+        script.write(link, |encoder, out| encoder.error(out, id, ErrorCode::MemoryFull, ""));
+        assert_eq!(script.client.operations[&write].number.is_some(), is_kept);
+    }
 }
 
 #[test]

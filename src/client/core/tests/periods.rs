@@ -23,13 +23,15 @@ fn refused_at(at: u64, replies: bool) -> (Script, LinkId, SessionStamp) {
 }
 
 #[test]
-fn a_time_that_comes_before_the_deadline_is_retried_with_the_same_number() {
+fn a_time_that_comes_before_the_deadline_is_retried_with_a_new_number() {
     for at in [NOW, NOW + 9] {
         let (mut script, link, stamp) = refused_at(at, true);
         script.wait(CLIENT_BACK_OFF_MICROS_MAX);
-        let (id, retried) = script.increment(link);
+        let said = script.read(link);
+        let [(_, Said::Open), (id, Said::Increment(Some(retried), _))] = said[..] else { panic!("{said:?}") };
+        assert_eq!((retried.acked_up_to, retried.sequence), (stamp.sequence, stamp.sequence.next()));
         script.acknowledge(link, id);
-        assert!(retried == stamp && matches!(script.done[..], [(_, Ok(_))]), "{:?}", script.done);
+        assert!(matches!(script.done[..], [(_, Ok(_))]), "{:?}", script.done);
     }
 }
 
