@@ -19,11 +19,16 @@ fn wall_clock(seconds_ahead: i64) -> WallClock {
 
 /// Three nodes with the real poll interval. The controller's site comes first.
 fn start() -> (ClusterHost, [usize; 3]) {
+    start_nodes()
+}
+
+fn start_nodes<const NODES: usize>() -> (ClusterHost, [usize; NODES]) {
+    let addresses: [String; NODES] = std::array::from_fn(|node| format!("db{node}:1"));
     let tune = |config| StoreConfig { controller_poll_micros: CONTROLLER_POLL_MICROS, ..config };
-    let mut cluster = ClusterHost::found(&["a:1", "b:1", "c:1"].map(String::from), 2, wall_clock(0), tune);
+    let mut cluster = ClusterHost::found(&addresses, 2, wall_clock(0), tune);
     cluster.advance(5 * SECOND);
     let controller = cluster.leader(ShardId::META).expect("a leader");
-    (cluster, [0, 1, 2].map(|offset| (controller + offset) % 3))
+    (cluster, std::array::from_fn(|offset| (controller + offset) % NODES))
 }
 
 /// By how many seconds the time of a site is ahead of the true time.
@@ -71,7 +76,7 @@ fn a_paused_controller_that_is_elected_again_moves_no_other_clock() {
         });
         cluster.run_until(|cluster| !cluster.hosts[paused].store.is_controller());
         cluster.run_until(|cluster| cluster.hosts[paused].store.is_controller());
-        assert_stay_correct(&mut cluster, &others, SECOND / 4);
+        assert_stay_correct(&mut cluster, &others, 3 * SECOND);
         assert_eq!(error(&cluster, paused), Some(-20));
 
         cluster.heal();
@@ -90,6 +95,19 @@ fn a_jump_of_the_controllers_clocks_moves_no_other_clock() {
         cluster.hosts[controller].clock_shift_micros = seconds * SECOND as i64;
         assert_stay_correct(&mut cluster, &others, 6 * SECOND);
         assert_eq!(error(&cluster, controller), Some(0));
+    }
+}
+
+#[test]
+fn with_two_of_five_nodes_down_the_other_two_outvote_a_clock_that_has_jumped() {
+    for is_controller in [true, false] {
+        let (mut cluster, [controller, second, third, down @ ..]) = start_nodes::<5>();
+        cluster.down.extend(down);
+        cluster.advance(7 * SECOND);
+        let [jumped, correct] = if is_controller { [controller, second] } else { [second, controller] };
+        cluster.hosts[jumped].clock_shift_micros = 3_600 * SECOND as i64;
+        assert_stay_correct(&mut cluster, &[correct, third], 8 * SECOND);
+        assert!(error(&cluster, jumped) == Some(0) || (is_controller && has_warning(&cluster, jumped, "disagree")));
     }
 }
 

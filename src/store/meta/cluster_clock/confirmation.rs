@@ -37,8 +37,8 @@ pub(super) enum Verdict {
     Pending,
     /// The median contradicts it, so it is about to step.
     Contradicted,
-    /// Too few nodes reply to tell, and one of them has a later time that is just as plausible. A pause leaves a clock
-    /// behind, so that node must not be set back. Nor is its time adopted, because a wrong one would delete keys.
+    /// Too few nodes reply to tell, and most of them have another plausible time, or half have a later one: a pause
+    /// leaves a clock behind. They keep their time. It is not adopted either, because a wrong one would delete keys.
     Disputed,
 }
 
@@ -108,17 +108,25 @@ impl Confirmation {
         let median = ClockBounds::of_median(&bounds, voters);
         let is_plausible =
             |time: ClockBounds| median.is_none_or(|median| median.gap_micros(time) <= CLOCK_SKEW_MICROS_MAX);
-        let is_rival = |time: ClockBounds| {
-            time.nearest(clock).micros_ahead_of(clock) > CLOCK_SKEW_MICROS_MAX as i64 && is_plausible(time)
-        };
+
+        // Without a majority, the nodes that reply vote with the time that they have. The later time wins a tie.
+        let times = fresh().filter_map(|sample| sample.cluster).filter(|time| is_plausible(*time));
+        let (agreeing, rivals): (Vec<i64>, Vec<i64>) = times
+            .map(|time| time.nearest(clock).micros_ahead_of(clock))
+            .partition(|micros_ahead| micros_ahead.unsigned_abs() <= CLOCK_SKEW_MICROS_MAX);
+        let has_later_rival = rivals.iter().any(|micros_ahead| *micros_ahead > 0);
+        let is_outvoted = rivals.len() + usize::from(has_later_rival) > agreeing.len() + 1;
+
+        // A round does not end before some other node has replied. Any node that asks for the time can do that.
+        let is_round_open = self.awaits_replies(now) || bounds.len() < 2 || mutant!("holdover-time-withheld");
 
         self.verdict = if !is_plausible(ClockBounds::exactly(clock)) {
             Verdict::Contradicted
         } else if median.and_then(|median| median.middle(CLOCK_SKEW_MICROS_MAX)).is_some() {
             Verdict::Trusted
-        } else if bounds.len() < voters && (self.awaits_replies(now) || mutant!("holdover-time-withheld")) {
+        } else if bounds.len() < voters && is_round_open {
             Verdict::Pending
-        } else if fresh().filter_map(|sample| sample.cluster).any(is_rival) && !mutant!("holdover-sets-clocks-back") {
+        } else if is_outvoted && !mutant!("holdover-sets-clocks-back") {
             Verdict::Disputed
         } else {
             Verdict::Trusted

@@ -109,7 +109,7 @@ impl ClusterTime<'_> {
         let is_controller = self.cluster.controller.is_some_and(|(_, at)| at == self.cluster.here);
         if is_controller && self.clock.confirmation.verdict() == Verdict::Disputed {
             let text = "the nodes disagree about the cluster's time, and too few are reachable to tell which is correct; \
-                        this machine may have been paused: start the missing nodes, and check NTP";
+                        a machine may have been paused: start the missing nodes, and check NTP";
             return Some(text.into());
         }
 
