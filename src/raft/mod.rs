@@ -269,6 +269,8 @@ pub struct Group {
     last_contact: Micros,
     /// That leader has said that the group is idle.
     is_leader_idle: bool,
+    /// The last term whose leader or candidate was reported dead. Each link to its node reports that again.
+    orphaned_term: Option<Term>,
     age: Age,
     /// When the election timeout ends.
     election_at: Micros,
@@ -333,6 +335,7 @@ impl Group {
             leader: None,
             last_contact: Micros(0),
             is_leader_idle: false,
+            orphaned_term: None,
             age: Age::default(),
             election_at: now,
             failed_elections: 0,
@@ -547,7 +550,8 @@ impl Group {
             return None;
         }
         // A replica that defers to others has already given up on the one that it voted for.
-        let awaits_candidate = self.vote != ReplicaId::NONE && self.deferral != Deferral::Running;
+        let awaits_candidate =
+            self.vote != ReplicaId::NONE && self.deferral != Deferral::Running && self.orphaned_term != Some(self.term);
         self.leader.or((awaits_candidate && !mutant!("dead-candidates-awaited")).then_some(self.vote))
     }
 
@@ -556,6 +560,7 @@ impl Group {
     /// evidence enough. A report by others could depose a leader that is alive.
     pub fn leader_is_gone(&mut self, now: Micros, effects: &mut Effects) {
         if self.faulty.is_none() && self.expected_leader().is_some() {
+            self.orphaned_term = Some(self.term);
             self.become_follower(now, None, effects);
             // A random delay: if all followers campaigned at once, they would split the votes.
             self.election_at = now.plus(self.prng.below(FAILOVER_JITTER_MICROS_MAX + 1));

@@ -294,6 +294,7 @@ fn a_successor_that_is_killed_during_its_election_is_replaced_at_once() {
     cluster.increment();
     let successor = cluster.transfer_until_voted();
     cluster.kill(location(successor).node);
+    assert_eq!(cluster.member((successor + 1) % 3).expected_leader(), None, "a repeated report restarts no timer");
     let micros = cluster.run_until(|cluster| (0..3).any(|position| cluster.member(position).is_leader()));
     assert!(micros <= RAFT_HEARTBEAT_MICROS, "{micros}");
 }
