@@ -222,7 +222,10 @@ impl Pending {
         let history = &self.history;
         let is_overloaded = history.hindrance() == Some(ErrorCode::Overloaded) && !history.may_be_applied();
         let is_full = history.is_storage_full() && !history.is_in_doubt() && !mutant!("full-stores-tried-to-the-end");
-        (is_overloaded || is_full) && self.is_nearly_over(now)
+
+        // A full store refuses at once, so it needs less of a margin. Calls with short timeouts are still retried.
+        let margin = (self.deadline.0.saturating_sub(self.submitted.0) / 8).min(OVERLOADED_REPLY_MICROS);
+        (is_overloaded && self.is_nearly_over(now)) || (is_full && self.deadline < now.plus(margin))
     }
 
     /// How long to wait for the answer to an attempt, while this many others are not answered either.

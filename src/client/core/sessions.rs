@@ -161,7 +161,9 @@ impl Client {
     /// Replaces a main session that is held up, before its window is full.
     fn replace_main_session_early(&mut self, now: Micros) {
         let is_due = self.current.next_early_replacement <= now && !mutant!("held-up-sessions-filled");
-        if !is_due || !self.may_open_extra_session(now) {
+        // With long timeouts, replaced sessions stay busy. Half of the limit is left for windows that are really full.
+        let has_sessions_to_spare = self.sessions.len() < self.session_sizes.sessions_max.div_ceil(2);
+        if !is_due || !has_sessions_to_spare || !self.may_open_extra_session(now) {
             return;
         }
 

@@ -246,6 +246,14 @@ fn a_trickle_of_unknown_writes_in_all_shards_opens_few_sessions() {
 }
 
 #[test]
+fn early_replacements_leave_half_of_the_sessions_unused() {
+    let mut service = Service { hits_new_keys: true, ..Service::new(IN_DOUBT) };
+    service.script.client.session_sizes.sessions_max = 6;
+    service.run(25, 50);
+    assert_eq!(service.most_sessions, 3);
+}
+
+#[test]
 fn a_client_that_leaves_closes_its_side_session_too() {
     let mut service = Service::new(FULL);
     service.run(2, 100);
