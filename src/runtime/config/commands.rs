@@ -48,7 +48,8 @@ pub enum ServerCommand {
     /// restore FILE` against a new cluster
     Salvage(Salvage),
     /// Check whether this machine is suitable for a server: kernel, limits, memory, clock, file system and disk
-    /// latency. The exit code is 1 if a check fails. Changes nothing, and works while the server is running
+    /// latency and IOPS. The exit code is 1 if a check fails. Changes nothing, and works while the server is running,
+    /// but keeps the disk busy for a few seconds
     Doctor(Doctor),
 }
 

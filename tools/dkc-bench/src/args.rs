@@ -104,8 +104,8 @@ pub(crate) enum Command {
     /// installed
     ///
     /// The light client sends 1,000 GET and 200 INCR commands per second in an open loop, for as long as the workload
-    /// runs. Latency is measured from the time at which a request was due. Each measurement uses a fresh server with
-    /// one store per node, and begins once its spare log segments are ready. The data is removed afterwards. The
+    /// runs. Latency is measured from the time at which a request was due. Each measurement uses a new server with
+    /// one store per node, and begins once its log has wrapped (see --fresh). The data is removed afterwards. The
     /// servers take turns, and ratios are computed within each round.
     #[command(after_help = EXIT_CODES)]
     Latency(LatencyArgs),
@@ -416,7 +416,7 @@ pub(crate) struct CompareArgs {
     #[command(flatten)]
     pub(crate) warm_up: WarmUpArgs,
 
-    /// Duration of the whole comparison, in seconds
+    /// Duration of the whole comparison after the warm-up, in seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "60")]
     pub(crate) seconds: Duration,
 
