@@ -3,6 +3,8 @@
 use super::sabotage::Sabotage;
 use crate::store::RecoveryReport;
 use crate::types::prng::mix;
+use crate::wal::Removal;
+use crate::wal::recovery::RecoveryCase;
 
 /// A check that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +32,12 @@ impl std::fmt::Display for Violation {
 
 impl Report {
     /// Counts how the shards of a store were restored.
-    pub(super) fn restored(&mut self, found: &RecoveryReport) {
+    pub(super) fn restored(&mut self, found: &RecoveryReport, ends_in_stale: bool) {
+        let is_torn = found.log.case == RecoveryCase::TornTail;
+        self.torn_tails += u64::from(is_torn);
+        self.torn_headers += found.log.removed.iter().filter(|(_, why)| *why == Removal::TornHeader).count() as u64;
+        self.starts_in_reused += u64::from(ends_in_stale);
+        self.torn_in_reused += u64::from(ends_in_stale && is_torn);
         for shard in &found.shards {
             self.started_from_checkpoint += u64::from(shard.checkpoint.is_some());
             self.fallbacks += u64::from(!shard.rejected.is_empty());

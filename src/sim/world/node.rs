@@ -40,8 +40,7 @@ use crate::types::limits::{
 use crate::types::location::{StoreAddress, StoreLocation};
 use crate::types::operation::{Case, CountEffect, DeadlineEffect, Guard, Operations};
 use crate::types::prng::mix;
-use crate::wal::recovery::RecoveryCase;
-use crate::wal::{DiskAction, GroupState, Record, Removal, WalIdentity, recover};
+use crate::wal::{DiskAction, GroupState, Record, WalIdentity, recover};
 use crate::wire::client::{Encoder, Reply, Request, SessionStamp, decode_reply, decode_request};
 use crate::wire::frame::{Frame, FrameKind};
 
@@ -731,18 +730,13 @@ impl World {
             let flipped = disk.has_flipped_bit();
             disk.restore_flipped_bit();
             check_restored(place, &found, flipped)?;
-            self.report.starts_in_reused += u64::from(ends_in_stale);
-            self.report.torn_in_reused += u64::from(ends_in_stale && found.log.case == RecoveryCase::TornTail);
             if !is_alone {
                 self.ledger.add_replayed(&store, &records[before..])?;
             }
-            self.report.restored(&found);
+            self.report.restored(&found, ends_in_stale);
             self.report.starts_with_parents += u64::from(store.retained_parents().next().is_some());
             let recovered = found.log;
             ends.extend(recovered.groups.clone());
-            self.report.torn_tails += u64::from(recovered.case == RecoveryCase::TornTail);
-            self.report.torn_headers +=
-                recovered.removed.iter().filter(|(_, why)| *why == Removal::TornHeader).count() as u64;
             let (case, count) = (recovered.case, recovered.records);
             self.note(&format!("store {place} of node {node} opens: {case:?}, {count} records"));
             self.nodes[node].starts.own[place].begin(self.prng.bits(), recovered.lsn);

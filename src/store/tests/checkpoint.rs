@@ -1,6 +1,7 @@
 //! Tests of checkpoints: histories for the rules C1 to C6, restarts from valid and damaged checkpoints, full and
 //! failing disks.
 
+mod log_reuse;
 mod purge;
 
 use std::rc::Rc;

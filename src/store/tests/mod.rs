@@ -14,7 +14,6 @@ mod idle;
 mod idle_sessions;
 mod install;
 mod leaders;
-mod log_reuse;
 mod moved_node;
 mod scan;
 mod scrub;
