@@ -19,6 +19,8 @@ const (
 	maxPause = time.Second
 	// With less of its timeout left, a write would only end as unknown.
 	minTimeLeft = 20 * time.Millisecond
+	// Enough for one attempt, even between regions.
+	minResendTimeout = 500 * time.Millisecond
 )
 
 // driver is the only goroutine that calls the library, and those calls never block. It waits for
@@ -220,12 +222,16 @@ func (d *driver) submit(g group, more bool) bool {
 // letOthersPass queues a call again after a pause, in time for its last chance. Its timeout runs
 // meanwhile, so it shares no batch with other calls.
 func (d *driver) letOthersPass(c *call) {
+	timeout := c.timeout
+	if timeout == 0 {
+		timeout = d.library.timeout
+	}
 	if c.deadline.IsZero() {
-		c.deadline, c.shareable = time.Now().Add(d.library.timeout), false
-		c.expiry = time.AfterFunc(d.library.timeout, func() { d.expire(c) })
+		c.deadline, c.shareable = time.Now().Add(timeout), false
+		c.expiry = time.AfterFunc(timeout, func() { d.expire(c) })
 	}
 	left := time.Until(c.deadline)
-	pause := d.library.timeout - left + minPause
+	pause := timeout - left + minPause
 	if pause > maxPause {
 		pause = maxPause
 	}
@@ -288,12 +294,25 @@ func (d *driver) finish(g group, r reply) {
 			d.aloneUntil = time.Now().Add(sharingPause)
 			if len(g) > 1 {
 				// The refusal is final, so this cannot count twice. It may be due to another key.
+				c.timeout = resendTimeout(d.library.timeout)
 				d.ready = append(d.ready, group{c})
 				continue
 			}
 		}
 		c.finish(part)
 	}
+}
+
+// resendTimeout is the time that a call gets alone after its shared batch was refused. The batch has
+// used up the client's timeout, and a known key needs only one attempt.
+func resendTimeout(timeout time.Duration) time.Duration {
+	switch {
+	case timeout < minResendTimeout:
+		return timeout
+	case timeout/4 < minResendTimeout:
+		return minResendTimeout
+	}
+	return timeout / 4
 }
 
 // shutDown ends all calls, and frees the library.

@@ -111,6 +111,16 @@ func TestOnlyCallsThatHaveLetOthersPassTimeOutWaitingForRoom(t *testing.T) {
 	equal(t, must(client.Get(background, key)), 11)
 }
 
+func TestARefusedBatchGivesItsCallsNoSecondFullTimeout(t *testing.T) {
+	for millis, want := range map[time.Duration]time.Duration{0: 0, 200: 200, 1000: 500, 16000: 4000} {
+		var d driver
+		d.library.timeout = millis * time.Millisecond
+		d.finish(group{{}, {}}, reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}})
+		equal(t, len(d.ready), 2)
+		equal(t, d.ready[1][0].timeout, want*time.Millisecond)
+	}
+}
+
 func TestCloseEndsCallsThatLetOthersPass(t *testing.T) {
 	client := open(t, plain(t))
 	c := &call{done: make(chan struct{})}
