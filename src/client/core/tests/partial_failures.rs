@@ -249,7 +249,11 @@ fn a_trickle_of_unknown_writes_in_all_shards_opens_few_sessions() {
 fn early_replacements_leave_half_of_the_sessions_unused() {
     let mut service = Service { hits_new_keys: true, ..Service::new(IN_DOUBT) };
     service.script.client.session_sizes.sessions_max = 6;
-    service.run(25, 50);
+    // Writes that were in doubt keep their numbers when they meet the quota.
+    for fault in [IN_DOUBT, FULL].repeat(12) {
+        service.fault = fault;
+        service.run(1, 100);
+    }
     assert_eq!(service.most_sessions, 3);
 }
 

@@ -118,7 +118,8 @@ impl Confirmation {
         let is_outvoted = rivals.len() + usize::from(has_later_rival) > agreeing.len() + 1;
 
         // A round does not end before some other node has replied. Any node that asks for the time can do that.
-        let is_round_open = self.awaits_replies(now) || bounds.len() < 2 || mutant!("holdover-time-withheld");
+        let is_alone = bounds.len() < 2 && !mutant!("new-controller-trusts-its-time");
+        let is_round_open = self.awaits_replies(now) || is_alone || mutant!("holdover-time-withheld");
 
         self.verdict = if !is_plausible(ClockBounds::exactly(clock)) {
             Verdict::Contradicted
