@@ -51,7 +51,7 @@ impl Rig {
         for op in ops {
             match &op.action {
                 DiskAction::Zero { recycle: Some(old), bytes, .. } => {
-                    self.zeroed_bytes += bytes - (old.keep.end - old.keep.start)
+                    self.zeroed_bytes += bytes - (old.keep.end - old.keep.start);
                 }
                 DiskAction::Zero { .. } | DiskAction::Remove { .. } => self.files_created_or_removed += 1,
                 _ => {}
