@@ -14,7 +14,7 @@ use dkc::client::Options;
 use dkc::client::blocking::Client;
 use serde_json::Value;
 
-use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, run_dkc, stdout};
+use crate::harness::server::{Server, TEST_TIMEOUT, await_that, bare_command, dkc, run_dkc, stdout};
 
 pub(crate) const FIRST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0bcafbb");
 pub(crate) const SECOND: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/2b067a5");
@@ -429,4 +429,18 @@ fn a_backup_of_the_seventh_release_is_restored_with_its_quotas() {
     let admin = admin.to_str().expect("a plain path");
     stdout(&run_dkc(&server, &["--credentials", admin, "restore", &format!("{SEVENTH}/backup.dkc")]));
     assert_state_of_seventh_release(&server);
+}
+
+#[test]
+fn a_log_that_ends_among_stale_sectors_opens_without_a_warning() {
+    let release = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.9.0");
+    let folder = unpack(&format!("{release}/one.tar.gz"));
+    let inspected = Command::new(dkc()).args(["inspect", "wal", "--verify"]).arg(folder.path()).output();
+    let inspected = stdout(&inspected.expect("dkc runs"));
+    assert!(inspected.contains("reuses the file of segment") && !inspected.contains("damaged"), "{inspected}");
+
+    let server = Server::start(folder.path(), &[]);
+    let expected = fs::read_to_string(format!("{release}/one.csv")).expect("the export");
+    assert_eq!(exported(&server), sorted_lines(&expected));
+    assert!(!server.into_log().contains("damaged"));
 }
