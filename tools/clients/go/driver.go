@@ -222,16 +222,9 @@ func (d *driver) submit(g group, more bool) bool {
 // letOthersPass queues a call again after a pause, in time for its last chance. Its timeout runs
 // meanwhile, so it shares no batch with other calls.
 func (d *driver) letOthersPass(c *call) {
-	timeout := c.timeout
-	if timeout == 0 {
-		timeout = d.library.timeout
-	}
-	if c.deadline.IsZero() {
-		c.deadline, c.shareable = time.Now().Add(timeout), false
-		c.expiry = time.AfterFunc(timeout, func() { d.expire(c) })
-	}
+	d.startTimeout(c, d.library.timeout)
 	left := time.Until(c.deadline)
-	pause := timeout - left + minPause
+	pause := d.library.timeout - left + minPause
 	if pause > maxPause {
 		pause = maxPause
 	}
@@ -241,7 +234,16 @@ func (d *driver) letOthersPass(c *call) {
 	d.queue.pushAfter(c, pause)
 }
 
-// expire ends a call that has let others pass and is still unsent at its deadline. It runs in a
+// startTimeout gives a call a deadline that runs while it waits for room, unless it has one. An
+// older library does not report its timeout, so calls get none.
+func (d *driver) startTimeout(c *call, timeout time.Duration) {
+	if c.deadline.IsZero() && timeout > 0 {
+		c.deadline, c.shareable = time.Now().Add(timeout), false
+		c.expiry = time.AfterFunc(timeout, func() { d.expire(c) })
+	}
+}
+
+// expire ends a call that is still unsent at its deadline. It runs in a
 // timer's goroutine, because the driver does not read the queue while the library is full.
 func (d *driver) expire(c *call) {
 	if d.queue.remove(c) {
@@ -294,7 +296,7 @@ func (d *driver) finish(g group, r reply) {
 			d.aloneUntil = time.Now().Add(sharingPause)
 			if len(g) > 1 {
 				// The refusal is final, so this cannot count twice. It may be due to another key.
-				c.timeout = resendTimeout(d.library.timeout)
+				d.startTimeout(c, resendTimeout(d.library.timeout))
 				d.ready = append(d.ready, group{c})
 				continue
 			}

@@ -181,7 +181,7 @@ func (r *reply) explain(failure *Error) {
 type call struct {
 	request
 	place    *list.Element // In the queue, whose mutex guards this field.
-	deadline time.Time     // Set by the driver, if the call has let others pass.
+	deadline time.Time     // Set by the driver, if the call has let others pass or is resent alone.
 	expiry   *time.Timer   // Ends the call at that deadline, unless the library has accepted it.
 	reply    reply         // Written before done is closed.
 	done     chan struct{}

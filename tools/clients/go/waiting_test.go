@@ -113,11 +113,17 @@ func TestOnlyCallsThatHaveLetOthersPassTimeOutWaitingForRoom(t *testing.T) {
 
 func TestARefusedBatchGivesItsCallsNoSecondFullTimeout(t *testing.T) {
 	for millis, want := range map[time.Duration]time.Duration{0: 0, 200: 200, 1000: 500, 16000: 4000} {
-		var d driver
-		d.library.timeout = millis * time.Millisecond
-		d.finish(group{{}, {}}, reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}})
-		equal(t, len(d.ready), 2)
-		equal(t, d.ready[1][0].timeout, want*time.Millisecond)
+		equal(t, resendTimeout(millis*time.Millisecond), want*time.Millisecond)
+	}
+
+	// The time runs from the refusal, even for a call that has to wait for room.
+	var d driver
+	d.library.timeout = 4 * time.Hour
+	d.finish(group{{}, {}}, reply{failure: &Error{Kind: ErrRefused, Code: ErrMemoryFull}})
+	equal(t, len(d.ready), 2)
+	for _, g := range d.ready {
+		g[0].expiry.Stop()
+		equal(t, time.Until(g[0].deadline).Round(time.Hour), time.Hour)
 	}
 }
 
