@@ -59,7 +59,7 @@ pub struct CoreHost {
     pub discards_log: bool,
     /// Its clock, if that differs from the clock of the other nodes.
     pub own_clock: Option<WallClock>,
-    /// How far both its clocks have jumped ahead. Negative after a pause in which they stood still.
+    /// How far both its clocks have jumped ahead. Negative after a pause that stopped them.
     pub clock_shift_micros: i64,
     /// Whether messages between its store and other stores are lost.
     pub is_cut_off: bool,

@@ -231,7 +231,7 @@ impl Log {
         log
     }
 
-    /// The segment whose stale sectors the file of this one has.
+    /// The segment that previously used the same file, if its sectors were kept.
     fn previous_use(&self, epoch: SegmentEpoch) -> Option<SegmentEpoch> {
         match beginning(&mut dir_of(&self.files), epoch, CONFIG.segment_bytes) {
             Ok(Beginning::Header(_, header)) => header.previous_use(epoch),

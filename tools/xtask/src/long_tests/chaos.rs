@@ -25,7 +25,7 @@ pub(crate) struct Chaos {
     /// Begins every third round with the first release, and upgrades it during the faults. Needs the whole git history.
     #[arg(long)]
     mixed_versions: bool,
-    /// Writes so much that the logs reuse their files before each fault. Clients then check their own counts, and no
+    /// Writes until the logs reuse their files before each fault. Clients then check their own counts, and no
     /// nodes join or leave.
     #[arg(long, conflicts_with_all = ["mixed_versions", "round_trip", "mbit"])]
     wrapped_logs: bool,
