@@ -88,7 +88,7 @@ const STORES: &[Number<StoreStatus>] = &[
         "1 if the log is on an in-memory file system (tmpfs, ramfs), so a reboot loses it.",
         |store| store.log_in_memory.into(),
     ),
-    ("dkc_disk_full", "1 if the disk was full when space for the log or a checkpoint was last allocated.", |store| {
+    ("dkc_disk_full", "1 if the last attempt to allocate log or checkpoint space found the disk full.", |store| {
         store.disk_full.into()
     }),
     ("dkc_checkpoints_total", "Checkpoints completed.", |store| store.checkpoints.completed as f64),
@@ -110,7 +110,7 @@ const NAMESPACES: &[Number<NamespaceSize>] = &[
 const QUOTAS: &[Number<QuotaUse>] = &[
     (
         "dkc_quota_used_bytes",
-        "Memory used by the namespaces of a quota, in bytes. An empty pattern is the default namespace.",
+        "Memory used by the namespaces of a quota, in bytes. An empty `quota` label means the default namespace.",
         |usage| usage.used_bytes as f64,
     ),
     ("dkc_quota_max_bytes", "The store's share of a memory quota, in bytes.", |usage| usage.bytes_max as f64),
@@ -219,15 +219,17 @@ const DRIVER_METRICS: &[Number<StoreReport>] = &[
     }),
     (
         "dkc_top_rounds_total",
-        "TopK rounds run by the store. Each reads all shards, and serves the node's concurrent requests.",
+        "TopK rounds run by the store. A round reads all shards, and is shared by concurrent requests on the node.",
         |report| report.metrics.top_rounds as f64,
     ),
     ("dkc_top_scanned_keys_total", "Keys visited by table scans because a TopK found too few candidates.", |report| {
         report.metrics.top_scanned_keys as f64
     }),
-    ("dkc_replica_check_passes_total", "Replica check passes over shards led by the store.", |report| {
-        report.metrics.replica_check_passes as f64
-    }),
+    (
+        "dkc_replica_check_passes_total",
+        "Times that a leader on the store finished comparing its shard's replicas.",
+        |report| report.metrics.replica_check_passes as f64,
+    ),
     ("dkc_replica_mismatches_total", "Times that a leader on the store found that replicas differ.", |report| {
         report.metrics.replica_mismatches as f64
     }),
@@ -249,7 +251,7 @@ const SHARDS: &[Number<ShardStatus>] = &[
     ),
     (
         "dkc_shard_leader_contact_age_seconds",
-        "Time since the last contact with the leader; on the leader, with a quorum.",
+        "Time since this replica last heard from the leader or, if it is the leader, since a quorum last responded.",
         |shard| seconds(shard.word_micros),
     ),
     ("dkc_shard_keys", "Number of keys.", |shard| shard.keys as f64),
@@ -426,7 +428,10 @@ impl Exposition {
             self.sample(format_args!("{{command=\"{command}\"}} {count}"));
         }
         // `increase()` misses the first sample of a series, so this sum begins with 0.
-        self.metric("dkc_redis_refusals_total", "Redis commands refused, excluding probes and unknown commands.");
+        self.metric(
+            "dkc_redis_refusals_total",
+            "Redis commands refused, except unknown ones and those used for feature detection, such as CONFIG.",
+        );
         let refusals = report.metrics.refused_commands.iter().filter(|(command, _)| !is_probe(command));
         self.sample(format_args!(" {}", refusals.map(|(_, count)| count).sum::<u64>()));
     }
@@ -436,7 +441,7 @@ impl Exposition {
         let Some(report) = reports.first() else { return };
         self.metric(
             "dkc_connections_anonymous_total",
-            "Closed client connections and admin requests that lacked TLS or a login.",
+            "Admin requests and client connections that lacked TLS or a login. A connection is counted when it closes.",
         );
         self.sample(format_args!(" {}", report.metrics.anonymous_connections_closed));
         if let Some(seconds) = report.metrics.certificate_seconds_left {

@@ -20,7 +20,7 @@ pub enum ServerCommand {
     /// Create a new cluster: write the cluster file that its nodes are formatted from
     NewCluster(NewCluster),
     /// Format a node's data directory from the cluster file. Then start the node with `dkc-server --member --data-dir
-    /// DIR`; --member makes it refuse an empty directory, as when its disk is not mounted
+    /// DIR`. With --member, it refuses to start on an empty directory, which may mean that its disk is not mounted
     Format(Format),
     /// Run a whole cluster on this machine to try it out. Each node is a process that exits with this command, and is
     /// restarted if it is killed
@@ -28,8 +28,8 @@ pub enum ServerCommand {
     /// Print a secret invitation file that lets a new node join this node's cluster. On the new machine, run
     /// `dkc-server join FILE --at HOST:PORT`. Works while the server is running
     Invite(Invite),
-    /// Join a cluster as a new node, and start serving. The same command line restarts the node later, and then no
-    /// longer needs the file
+    /// Join a cluster as a new node, and start serving. You can restart the node with the same command line, even if
+    /// the invitation file is gone by then
     Join(Join),
     /// Print the secret key that `dkc` needs to change the cluster. Works while the server is running
     OperatorKey(OfNode),
@@ -40,16 +40,17 @@ pub enum ServerCommand {
     /// Rotate the cluster secret: run `new` once, and then `add`, `use` and `prune`, each in a separate rolling restart
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Prepare a stopped node with damaged or incorrect data to recover it from its peers, as a new node. With
-    /// --stores, this also changes its number of stores. Afterwards, start the node as usual
+    /// Prepare a stopped node to recover its data from its peers. Use it if the data is damaged or incorrect, or with
+    /// --stores to change the number of stores. Afterwards, start the node as usual; it rejoins the cluster as a new
+    /// node
     Rebuild(Rebuild),
     /// Write everything that is left on a stopped node to a backup file, and report what may be missing. Use it for a
     /// damaged single server, or a cluster that has lost its majority. The node is not changed. Afterwards, run `dkc
     /// restore FILE` against a new cluster
     Salvage(Salvage),
-    /// Check whether this machine is suitable for a server: kernel, limits, memory, clock, file system and disk
-    /// latency and IOPS. The exit code is 1 if a check fails. Changes nothing, and works while the server is running,
-    /// but keeps the disk busy for a few seconds
+    /// Check whether this machine is suitable for a server: kernel, limits, memory, clock, file system, disk latency
+    /// and IOPS. The exit code is 1 if a check fails. It changes nothing and works while the server is running, but
+    /// keeps the disk busy for a few seconds
     Doctor(Doctor),
 }
 
@@ -76,8 +77,9 @@ pub struct NewCluster {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Initial number of shards. They split when nodes join [default: one per store; with fewer than 12 stores in
-    /// total, two per store and at least 12]
+    /// Initial number of shards. They split when nodes join [default: one per store; if there are fewer than 12 stores
+    /// in total, two per store, with a minimum of 12 shards. For a single node, the default is the same as for
+    /// `dkc-server`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -145,8 +147,9 @@ pub struct Local {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 
-    /// Initial number of shards. They split when nodes join [default: one per store; with fewer than 12 stores in
-    /// total, two per store and at least 12]
+    /// Initial number of shards. They split when nodes join [default: one per store; if there are fewer than 12 stores
+    /// in total, two per store, with a minimum of 12 shards. For a single node, the default is the same as for
+    /// `dkc-server`]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     pub shards: Option<u32>,
 
@@ -290,16 +293,16 @@ pub struct Rebuild {
     #[command(flatten)]
     pub node: OfNode,
 
-    /// Give up if the cluster has not approved the rebuild within this time. It approves no earlier than 10s after it
-    /// last saw the node
+    /// How long to wait for the cluster to approve the rebuild. The cluster approves it only after it has not seen the
+    /// node for at least 10s
     #[arg(
         long, value_name = "TIME", default_value = "60s",
         value_parser = |text: &str| parse_duration(text, REBUILD_TIMEOUT_MICROS)
     )]
     pub timeout: u64,
 
-    /// Change the node to this number of stores, keeping its host and first ports. If it already has that many, only
-    /// finish an interrupted rebuild
+    /// New number of stores. The node keeps its host and its first client and peer ports. If it already has this many
+    /// stores, the command only finishes an interrupted rebuild, if there is one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     pub stores: Option<u16>,
 

@@ -53,14 +53,14 @@ pub(super) struct Flags {
     #[arg(long)]
     pub(super) print_config: bool,
 
-    /// Check the data directory without serving or changing it: read all logs and checkpoints as at startup, print the
-    /// findings, and exit with code 0, or 1 if something is damaged
+    /// Check the data directory without changing it or serving clients. Reads all logs and checkpoints as at startup,
+    /// and prints the findings. The exit code is 1 if something is damaged, and 0 otherwise
     #[arg(long, conflicts_with = "print_config")]
     pub(super) verify: bool,
 
-    /// Data directory. A missing or empty directory is formatted automatically, except with --member, --peer-listen, or
-    /// --insecure without --listen. These options indicate a cluster node, whose directory is created by `dkc-server
-    /// format` or `dkc-server join`
+    /// Data directory. A single server formats it automatically if it is missing or empty. A cluster node does not, so
+    /// create its directory with `dkc-server format` or `dkc-server join`. A server is treated as a cluster node if
+    /// --member or --peer-listen is set, or if --insecure is set but --listen is not
     #[arg(long, value_name = "DIR", default_value = "dkc-data")]
     data_dir: PathBuf,
 
@@ -77,15 +77,15 @@ pub(super) struct Flags {
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     listen: Option<Listen>,
 
-    /// Peer address of store 0, for the other nodes of the cluster; the other stores listen on the following ports.
-    /// With this setting, a single server can add nodes (`dkc-server invite`), and requires it from then on [default:
-    /// this node's address in cluster.toml, or the last one used]
+    /// Address on which store 0 accepts connections from other nodes; the other stores listen on the following ports.
+    /// To grow a single server into a cluster, restart it with this setting before you run `dkc-server invite`, and
+    /// keep the setting afterwards [default: this node's address in cluster.toml, or the last one used]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     peer_listen: Option<Listen>,
 
-    /// HTTP address for /metrics, /livez, /readyz and /status. If it is not a loopback address and the client port is
-    /// secure, everything except /livez and /readyz requires HTTPS and a token [default: loopback, 2000 ports above the
-    /// first client port]
+    /// HTTP address for /metrics, /livez, /readyz and /status. If the client port requires TLS and this is not a
+    /// loopback address, every path except /livez and /readyz requires HTTPS and a token [default: loopback, 2000 ports
+    /// above the first client port]
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_listen)]
     admin_listen: Option<Listen>,
 
@@ -105,18 +105,20 @@ pub(super) struct Flags {
     #[arg(long, value_name = "NAME", value_parser = parse_zone)]
     zone: Option<String>,
 
-    /// Number of stores, set when the data directory is formatted [default: one per physical core, or one on up to two
-    /// CPUs; fewer if memory or disk space is short; at most 4 if neither --data-dir nor --config is given]
+    /// Number of stores, set when the data directory is formatted. The default is reduced if memory or disk space is
+    /// short, and is at most 4 unless you give --data-dir or --config [default: one per physical core, but a single
+    /// store if only one or two logical CPUs are available]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=STORES_MAX as i64))]
     stores: Option<u16>,
 
     /// Initial number of shards, set when the data directory is formatted. Splits add shards without changing this
-    /// setting [default: one per store; with fewer than 4 stores, two per store and at least 4]
+    /// setting [default: 4 for one or two stores, 6 for three stores, otherwise one per store]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=SHARDS_MAX as i64))]
     shards: Option<u32>,
 
-    /// Maximum memory for counters across all stores, such as 512MiB or 8GiB [default: 80 % of the machine's or
-    /// cgroup's memory that remains after reserving 512 MiB, plus 320 MiB per store, for caches, requests and replies]
+    /// Maximum memory for counters across all stores, such as 512MiB or 8GiB. The default leaves a reserve for caches,
+    /// requests and replies. This reserve is 320 MiB per store plus 512 MiB, but at most half of the machine's or
+    /// cgroup's memory [default: 80 % of the memory left after the reserve]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory_max: Option<u64>,
 
@@ -144,15 +146,17 @@ pub(super) struct Flags {
     #[arg(long, value_name = "SIZE", value_parser = parse_segment_size)]
     wal_segment: Option<u64>,
 
-    /// Checkpoint a shard after its store has written this much log, such as 1GiB, or half the size of the store's
-    /// newest checkpoints if that is larger. A restart loads the checkpoints and replays about twice this much log,
-    /// because the log is retained back to the older of two checkpoints
+    /// How much log a store writes between two checkpoints of a shard, such as 1GiB. Large stores checkpoint less
+    /// often: the interval is at least half the combined size of the store's newest checkpoints. A restart loads the
+    /// checkpoints and replays about two intervals of log, because the log is kept back to each shard's second-newest
+    /// checkpoint
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = parse_checkpoint_log)]
     checkpoint_log: u64,
 
-    /// Maximum rate in bytes per second, such as 64MiB, at which a store writes checkpoints and reads them for other
-    /// nodes. Writes are usually slower, because each checkpoint is spread out over the log writes until the next one
-    /// is due [default: 64MiB; more than 8 stores share 512MiB for writing]
+    /// Maximum rate at which each store writes checkpoints, in bytes per second, such as 64MiB. It also limits how fast
+    /// a store reads checkpoints to send them to other nodes. Writing usually stays below the limit, because a
+    /// checkpoint is throttled to finish shortly before the next one is due [default: 64MiB; with more than 8 stores,
+    /// the write limit is 512MiB divided by the number of stores]
     #[arg(long, value_name = "SIZE", value_parser = parse_checkpoint_rate)]
     checkpoint_rate: Option<u64>,
 

@@ -13,7 +13,7 @@ const COMMANDS: [(&str, &str); 12] = [
     ("credentials", "Print the secret credentials file of the user `operator`"),
     ("ca", "Print the cluster's CA certificate"),
     ("secret", "Rotate the cluster secret"),
-    ("rebuild", "Recover a node's data from its peers, or change its stores"),
+    ("rebuild", "Recover a node from its peers, or change its store count"),
     ("salvage", "Write what is left on a damaged node to a backup file"),
     ("doctor", "Check whether this machine is suitable for a server"),
 ];
@@ -25,7 +25,7 @@ const FLAGS: [(&str, &str, &str); 14] = [
     ("Configuration", "log-level", "Log level or filter"),
     ("Data", "data-dir", "Data directory"),
     ("Data", "member", "Cluster node: refuse empty data dir"),
-    ("Data", "stores", "Stores (threads) of a new data directory"),
+    ("Data", "stores", "Number of stores (threads), set when formatting"),
     ("Data", "memory-max", "Maximum memory for counters, such as 8GiB"),
     ("Network", "listen", "Address for clients, such as 127.0.0.1:7400"),
     ("Network", "peer-listen", "Address for the other nodes"),
