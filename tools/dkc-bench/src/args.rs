@@ -58,9 +58,9 @@ pub(crate) enum Command {
     /// Write to a running cluster until every store's log has wrapped, so that benchmarks measure its steady state
     ///
     /// After startup, a store zero-fills new log files until it can reuse old ones. Use this command before `run` or
-    /// redis-benchmark; `compare`, `events` and `latency` warm up by themselves. It deletes keys that do not exist, so
-    /// it changes no counter. With default settings, each store writes up to about 1 GiB. It fails if the logs have not
-    /// wrapped after 10 minutes, or after 4 GiB of requests per store.
+    /// redis-benchmark; `compare`, `events` and `latency` warm up by themselves. It fills the logs with requests to
+    /// delete nonexistent keys, so no counter changes. With default settings, each store writes up to about 1 GiB. It
+    /// fails if the logs have not wrapped after 10 minutes, or after 4 GiB of requests per store.
     #[command(after_help = EXIT_CODES)]
     WarmUp(ServerArgs),
     /// Compare dkc with Redis, Valkey and the machine's own baseline
@@ -74,10 +74,11 @@ pub(crate) enum Command {
     Compare(Box<CompareArgs>),
     /// Start local clusters with different numbers of shards or stores, and measure them idle and under load
     ///
-    /// Each cluster is a `dkc-server local` in its own directory, which is removed afterwards. With --stores, it also
-    /// receives routed batches and events, over one connection per store. Their throughput shows how the server scales
-    /// with cores, provided that each store and each generator thread has a physical core. For each cluster, the report
-    /// shows how busy the stores were, how much their logs wrote, and the likely bottleneck.
+    /// Each cluster is a `dkc-server local` in its own directory, which is removed afterwards. With --stores, the
+    /// benchmark also routes batches of increments and events directly to the stores that own their keys, over one
+    /// connection per store. The throughput of these routed workloads shows how the server scales with cores, provided
+    /// that each store and each generator thread has a physical core. For each cluster, the report shows how busy the
+    /// stores were, how much their logs wrote, and the likely bottleneck.
     #[command(after_help = EXIT_CODES)]
     Clusters(ClustersArgs),
     /// Start servers, load keys, and measure the memory per counter, compared with Valkey if it is installed
@@ -87,7 +88,7 @@ pub(crate) enum Command {
     /// "Resident" is the growth of the whole process, including buffers and caches.
     #[command(after_help = EXIT_CODES)]
     Memory(MemoryArgs),
-    /// Measure the cost of a large table, for one server build or for two in alternation
+    /// Measure the cost of a large table on one server build, or compare two builds in alternating runs
     ///
     /// Each run loads a fresh server, increments hot keys in batches and one at a time, kills the server with SIGKILL,
     /// restarts it, and reads the top 100 and the top 10,000. The totals are verified. CPU time and bytes written refer
@@ -111,8 +112,9 @@ pub(crate) enum Command {
     Latency(LatencyArgs),
     /// Chart results in one HTML or SVG file: latency percentiles, per-second timelines, and side-by-side comparisons
     ///
-    /// Reads the JSON output of all other commands, and the .hgrm files of `run`. The file contains no scripts, works
-    /// offline, and follows the reader's light or dark theme. The HTML version also lists the numbers in tables.
+    /// Reads the JSON output of all other commands, and the .hgrm files of `run`. The generated file contains no
+    /// scripts, works offline, and follows the reader's light or dark theme. The HTML version also lists the numbers in
+    /// tables.
     #[command(after_help = EXIT_CODES)]
     Report(ReportArgs),
 }
@@ -128,7 +130,7 @@ pub(crate) struct ServerArgs {
     #[arg(long, env = "DKC_CREDENTIALS", value_name = "FILE", value_parser = read_credentials)]
     pub(crate) credentials: Option<Options>,
 
-    /// Timeout in seconds for connecting to a server, and separately for its welcome message
+    /// Timeout in seconds for connecting to a server, including the wait for its welcome message
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     pub(crate) dial_timeout: Duration,
 
@@ -408,8 +410,8 @@ pub(crate) struct CompareArgs {
     pub(crate) replicas: u32,
 
     /// End each pipeline for --redis and --valkey with WAITAOF 1 1, so that a replica has also synced it. Each server
-    /// needs two replicas with the same settings, whose CPU time is added to its own. They do not take part in the
-    /// workload `one`
+    /// needs two replicas with the same settings, and its reported CPU time includes theirs. Redis and Valkey then skip
+    /// the `one` workload
     #[arg(long)]
     pub(crate) wait_replicas: bool,
 
@@ -491,7 +493,8 @@ pub(crate) enum Load {
     Many,
     /// Batches of increments, several in flight.
     Batches,
-    /// Many connections read the top ten of a sorted set with --keys members, using ZREVRANGE on every server.
+    /// Many connections, each reading the top ten of a sorted set that has --keys members, using ZREVRANGE on every
+    /// server.
     Top,
 }
 

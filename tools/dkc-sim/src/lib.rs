@@ -3,17 +3,18 @@
 use clap::{CommandFactory, Parser};
 use dkc::sim::Sabotage;
 
-/// Simulates clusters with injected faults, and checks every answer that clients get.
+/// Simulate clusters with injected faults, and check every reply that clients receive.
 ///
-/// With SEED alone, runs that seed and prints every event. With --runs or --minutes, runs many seeds, from SEED
-/// (default 0) on. The last line counts runs and violations; the exit code is 1 if there was any.
+/// Given only SEED, the simulator runs that seed and prints every event. With --runs or --minutes, it runs many seeds,
+/// starting at SEED (default 0), and prints the number of runs and violations on the last line. The exit code is 1 if
+/// it finds a violation.
 #[derive(Debug, Parser)]
 #[command(name = "dkc-sim", version, args_conflicts_with_subcommands = true)]
 pub struct Args {
     /// Runs another simulator.
     #[command(subcommand)]
     pub world: Option<OtherWorld>,
-    /// Seed of the run, or of the first run.
+    /// The seed to run, or the first seed if there are several runs.
     pub seed: Option<u64>,
     /// Run this many seeds.
     #[arg(long)]
@@ -24,33 +25,35 @@ pub struct Args {
     /// Number of threads (default: one per core).
     #[arg(long)]
     pub jobs: Option<usize>,
-    /// With --runs or --minutes: only simulations of a single node, which are six times as fast. These are every fourth
-    /// seed, from 4 × SEED on.
+    /// With --runs or --minutes: run only single-node simulations, which are six times as fast. They use every fourth
+    /// seed, starting at 4 × SEED.
     #[arg(long)]
     pub one_node: bool,
-    /// With --runs or --minutes: only simulations that request splits of shards.
+    /// With --runs or --minutes: run only simulations that request shard splits.
     #[arg(long, conflicts_with = "one_node")]
     pub splits: bool,
-    /// With --runs or --minutes: only simulations of slow links and disks.
+    /// With --runs or --minutes: run only simulations with slow links and disks.
     #[arg(long, conflicts_with_all = ["one_node", "splits"])]
     pub slow: bool,
-    /// With --runs or --minutes: only simulations with a node that is starved, flaps, or has stalled links or a slow disk.
+    /// With --runs or --minutes: run only simulations with an unhealthy node, which is starved, is flapping, or has
+    /// stalled links or a slow disk.
     #[arg(long, conflicts_with_all = ["one_node", "splits", "slow"])]
     pub sick: bool,
-    /// With --runs or --minutes: go on after a violation.
+    /// With --runs or --minutes: continue after a violation.
     #[arg(long)]
     pub keep_going: bool,
-    /// Break a guarantee of the simulated runtime on purpose, to test the checks.
+    /// Deliberately break one of the simulated runtime's guarantees, to verify that the checks detect it.
     #[arg(long, value_parser = sabotage)]
     pub sabotage: Option<Sabotage>,
-    /// Inject each known bug, one after another, and run up to --runs seeds until it is found (needs a build with
-    /// --features mutants)
+    /// Inject each known bug in turn, and try up to --runs seeds to detect it (requires a build with --features
+    /// mutants).
     #[arg(long, conflicts_with_all = ["sabotage", "minutes"])]
     pub mutants: bool,
-    /// With --mutants: only bugs whose names contain TEXT.
+    /// With --mutants: inject only the bugs whose names contain TEXT.
     #[arg(long, value_name = "TEXT", requires = "mutants")]
     pub only: Option<String>,
-    /// With --mutants: write the seed that finds each bug to FILE. Searches first try the seeds of src/mutant/seeds.txt.
+    /// With --mutants: write the seed that detects each bug to FILE. The seeds saved in src/mutant/seeds.txt are tried
+    /// first.
     #[arg(long, value_name = "FILE", requires = "mutants")]
     pub save_seeds: Option<std::path::PathBuf>,
 }
@@ -58,15 +61,15 @@ pub struct Args {
 /// The other simulators.
 #[derive(Debug, clap::Subcommand)]
 pub enum OtherWorld {
-    /// Simulates the Raft core alone: several replicas of several groups, with faults of networks, disks and operators.
+    /// Simulate only the Raft core: several groups of replicas, with network, disk and operator faults.
     Core(CoreArgs),
 }
 
-/// With --seed alone, runs that seed and prints every event. With --runs or --minutes, runs many seeds, from --seed
-/// (default 0) on.
+/// Given only --seed, the simulator runs that seed and prints every event. With --runs or --minutes, it runs many
+/// seeds, starting at --seed (default 0).
 #[derive(Debug, clap::Args)]
 pub struct CoreArgs {
-    /// Seed of the run, or of the first run.
+    /// The seed to run, or the first seed if there are several runs.
     #[arg(long)]
     pub seed: Option<u64>,
     /// Run this many seeds.
@@ -78,14 +81,14 @@ pub struct CoreArgs {
     /// Number of threads (default: one per core).
     #[arg(long)]
     pub jobs: Option<usize>,
-    /// Try every sequence of this many choices in a small cluster, instead of random ones
+    /// Search exhaustively instead of randomly: try every sequence of this many choices in a small cluster.
     #[arg(long, value_name = "CHOICES", conflicts_with_all = ["seed", "runs", "minutes", "mutants"])]
     pub every: Option<usize>,
     /// Shrink a failing run before it is printed.
     #[arg(long)]
     pub shrink: bool,
-    /// Inject each known bug of the core, one after another, and run up to --runs seeds until it is found (needs a
-    /// build with --features mutants)
+    /// Inject each known Raft core bug in turn, and try up to --runs seeds to detect it (requires a build with
+    /// --features mutants).
     #[arg(long, conflicts_with = "minutes")]
     pub mutants: bool,
 }

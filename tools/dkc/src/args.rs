@@ -153,7 +153,7 @@ pub struct PromptLine {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Human-readable: a bare number for a single key, or one `key<TAB>count` line per key for several
+    /// Human-readable: a bare number for a single key, or `key<TAB>count` lines for several keys
     Text,
     /// One line: an object for one key, an array of objects for several. Some programs (jq before 1.7, JavaScript)
     /// round counts above 2^53
@@ -238,8 +238,9 @@ pub enum Command {
         /// bound for the unlisted keys is printed to standard error. For exact results, use a namespace with periods
         /// and --periods.
         ///
-        /// The start of the window is rounded down to a whole minute; above 1h to a whole hour, and above 1d to a whole
-        /// day (UTC). So 61m can cover about 2 hours, and 25h about 2 days.
+        /// The start of the window is rounded down to a whole minute. For windows longer than 1h it is rounded down to
+        /// an hour, and for those longer than 1d, to a day (UTC). As a result, 61m can cover about 2 hours, and 25h
+        /// about 2 days.
         #[arg(long, value_name = "TIME", value_parser = nodes::parse_window)]
         last: Option<Duration>,
         /// Rank keys by their sum over N periods, ending with the current period or the one selected by --at
@@ -286,7 +287,7 @@ pub enum Command {
     /// A key is deleted when it expires. If KEY does not exist, the exit code is 4. Keys in a namespace with periods
     /// cannot have a TTL.
     Expire(ExpireArgs),
-    /// Print the seconds until KEY expires, rounded up, or `never` or `missing`
+    /// Print the TTL of KEY in seconds, rounded up; `never` if it has no TTL, `missing` if it does not exist
     ///
     /// JSON output contains the count and "ttl_millis", which is null if the key has no TTL.
     Ttl(TtlArgs),
@@ -331,7 +332,7 @@ pub enum Command {
     },
     /// Find out whether a request with an unknown outcome was applied, and cancel it if not
     ///
-    /// A request that has not been applied by then never will be. Without KEYs, all shards are queried. Given several
+    /// Once a request is cancelled, it can never be applied. Without KEYs, all shards are queried. Given several
     /// requests, the command prints how many of their increments were applied.
     Resolve {
         /// The request id that was printed with the unknown outcome; separate several ids with commas. `-` reads them
@@ -354,16 +355,17 @@ pub enum Command {
     ///
     /// Each occurrence is counted exactly once, even if connections break. With --session, this holds even if dkc
     /// itself is killed: run the same command again to resume. Once all input has been counted, running it again adds
-    /// nothing. The session refuses different input or a different field. If the input has only grown, the new part is
-    /// refused too, and dkc prints the command that counts it. `dkc session forget NAME` frees a name for reuse.
+    /// nothing. A session cannot be reused with different input or a different field. If data was appended to the
+    /// input, dkc refuses the new part and prints a command that you can run to count it. `dkc session forget NAME`
+    /// frees a name for reuse.
     ///
     /// Input from a pipe is sent within 100 ms of being read, so `tail -f log | dkc count` follows a growing log. With
     /// --session, it is sent in batches of 4,096 keys instead. Ctrl-C waits for in-flight requests and prints how to
     /// resume; a second Ctrl-C exits immediately.
     ///
-    /// Files are read as UTF-8, or as UTF-16 if they have its byte order mark; lines may contain any bytes. gzip and
-    /// zstd files are decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives are
-    /// refused. All files are checked first: if one cannot be opened or lacks the field, nothing is counted.
+    /// Files are read as UTF-8, or as UTF-16 if they start with a UTF-16 byte order mark; lines may contain any bytes.
+    /// gzip and zstd files are decompressed (zstd with a window of up to 128 MiB). Other compressed files and archives
+    /// are refused. All files are checked first: if one cannot be opened or lacks the field, nothing is counted.
     #[command(after_long_help = COUNT_EXAMPLES)]
     Count(CountArgs),
     /// Write all keys and their counts, one line per key
@@ -390,8 +392,9 @@ pub enum Command {
     /// row adds nothing.
     ///
     /// Each count is added exactly once. If an import is interrupted, run it again to resume. Importing the same
-    /// columns of the same content again adds nothing, regardless of the file's name and compression, unless you pass a
-    /// different --session. Reusing a --session for a different file or different columns is refused.
+    /// content again with the same columns adds nothing, even if the file was renamed or compressed differently. To add
+    /// it a second time, pass a different --session. Reusing a --session for a different file or different columns is
+    /// refused.
     ///
     /// In a namespace with periods, a file is added once per period, so a retry in the next period would add it again.
     /// If a job may be retried, pass --at with a date, or --session. A namespace's --min and --max do not apply to
@@ -402,8 +405,9 @@ pub enum Command {
     ///
     /// Clients can keep counting during a backup. Each key is saved with a count that it had at some moment during the
     /// backup, so the file contains everything that was acknowledged before it started. A named session that was open
-    /// or ran during the backup is in doubt: its name is printed, and a restored cluster refuses its job. Users are
-    /// included only if an admin takes the backup.
+    /// at any time during the backup is "in doubt", because the file may contain only some of its increments. Its name
+    /// is printed, and its job cannot be resumed on a restored cluster. Users are included only if an admin takes the
+    /// backup.
     #[command(after_long_help = backups::BACKUP_EXAMPLES)]
     Backup(BackupArgs),
     /// Restore all or part of a backup into a cluster of any size
@@ -413,8 +417,8 @@ pub enum Command {
     /// existing namespace keeps its other settings, such as --max. If a restore is interrupted, run it again to resume.
     /// Once it has finished, the same command adds nothing.
     ///
-    /// With --namespace, only that namespace is restored: all its periods, or the one selected by --at. Given several
-    /// files, each key is restored from its newest source.
+    /// With --namespace, only that namespace is restored: all its periods, or the one selected by --at. If you pass
+    /// several files, each key is restored from the one with the newest data for that key.
     #[command(after_long_help = backups::RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
     /// Manage namespaces: separate sets of counters, which can reset every hour, day, week or month and retain past
@@ -434,8 +438,8 @@ pub enum Command {
     /// shard, role, term, last index, commit index, applied index, keys, memory in bytes, index of the newest
     /// checkpoint.
     Status {
-        /// Print full details of each store, as is done for a single node. In a large cluster, also list the healthy
-        /// nodes and shards
+        /// Print full details of each store, which is the default for a single node. In a large cluster, also list the
+        /// healthy nodes and shards
         #[arg(long)]
         details: bool,
         /// Print the nodes every second, with the moves in progress and anything that is currently blocked. The output
@@ -446,10 +450,10 @@ pub enum Command {
     },
     /// Print the most requested keys of all namespaces, with their shards and approximate rates
     ///
-    /// Each node samples the keys that its clients increment or read, including those in Redis commands and those
-    /// refused at a bound. Requires the admin permission. The exit code is 1 if nodes are left out because they do not
-    /// respond or are older than 0.7.0. --namespace has no effect. CSV output: namespace, key, shard, requests per
-    /// second.
+    /// Each node samples the keys that its clients increment or read, including those in Redis commands and those whose
+    /// increments were refused by a bound. Requires the admin permission. The exit code is 1 if nodes are left out
+    /// because they do not respond or are older than 0.7.0. --namespace has no effect. CSV output: namespace, key,
+    /// shard, requests per second.
     Hot(HotArgs),
     /// List, drain or remove the nodes of the cluster
     #[command(subcommand)]
@@ -498,7 +502,7 @@ pub enum Cluster {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Print what would move if nodes left or joined, how long it would take, and what would not be possible
+    /// Preview adding or removing nodes: what would move, how long it would take, and what is not possible
     ///
     /// This is a dry run and changes nothing. The exit code is 1 if part of the plan is not possible. New nodes are
     /// assumed to have as many stores as most existing nodes. CSV output: replicas, bytes, bytes that the busiest store
@@ -714,13 +718,13 @@ pub struct InspectCheckpointArgs {
 /// The format of a file with counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum FileFormat {
-    /// `key,count`, as written by -o csv (RFC 4180). Backslashes are literal, unless every backslash in a key is part
-    /// of an escape as `dkc` writes them
+    /// `key,count`, as written by -o csv (RFC 4180). A key is unescaped only if all its backslashes belong to escape
+    /// sequences that `dkc` would write; otherwise they are literal
     Csv,
     /// Objects with `key` or `key_base64`, and `count`, as written by -o json; a count may be a string
     Json,
-    /// `key<TAB>count`, as written by -o text, or the output of `uniq -c`; keys as in CSV. Other separators and JSON
-    /// lines are detected
+    /// `key<TAB>count`, as written by -o text, or the output of `uniq -c`; backslashes are treated as in CSV. Other
+    /// separators and JSON lines are detected
     Text,
 }
 

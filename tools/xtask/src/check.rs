@@ -9,16 +9,16 @@ use std::path::Path;
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
-/// Runs everything that a change must pass: format, lints, dependency rules, tests, documentation, licences.
+/// Run all checks that a change must pass: formatting, lints, dependency rules, tests, documentation and licences.
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// Skips the tests, if they have run already.
+    /// Skip the tests, for example because you have already run them.
     #[arg(long)]
     no_test: bool,
-    /// Skips these steps.
+    /// Skip these steps.
     #[arg(long, value_name = "STEP", num_args = 1.., value_parser = STEPS.map(|(name, _)| name))]
     skip: Vec<String>,
-    /// Runs only these steps.
+    /// Run only these steps.
     #[arg(value_parser = STEPS.map(|(name, _)| name))]
     steps: Vec<String>,
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use std::fs;
 use std::path::Path;
 
-/// Generates the Rust code from the schema. Needs flatc.
+/// Generate Rust code from the schema. Requires flatc.
 #[derive(clap::Args)]
 pub(crate) struct Flags {}
 

@@ -22,14 +22,14 @@ const DEBIAN: [(&str, &str); 4] = [
 /// The unit test that writes the view of a large cluster.
 const LARGE_VIEW_TEST: &str = "the_view_of_100_nodes_and_1000_shards";
 
-/// Type-checks and lints the console's script, and tests the page in Chromium against real clusters. Installs Chromium
-/// and Node on Debian. Leaves screenshots in target/console/screenshots.
+/// Type-check and lint the console's script, and test the page in Chromium against real clusters. On Debian, this
+/// installs Chromium and Node. Screenshots are saved in target/console/screenshots.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Makes the screenshot for the README instead, with a release build. It counts for two and a half minutes.
+    /// Take the README's screenshot instead, using a release build. This generates load for two and a half minutes.
     #[arg(long)]
     screenshot: bool,
-    /// Formats the scripts instead.
+    /// Format the scripts instead.
     #[arg(long, conflicts_with = "screenshot")]
     format: bool,
 }

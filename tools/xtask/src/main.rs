@@ -42,7 +42,7 @@ use package::libdkc;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// The maintenance tasks of this repository.
+/// Maintenance tasks for this repository.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", version)]
 struct Flags {

@@ -4,10 +4,10 @@ use crate::process::cargo;
 use anyhow::Result;
 use clap::Args;
 
-/// Makes man pages and shell completions of all programs.
+/// Generate man pages and shell completions for all binaries.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Output folder.
+    /// Output directory.
     #[arg(default_value = "target/manual")]
     folder: String,
 }

@@ -19,10 +19,10 @@ const DASHBOARD: &str = "tools/monitoring/dashboard.json";
 /// How long the server may take for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Checks the alerts, their tests, the dashboard's queries and the metrics of a server with promtool.
+/// Use promtool to check the alerts and their tests, the dashboard's queries, and a server's metrics.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Uses this `dkc-server`, instead of building one.
+    /// Use this `dkc-server` binary instead of building one.
     #[arg(long, value_name = "FILE")]
     server: Option<PathBuf>,
 }

@@ -21,22 +21,23 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The programs that users get. The simulator is for developers.
 const PROGRAMS: [&str; 3] = ["dkc", "dkc-bench", "dkc-server"];
 
-/// Builds a Debian package with the server, and a tarball with a static `dkc`, in `target/package`. Both have libdkc.
+/// Build a Debian package with the server and a tarball with a static `dkc`, in `target/package`. Both include libdkc.
 ///
-/// The server is trained on this machine, and optimized with its profile (PGO). That needs the llvm-profdata of rustc's
-/// LLVM version: from rustup's component llvm-tools, in PATH, or named by LLVM_PROFDATA.
+/// The server is built with profile-guided optimization (PGO), using a training run on this machine. This requires an
+/// llvm-profdata that matches rustc's LLVM version. Install rustup's llvm-tools component, put the binary in PATH, or
+/// point LLVM_PROFDATA at it.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Builds only this.
+    /// Build only this artifact.
     #[arg(long)]
     only: Option<Part>,
-    /// Packs the slow programs of `cargo test`, which saves the release build. Only for trying the package.
+    /// Skip the release build, and package the slow binaries from `cargo test`. Use this only to try out the package.
     #[arg(long)]
     dev: bool,
-    /// Does not train the server. The build is faster, and the server slower.
+    /// Skip profile-guided optimization. The build is faster, but the server is slower.
     #[arg(long)]
     no_pgo: bool,
-    /// Checks the Debian package with lintian and systemd-analyze, and runs the C samples with it.
+    /// Check the Debian package with lintian and systemd-analyze, and run the C samples against it.
     #[arg(long)]
     check: bool,
 }
@@ -45,7 +46,7 @@ pub(crate) struct Flags {
 enum Part {
     Deb,
     Tarball,
-    /// No archive, only the three programs in `target/package/programs`.
+    /// Only the three binaries, in `target/package/programs`, without an archive.
     Programs,
 }
 

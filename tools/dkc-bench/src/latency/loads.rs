@@ -45,7 +45,7 @@ pub(crate) enum Load {
     LargeBatches,
     /// Pipelines of 20 ZINCRBY at the top of the hour, on --sets sorted sets that have been busy for an hour
     Hour,
-    /// Like hour, but later, and until the first node has written a checkpoint for each shard
+    /// Like `hour`, but starts after the top of the hour, and runs until the first node has checkpointed every shard
     Checkpoints,
     /// TopK(10,000) of --keys equal counts, one request at a time
     TopEqual,

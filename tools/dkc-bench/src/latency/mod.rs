@@ -57,12 +57,12 @@ pub(crate) struct LatencyArgs {
     #[arg(value_parser = value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
 
-    /// Number of sorted sets in the workloads hour and checkpoints
+    /// Number of sorted sets in the `hour` and `checkpoints` workloads
     #[arg(long, value_name = "N", default_value_t = 250)]
     #[arg(value_parser = value_parser!(u64).range(1..=NAMESPACES_MAX as u64))]
     sets: u64,
 
-    /// Duration of each workload, in seconds; count, checkpoints, expiry and delete run to completion
+    /// Duration of each workload, in seconds; `count`, `checkpoints`, `expiry` and `delete` always run to completion
     #[arg(long, value_name = "SECONDS", value_parser = parse_timeout, default_value = "5")]
     seconds: Duration,
 

@@ -45,11 +45,11 @@ pub(crate) struct LargeArgs {
     #[arg(long, value_enum, default_value = "numbered")]
     kind: Kind,
 
-    /// Batched increments of 1,000 hot keys; 0 skips the step [default: as many as --keys]
+    /// Number of batched increments, spread over 1,000 hot keys; 0 skips the step [default: as many as --keys]
     #[arg(long, value_name = "N")]
     hot: Option<u64>,
 
-    /// Increments of the hot keys, one at a time; 0 skips the step
+    /// Number of increments sent to the hot keys one at a time; 0 skips the step
     #[arg(long, value_name = "N", default_value_t = 40_000)]
     singles: u64,
 

@@ -56,9 +56,9 @@ pub struct RestoreArgs {
     /// Which source to use when the newest one has lost data and an older one is complete
     #[arg(long, value_name = "SOURCE", value_parser = preference())]
     pub prefer: Option<Prefer>,
-    /// Skip what cannot be restored instead of refusing: hash ranges that no file covers, periods in the future or
-    /// beyond a reduced retention, users if you are not logged in as an admin, and event ids if the cluster needs an
-    /// upgrade
+    /// Skip anything that cannot be restored, instead of refusing the restore. This applies to hash ranges that no file
+    /// covers, future periods, periods that are too old because retention was lowered, users (unless you are logged in
+    /// as an admin), and event ids (if the cluster needs an upgrade)
     #[arg(long)]
     pub partial: bool,
     #[command(flatten)]

@@ -45,8 +45,8 @@ pub struct FieldArgs {
     ///
     /// Fields are numbered as in awk, separated by runs of spaces. In CSV and TSV, the number selects a column.
     ///
-    /// A name is a column in the header of a table, a field of a W3C or Zeek log, a field of JSON lines, or a part of
-    /// an access log in common or combined format: host (a virtual host before the client), client, user, time,
+    /// A name can refer to a column in a table's header, a field of a W3C or Zeek log, a field of JSON lines, or a part
+    /// of an access log in common or combined format: host (a virtual host before the client), client, user, time,
     /// request, method, url, path (the url without its query), protocol, status, bytes, referer, agent.
     ///
     /// JSON fields are written as in jq: `request.path`, or `tags[0]` for the first element of an array. An array with

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 #[derive(clap::Args, Debug)]
 pub struct EventArgs {
-    /// Event id for deduplication, 1 to 256 bytes. If KEY has already seen this id, nothing changes and the current
-    /// count is printed (JSON: "new" is false). In a namespace with periods, pass the event's time with --at
+    /// Event id for deduplication, 1 to 256 bytes. If this id was already used with KEY, nothing changes and the
+    /// current count is printed (JSON: "new" is false). In a namespace with periods, pass the event's time with --at
     #[arg(long, conflicts_with_all = ["saturate", "ttl"])]
     pub id: Option<OsString>,
     /// Minimum time for which the id is remembered, in seconds or with a unit (90m, 7d); 24h by default, 35d at most

@@ -114,7 +114,7 @@ pub struct PlanArgs {
     /// Nodes that would leave, by number or address
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     pub without: Vec<String>,
-    /// Nodes that would join: their number and the counter memory of each, such as 2x8GiB
+    /// Nodes that would join: how many, and how much memory each has for counters, such as 2x8GiB
     #[arg(long = "with", value_name = "COUNTxMEMORY", value_delimiter = ',', value_parser = parse_nodes)]
     pub joining: Vec<NewNodes>,
 }

@@ -111,7 +111,7 @@ pub enum NamespaceCommand {
     },
     /// Print all namespaces with their settings
     List,
-    /// Delete all keys of namespaces in one step, however many there are
+    /// Delete all keys in the given namespaces in one step, regardless of the number of keys
     Clear {
         /// The namespaces to clear
         #[arg(required = true, value_name = "NAME")]

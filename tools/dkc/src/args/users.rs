@@ -33,11 +33,12 @@ pub enum UserCommand {
         /// A permission to grant; can be repeated
         #[arg(long, required = true, value_name = "RIGHT", value_delimiter = ',', value_parser = right_parser())]
         may: Vec<Right>,
-        /// Restrict read, count and manage to this namespace; can be repeated. A trailing * matches any suffix. If this
-        /// is the user's only namespace, a Redis login selects it
+        /// Restrict the read, count and manage permissions to this namespace; can be repeated. A trailing * matches any
+        /// suffix. If this is the user's only namespace, a Redis login selects it
         #[arg(short = 'n', long, value_name = "NAME")]
         namespace: Vec<String>,
-        /// Restrict read, count and manage to the default namespace, or allow it in addition to --namespace
+        /// Restrict the read, count and manage permissions to the default namespace, plus any namespaces given with
+        /// --namespace
         #[arg(long)]
         default_namespace: bool,
     },

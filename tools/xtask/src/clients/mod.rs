@@ -28,31 +28,31 @@ type Check = fn(&Fixture) -> Result<()>;
 const LANGUAGES: &[(&str, Check)] =
     &[("dkc", table::check_dkc), ("rust", table::check_rust), ("c", c::run), ("python", python::run), ("go", go::run)];
 
-/// Tests the native clients against a plain and a secure cluster, also while leaders are killed. Installs the tools on
-/// Debian. DKC_PROGRAMS can name a folder with `dkc-server`, `dkc` and `dkc-table-runner`, and DKC_LIBRARY
-/// the prefix of an installed libdkc.
+/// Test the native clients against a plaintext cluster and a secure one, including while leaders are being killed. On
+/// Debian, this installs the required tools. To use existing builds, set DKC_PROGRAMS to a directory containing
+/// `dkc-server`, `dkc` and `dkc-table-runner`, and DKC_LIBRARY to the prefix of an installed libdkc.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Tests only these clients.
+    /// Test only these clients.
     #[arg(value_parser = clap::builder::PossibleValuesParser::new(LANGUAGES.iter().map(|(name, _)| *name)))]
     languages: Vec<String>,
-    /// Increments of each client while leaders are killed, on each cluster.
+    /// Number of increments that each client sends to each cluster while leaders are being killed.
     #[arg(long, default_value_t = 100_000)]
     increments: u32,
-    /// Runs this command with the clusters instead, in the root of the repository.
+    /// Run this command against the clusters instead of the tests. It runs in the repository root.
     #[arg(long, num_args = 1.., allow_hyphen_values = true, value_name = "COMMAND", conflicts_with = "languages")]
     exec: Vec<String>,
-    /// Measures each client instead, with one caller and with many, on release builds. DKC_PROGRAMS then needs
-    /// `dkc-server`, `client_cpu` and `client_callers`.
+    /// Benchmark release builds of the clients instead, with one caller and with many. If DKC_PROGRAMS is set, that
+    /// directory must contain `dkc-server`, `client_cpu` and `client_callers`.
     #[arg(long, conflicts_with_all = ["languages", "exec"])]
     bench: bool,
-    /// How long the benchmark measures, not counting its builds.
+    /// Duration of the benchmark in seconds, excluding build time.
     #[arg(long, default_value_t = 180, requires = "bench")]
     seconds: u64,
-    /// The stores of the benchmark's single server.
+    /// Number of stores on the benchmark's standalone server.
     #[arg(long, default_value_t = 1, requires = "bench")]
     stores: u16,
-    /// The numbers of callers that share a client in the benchmark.
+    /// How many callers share a client in the benchmark; each value is measured separately.
     #[arg(long, default_value = "50,500", value_delimiter = ',', requires = "bench")]
     callers: Vec<NonZeroU64>,
 }

@@ -4,24 +4,24 @@ use super::{Fixture, go, install_packages, python};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-/// Checks that event ids keep counts exact while applications and servers are killed, and that counts are wrong without
-/// ids. Runs metering jobs in Python, Go and the Redis protocol, and a consumer of Redis streams. Installs the tools on
-/// Debian. DKC_PROGRAMS and DKC_LIBRARY are as for `clients`.
+/// Check that event ids keep counts exact while applications and servers are being killed, and that counts are wrong
+/// without ids. This runs a Redis streams consumer and metering jobs that use Python, Go and the Redis protocol. On
+/// Debian, it installs the required tools. DKC_PROGRAMS and DKC_LIBRARY work as they do for `clients`.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Runs only this test.
+    /// Run only this test.
     #[arg(value_parser = ["metering", "consumer"])]
     only: Option<String>,
-    /// Events of each metering job. One in twenty comes twice.
+    /// Number of events per metering job. One in twenty is delivered twice.
     #[arg(long, default_value_t = 5_000)]
     events: u32,
-    /// Entries of the streams. The consumer needs about 4,000 for each kill.
+    /// Number of stream entries. Allow about 4,000 for each time the consumer is killed.
     #[arg(long, default_value_t = 200_000)]
     entries: u32,
-    /// Kills of each job and of the consumer.
+    /// How many times to kill each job and the consumer.
     #[arg(long, default_value_t = 50)]
     kills: u32,
-    /// Chooses the events and the kills.
+    /// Random seed for the events and the kills.
     #[arg(long, default_value_t = 1)]
     seed: u32,
 }

@@ -6,42 +6,44 @@ use anyhow::Result;
 use clap::Args;
 use std::path::PathBuf;
 
-/// Kills, suspends, partitions, adds and removes nodes of clusters under load, splits their shards, cuts single links, sets
-/// clocks wrong, and checks every answer against the logs. Wrong clocks need libfaketime.
+/// Inject faults into clusters under load, and check every reply against the logs. The test kills, suspends,
+/// partitions, adds and removes nodes. It also splits shards, cuts individual links and skews clocks. Clock skew
+/// requires libfaketime.
 #[derive(Args)]
 pub(crate) struct Chaos {
     /// Duration in minutes.
     #[arg(long, value_name = "N", default_value_t = 10)]
     minutes: u64,
-    /// Number of nodes of each cluster.
+    /// Number of nodes per cluster.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     nodes: u8,
-    /// Number of stores of each node.
+    /// Number of stores per node.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
     stores: u8,
-    /// Seed of the random faults.
+    /// Random seed for the faults.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// Begins every third round with the first release, and upgrades it during the faults. Needs the whole git history.
+    /// Start every third round on the first release, and upgrade the cluster while faults are being injected. Requires
+    /// the full git history.
     #[arg(long)]
     mixed_versions: bool,
-    /// Writes until the logs reuse their files before each fault. Clients then check their own counts, and no
-    /// nodes join or leave.
+    /// Before each fault, write until the logs wrap and reuse their files. In this mode, clients check their own
+    /// counts, and no nodes join or leave.
     #[arg(long, conflicts_with_all = ["mixed_versions", "round_trip", "mbit"])]
     wrapped_logs: bool,
-    /// Uses the `dkc-server` of the first release in this folder instead of building it.
+    /// Take the first release's `dkc-server` from this directory instead of building it.
     #[arg(long, value_name = "DIR", requires = "mixed_versions")]
     older_programs: Option<PathBuf>,
-    /// Tests the `dkc-server` in this folder instead of making a release build.
+    /// Test the `dkc-server` in this directory instead of making a release build.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Gives all links between nodes this round-trip time, in milliseconds.
+    /// Round-trip time of every link between nodes, in milliseconds.
     #[arg(long, value_name = "N")]
     round_trip: Option<u16>,
-    /// Gives each link between nodes this bandwidth, in Mbit/s.
+    /// Bandwidth of each link between nodes, in Mbit/s.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     mbit: Option<u16>,
-    /// Gives the nodes these disk back ends in turn; `uring,threads` makes a mixed cluster.
+    /// Disk backends, assigned to nodes round-robin; `uring,threads` creates a mixed cluster.
     #[arg(long, value_name = "MODE,...", value_delimiter = ',', env = "DKC_IO", default_value = "auto", value_parser = ["auto", "uring", "threads"])]
     io: Vec<String>,
 }

@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-/// Fuzzes decoders, gateway, recovery and checkpoints. Needs cargo-fuzz and a C++ compiler.
+/// Fuzz the decoders, the gateway, recovery and checkpoints. Requires cargo-fuzz and a C++ compiler.
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// Minutes for each target.
+    /// How long to fuzz each target, in minutes.
     #[arg(long, value_name = "N", default_value_t = 5)]
     minutes: u64,
-    /// Plants a fault in each target, which the fuzzer must find within a minute. This tests the checks.
+    /// Test the checks themselves: inject a fault into each target, which the fuzzer must find within a minute.
     #[arg(long, conflicts_with_all = ["minutes", "minimize"])]
     canary: bool,
-    /// Adds inputs from earlier runs that cover new code to the committed corpus, instead of fuzzing.
+    /// Instead of fuzzing, add inputs from earlier runs to the committed corpus if they cover new code.
     #[arg(long, conflicts_with = "minutes")]
     minimize: bool,
-    /// Fuzzes only these targets.
+    /// Fuzz only these targets.
     targets: Vec<String>,
 }
 

@@ -23,26 +23,27 @@ const FAILURE_LINES_MAX: usize = 30;
 /// The exit code of `timeout` when the time is over.
 const TIMED_OUT: i32 = 124;
 
-/// Runs every ignored test, the long forms of other tests, and the instruction counts. Goes on after a failure, and
-/// prints one table. Needs root and an idle machine, and installs missing programs on Debian.
+/// Run all ignored tests, the long versions of other tests, and the instruction count checks. The run continues after a
+/// failure, and prints the results in one table. Requires root and an idle machine. On Debian, this installs any
+/// missing tools.
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// Runs only the tests whose names contain one of these.
+    /// Run only the tests whose names contain one of these strings.
     #[arg(value_name = "FILTER")]
     filters: Vec<String>,
-    /// Leaves out the tests whose names contain one of these.
+    /// Skip the tests whose names contain one of these strings.
     #[arg(long, value_name = "FILTER", num_args = 1..)]
     skip: Vec<String>,
-    /// Only prints the names of the tests, and the variables that set their sizes.
+    /// List the tests and the variables that set their sizes, without running them.
     #[arg(long)]
     list: bool,
-    /// Stops a test after this many minutes.
+    /// Timeout per test, in minutes.
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     minutes_max: u32,
-    /// Tests `dkc-server`, `dkc` and `dkc-bench` in this folder instead of building them.
+    /// Test the `dkc-server`, `dkc` and `dkc-bench` in this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Takes `dkc-server` and `dkc` of each release from a folder like DIR/5ab3e40 instead of building them.
+    /// Take each release's `dkc-server` and `dkc` from a directory such as DIR/5ab3e40 instead of building them.
     #[arg(long, value_name = "DIR")]
     releases: Option<PathBuf>,
 }

@@ -5,16 +5,16 @@
 use crate::process::cargo;
 use anyhow::Result;
 
-/// Injects each known bug, and runs the simulator until it finds the bug.
+/// Inject each known bug, and run the simulator until it finds the bug.
 #[derive(clap::Args)]
 pub(crate) struct Flags {
-    /// Only the bugs that one of the simulators must find: that of whole nodes, or that of the Raft core.
+    /// Inject only the bugs that this simulator must find: `node` simulates whole nodes, and `core` the Raft core.
     #[arg(long, value_enum)]
     world: Option<World>,
-    /// Runs of the simulator of whole nodes, at most, for each bug.
+    /// Maximum runs per bug in the node simulator.
     #[arg(long, value_name = "N", default_value_t = 5_000)]
     runs: u64,
-    /// Runs of the simulator of the Raft core, at most, for each bug. They are much shorter.
+    /// Maximum runs per bug in the Raft core simulator, whose runs are much shorter.
     #[arg(long, value_name = "N", default_value_t = 50_000)]
     core_runs: u64,
     /// Seed of the first run.

@@ -25,13 +25,14 @@ pub(super) const RELEASES: [&str; 10] = [
 /// It needs the `dkc` of every release, so only `cargo xtask long` runs it.
 pub(super) const GROWTH_TEST: &str = "upgrade::growth::";
 
-/// Upgrades a cluster of each release under load, downgrades one node in between, adds a node, and checks every count.
+/// Test upgrading from each release: upgrade a cluster under load, downgrade one node along the way, add a node, and
+/// check every count.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Tests only the upgrade from the latest release.
+    /// Test only the upgrade from the latest release.
     #[arg(long, conflicts_with = "programs")]
     latest: bool,
-    /// Tests only the `dkc-server` in this folder, and builds no release.
+    /// Test only the upgrade from the `dkc-server` in this directory, instead of building earlier releases.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
 }

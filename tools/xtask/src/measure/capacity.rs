@@ -13,22 +13,22 @@ use std::fs;
 /// Where the profiles are written.
 const PROFILES: &str = "target/capacity";
 
-/// Counts the instructions for a key or a request in clusters of 3 to 100 nodes, with valgrind.
+/// Use valgrind to count the instructions per key or request in clusters of 3 to 100 nodes.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// The sizes of the cluster, ascending. Each node has one store.
+    /// Cluster sizes to measure with one store per node, in ascending order.
     #[arg(long, value_delimiter = ',', default_value = "3,10,30,100")]
     nodes: Vec<String>,
-    /// Found a cluster of each size with 4 shards a store, instead of letting the planner grow one.
+    /// Create a new cluster of each size, with 4 shards per store, instead of letting the planner grow one cluster.
     #[arg(long)]
     founded: bool,
-    /// The sizes of the clusters whose nodes have several stores, ascending.
+    /// Cluster sizes to measure with several stores per node, in ascending order.
     #[arg(long, value_delimiter = ',', default_value = "3,10,30")]
     large_nodes: Vec<String>,
-    /// The stores of each of those nodes.
+    /// Number of stores per node for --large-nodes.
     #[arg(long, default_value = "8")]
     stores: String,
-    /// The numbers of shards at which the cost of a part is counted.
+    /// Shard counts at which to measure the cost of a part (the portion of a request that goes to one shard).
     #[arg(long, value_delimiter = ',', default_value = "192,1536")]
     shards: Vec<String>,
 }

@@ -15,27 +15,28 @@ const LATENCY_CHART: &str = "benches/latency.svg";
 const LATENCY_RESULTS: &str = "latency.json";
 const LATENCY_LOADS: &str = "steady,new-keys,old-keys,large-batches";
 
-/// Runs `dkc-bench compare` against a release build, redis-server and valkey-server (from PATH), prints its tables, and
-/// draws benches/compare.svg. Use a quiet machine.
+/// Run `dkc-bench compare` against a release build, redis-server and valkey-server (from PATH), print its tables, and
+/// draw benches/compare.svg. Use an idle machine.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Duration of the measurement, in seconds. In a shorter one, a few stalls decide the p99 of a round.
+    /// Duration of the measurement, in seconds. If it is shorter than the default, a few stalls can dominate a round's
+    /// p99 latency.
     #[arg(long, value_name = "N", default_value_t = 210)]
     seconds: u32,
-    /// Turns of each server for each load.
+    /// Number of rounds per workload; every server has one turn in each.
     #[arg(long, value_name = "N", default_value_t = 5)]
     rounds: u32,
-    /// Number of distinct keys, and of members of the sorted set.
+    /// Number of distinct keys, which is also the size of the sorted set.
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     keys: u64,
-    /// Instead, runs `dkc-bench latency` on one node, and draws benches/latency.svg.
+    /// Instead, run `dkc-bench latency` on one node, and draw benches/latency.svg.
     #[arg(long, conflicts_with_all = ["seconds", "rounds", "keys"])]
     latency: bool,
-    /// Measures a freshly started dkc, and leaves the chart as it is. By default, it is first warmed up
-    /// until every store's log has wrapped.
+    /// Measure a freshly started dkc, and leave the chart unchanged. By default, dkc is first warmed up until every
+    /// store's log has wrapped.
     #[arg(long)]
     fresh: bool,
-    /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
+    /// Use the `dkc-server` and `dkc-bench` in this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
 }

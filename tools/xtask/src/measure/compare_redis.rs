@@ -60,27 +60,27 @@ const LOADS: [Load; 12] = [
     Load { command: "ZREVRANGE set 0 9 WITHSCORES", pipeline: 1, multiple: 1, fill: Some((INCREMENT_LEADER, 100_000)) },
 ];
 
-/// Compares a release build with redis-server and valkey-server (appendfsync always), by redis-benchmark with 50
-/// connections. Takes these programs from PATH; Valkey is optional.
+/// Compare a release build with redis-server and valkey-server (appendfsync always), using redis-benchmark with 50
+/// connections. These binaries are looked up in PATH; Valkey is optional.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Turns of each server for each load.
+    /// Number of rounds per workload; every server has one turn in each.
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Requests in a turn without a pipeline. With one there are 6 to 16 times as many.
+    /// Requests per turn for workloads without pipelining. Pipelined workloads send 6 to 16 times as many.
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1_000..100_000_000))]
     requests: u64,
-    /// Measures only the loads with these commands. EVAL is the script of a rate limiter. For CL.THROTTLE, the peers run a
-    /// script.
+    /// Measure only the workloads that use these commands. EVAL runs a rate limiter script. For CL.THROTTLE, Redis and
+    /// Valkey run an equivalent script.
     #[arg(long, value_name = "COMMAND,...", value_delimiter = ',', value_parser = ["INCRBY", "GET", "EVAL", "CL.THROTTLE", "SET", "ZINCRBY"])]
     only: Vec<String>,
-    /// Uses the `dkc-server` and `dkc-bench` in this folder instead of building them.
+    /// Use the `dkc-server` and `dkc-bench` in this directory instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// Instead, runs `dkc-bench compare` on three nodes, beside Redis and Valkey with two replicas each.
+    /// Run `dkc-bench compare` instead, to compare a three-node cluster with Redis and Valkey, each with two replicas.
     #[arg(long, conflicts_with_all = ["requests", "only"])]
     replicated: bool,
-    /// Measures a freshly started dkc. By default, it is first warmed up until every store's log has wrapped.
+    /// Measure a freshly started dkc. By default, it is first warmed up until every store's log has wrapped.
     #[arg(long)]
     fresh: bool,
 }

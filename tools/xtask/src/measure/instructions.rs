@@ -31,20 +31,22 @@ const IDLE_SECONDS: u64 = 4;
 /// Dividing a table of 10 million keys takes at most this many instructions.
 const DIVIDE_INSTRUCTIONS_MAX: u64 = 20_000_000;
 
-/// Counts the instructions, allocations, log entries and messages of requests on three nodes, with valgrind. Fails if
-/// there are more than before.
+/// Use valgrind to measure what requests cost on three nodes: instructions, allocations, log entries and messages.
+/// Fails if a count exceeds its committed value by more than a small tolerance.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Writes the new counts to `benches/instructions.txt`.
+    /// Write the new counts to `benches/instructions.txt`.
     #[arg(long)]
     save: bool,
-    /// Instead, compares the bytes and instructions of 1,000 idle groups with those of groups that never slow down.
+    /// Instead, compare the bytes and instructions that 1,000 idle Raft groups use when they slow down and when they
+    /// keep running at full rate.
     #[arg(long, conflicts_with = "save")]
     idle: bool,
-    /// Instead, counts the instructions of dividing 10 million keys between the children of a shard.
+    /// Instead, count the instructions needed to divide 10 million keys between a shard's children when it splits.
     #[arg(long, conflicts_with_all = ["save", "idle"])]
     divide: bool,
-    /// Instead, counts the longest turn under each load, also with four times the keys, shards or namespaces.
+    /// Instead, count the instructions in the longest event loop turn under each workload, and repeat with four times
+    /// as many keys, shards or namespaces.
     #[arg(long, conflicts_with_all = ["save", "idle", "divide"])]
     turns: bool,
 }

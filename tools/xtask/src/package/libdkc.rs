@@ -13,13 +13,13 @@ pub(crate) const SOURCES: &str = "tools/clients/c";
 pub(super) const SAMPLES: [&str; 2] = ["quota.c", "event_loop.cpp"];
 pub(super) const SONAME: &str = "libdkc.so.0";
 
-/// Builds the C library, and installs `include/dkc.h`, `lib/libdkc.so`, `lib/libdkc.a` and `lib/pkgconfig/dkc.pc`.
+/// Build the C library, and install `include/dkc.h`, `lib/libdkc.so`, `lib/libdkc.a` and `lib/pkgconfig/dkc.pc`.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Where to install, as an absolute path or from the root of the repository. The folder can be moved later.
+    /// Installation directory, either absolute or relative to the repository root. It can be moved later.
     #[arg(long, value_name = "DIR", default_value = "target/libdkc")]
     prefix: PathBuf,
-    /// Builds a slow library from what `cargo test` has compiled. Only for tests.
+    /// Reuse what `cargo test` has compiled. The resulting library is slow, so use it only for tests.
     #[arg(long)]
     dev: bool,
 }
