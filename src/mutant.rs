@@ -456,6 +456,7 @@ pub const CAUGHT_BY_TESTS: &[Mutant] = &[
     Mutant { name: "pause-within-a-term-not-noticed", what: "only an election makes a controller doubt its time" },
     Mutant { name: "holdover-time-withheld", what: "a controller passes on no time that a majority has not confirmed" },
     Mutant { name: "holdover-sets-clocks-back", what: "a paused controller sets clocks back while a node is down" },
+    Mutant { name: "tie-won-before-most-have-voted", what: "one late reply lets the controller's clock jump spread" },
     Mutant { name: "first-reply-sets-the-time", what: "a starting node takes a paused node's time if it comes first" },
     Mutant { name: "one-round-is-one-moment", what: "a fault that moves between two replies sets the first time" },
     Mutant { name: "corrected-clocks-still-vote", what: "clocks that were wrong in turn count as a majority" },

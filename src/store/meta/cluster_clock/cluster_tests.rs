@@ -112,6 +112,27 @@ fn with_two_of_five_nodes_down_the_other_two_outvote_a_clock_that_has_jumped() {
 }
 
 #[test]
+fn a_lost_vote_does_not_let_a_jump_spread_while_two_of_five_nodes_are_down() {
+    let check = || {
+        let (mut cluster, [controller, second, third, down @ ..]) = start_nodes::<5>();
+        cluster.down.extend(down);
+        cluster.advance(7 * SECOND);
+        cluster.lose(move |sent| {
+            sent.from == third && matches!(sent.message, PeerMessage::Control(ControlMessage::ClockReply(_)))
+        });
+        cluster.hosts[controller].clock_shift_micros = 3_600 * SECOND as i64;
+        assert_stay_correct(&mut cluster, &[second, third], 8 * SECOND);
+
+        cluster.heal();
+        cluster.down.clear();
+        assert_stay_correct(&mut cluster, &[second, third], 6 * SECOND);
+        assert_eq!(error(&cluster, controller), Some(0));
+    };
+    check();
+    assert_caught("tie-won-before-most-have-voted", check);
+}
+
+#[test]
 fn another_paused_node_is_corrected_even_while_a_node_is_down() {
     for is_down in [false, true] {
         let (mut cluster, [controller, paused, third]) = start();

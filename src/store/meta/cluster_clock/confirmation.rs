@@ -109,13 +109,16 @@ impl Confirmation {
         let is_plausible =
             |time: ClockBounds| median.is_none_or(|median| median.gap_micros(time) <= CLOCK_SKEW_MICROS_MAX);
 
-        // Without a majority, the nodes that reply vote with the time that they have. The later time wins a tie.
+        // Without a majority, the nodes that reply vote with the time that they have. The later time wins a tie. But the
+        // controller wins none until most nodes have voted, because a late reply may still outvote it.
         let times = fresh().filter_map(|sample| sample.cluster).filter(|time| is_plausible(*time));
         let (agreeing, rivals): (Vec<i64>, Vec<i64>) = times
             .map(|time| time.nearest(clock).micros_ahead_of(clock))
             .partition(|micros_ahead| micros_ahead.unsigned_abs() <= CLOCK_SKEW_MICROS_MAX);
         let has_later_rival = rivals.iter().any(|micros_ahead| *micros_ahead > 0);
-        let is_outvoted = rivals.len() + usize::from(has_later_rival) > agreeing.len() + 1;
+        let votes = 1 + agreeing.len() + rivals.len();
+        let lacks_votes = votes <= voters / 2 && !mutant!("tie-won-before-most-have-voted");
+        let is_outvoted = rivals.len() + usize::from(has_later_rival || lacks_votes) > agreeing.len() + 1;
 
         // A round does not end before some other node has replied. Any node that asks for the time can do that.
         let is_alone = bounds.len() < 2 && !mutant!("new-controller-trusts-its-time");
