@@ -279,6 +279,13 @@ impl World {
             let micros = self.prng.below(poll_micros);
             self.let_pass(micros)?;
         }
+
+        // The last move is from a node that stops replying, so the controller keeps the sample of its wrong clock.
+        self.let_pass(poll_micros)?;
+        let (corrected, node) = (self.clocks.faulty[0], random_member(self));
+        self.move_clock_fault(node);
+        self.suspend_process(corrected, SETTLE_POLLS * poll_micros);
+        self.let_pass(SETTLE_POLLS * poll_micros)?;
         self.repair_clocks();
         self.await_true_time()?;
         self.let_pass(SETTLE_POLLS * poll_micros)?;
@@ -504,7 +511,9 @@ mod tests {
     #[ignore = "takes long"]
     fn the_phase_with_clock_faults_passes_in_many_worlds_and_finds_injected_bugs() {
         shift_machines(400);
-        for mutant in ["new-controller-trusts-its-time", "pause-within-a-term-not-noticed"] {
+        for mutant in
+            ["new-controller-trusts-its-time", "pause-within-a-term-not-noticed", "corrected-clocks-still-vote"]
+        {
             assert_caught(mutant, || shift_machines(400));
         }
     }
