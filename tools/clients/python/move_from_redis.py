@@ -510,8 +510,14 @@ class Move:
             log(
                 f"keys that match {quoted(pattern)}: {count}" if count else f"warning: no key matches {quoted(pattern)}"
             )
-        if not matched and not self.options.after_loss and not self.may_be_empty():
-            raise ValueError("no key in Redis matches a pattern; if Redis has lost them, --after-loss lists them")
+        if not matched and not self.may_be_empty():
+            # Before anything is copied, a mistyped pattern must not pass for the first copy.
+            if not self.state.execute("SELECT 1 FROM counts WHERE copied IS NOT NULL LIMIT 1").fetchone():
+                raise ValueError("no key in Redis matches a pattern; check the patterns and the Redis URL")
+            if not self.options.after_loss or self.options.trust:
+                raise ValueError(
+                    "no key in Redis matches a pattern; if Redis has lost them, --after-loss without --trust lists them"
+                )
         log(f"keys in Redis that match a pattern: {matched}; others, which stay there: {others}")
 
         # A replica receives its primary's evictions as ordinary deletes, and does not count them.

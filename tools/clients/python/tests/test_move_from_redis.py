@@ -670,7 +670,17 @@ def test_a_restart_that_grants_info_and_leaves_redis_empty_deletes_nothing(site:
     site.server.restart()
     site.refuses("could not read INFO")
     assert site.move("copy", 1, AFTER_LOSS).keys() == {"a", "b"}
+    site.refuses("without --trust", f"{AFTER_LOSS} --trust *")
     assert site.counts("a", "b") == [1, 2]
+
+
+def test_a_run_that_finds_no_key_is_not_the_first_copy(site: Site) -> None:
+    site.move("copy", 2, AFTER_LOSS)
+    assert "check the patterns" in site.log
+    run(site.old, "SET a 5")
+    run(site.new, "SET a 3")
+    assert "before the first copy" in site.move("copy", 1)["a"]
+    assert site.counts("a") == [3]
 
 
 def test_a_bad_url_is_named_without_its_password(site: Site) -> None:
