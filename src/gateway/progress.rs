@@ -37,6 +37,9 @@ impl Gateway {
         match reply.body {
             // Stores answer these themselves; that says nothing about a leader.
             PartResult::Status(..) | PartResult::Level(_) => {}
+            // The links give these answers for a write or scan that they have lost, so the store may still be silent.
+            PartResult::Refused { code: ErrorCode::Unknown | ErrorCode::Unavailable }
+                if !mutant!("lost-writes-taken-for-answers") => {}
             PartResult::Counts { .. } | PartResult::Top { .. } => routes.read_answered(reply.shard),
             // A follower may have answered it.
             PartResult::Called(_) | PartResult::CallRefused { .. }

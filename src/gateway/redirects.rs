@@ -162,7 +162,7 @@ impl Gateway {
     pub fn leader_changed(&mut self, shard: ShardId, leader: StoreLocation) {
         // A child with a leader shows that its parent was split.
         self.router.routes.add_splits(self.view.config.founding_map.parent_of(shard));
-        self.router.routes.redirected(self.now, shard, Some(leader), Vec::new());
+        self.router.routes.announced(self.now, shard, leader);
         self.losses.note_leader(shard);
         self.in_flight.end_stall(shard);
         for part in self.timers.take_parts(shard) {

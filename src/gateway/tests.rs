@@ -380,6 +380,41 @@ fn a_replica_on_this_node_is_asked_about_a_silent_leader() {
     assert_eq!(asked(&mut subject, late + 1), hung, "one at a time");
 }
 
+/// A former leader with the wrong MTU loses writes, but still replies to pings, so the links keep sending to it.
+#[test]
+fn a_route_to_a_former_leader_is_corrected_after_a_lost_part() {
+    fn test(code: ErrorCode) {
+        let shard = ShardId(1);
+        let nodes: Vec<_> = (1..=3).map(|node| (NodeId(node), 1)).collect();
+        let map = FoundingMap::formatted(9, &nodes, 1, 3);
+        let (former, here) = (map.locations_of(shard)[0], map.locations_of(shard)[1]);
+        let mut subject = Subject::at(here.node, map, 3).greet();
+        let asked = |subject: &mut Subject, at| {
+            subject.now = Micros(at);
+            subject.increment(at, &keys(1));
+            subject.gateway.take_output().parts.remove(0)
+        };
+
+        // A part comes back after the election, and moves the route back to the former leader.
+        let (_, part) = asked(&mut subject, 1);
+        subject.gateway.leader_changed(shard, here);
+        subject.gateway.on_reply(crate::store::peer::deferred(part, former));
+        let (to, part) = subject.gateway.take_output().parts.remove(0);
+        assert_eq!(to, former);
+        subject.gateway.on_reply(PartReply { ticket: part.ticket, shard, body: PartResult::Refused { code } });
+
+        for later in 1..=2 {
+            let (to, part) = asked(&mut subject, 3 * LEADER_SILENCE_MICROS_MAX + later);
+            assert_eq!(to, here);
+            subject.gateway.on_reply(applied(&part, later, Vec::new()));
+        }
+    }
+    test(ErrorCode::Unknown);
+    test(ErrorCode::Unavailable);
+    mutant::assert_caught("lost-writes-taken-for-answers", || test(ErrorCode::Unknown));
+    mutant::assert_caught("route-avoids-local-leader", || test(ErrorCode::Unknown));
+}
+
 #[test]
 fn one_stuck_request_does_not_pile_up_deadlines() {
     let mut subject = Subject::greeted(1);

@@ -16,4 +16,6 @@ pub const PARTIAL_FAILURES: &[Mutant] = &[
     Mutant { name: "links-not-shared-by-node", what: "a node that returns or joins gets few of a client's links" },
     Mutant { name: "lost-shards-polled", what: "a gateway polls a lost shard for each request" },
     Mutant { name: "old-routes-taken-for-losses", what: "a gateway refuses at once for a shard that has only moved" },
+    Mutant { name: "lost-writes-taken-for-answers", what: "a gateway keeps a route on which each write is lost" },
+    Mutant { name: "route-avoids-local-leader", what: "a wrong route stays if the leader is on the gateway's node" },
 ];

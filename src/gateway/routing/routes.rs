@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use crate::cluster::{FoundingMap, PresentShard, ShardMap};
+use crate::mutant::mutant;
 use crate::types::ids::{Micros, NodeId, ShardId};
 use crate::types::limits::{GROUP_MEMBERS_MAX, LEADER_SILENCE_MICROS_MAX, LEADER_WAIT_MICROS_MAX};
 use crate::types::location::{ShardRange, StoreLocation};
@@ -62,6 +63,8 @@ struct ShardRoute {
     leader: StoreLocation,
     /// Whether no replica has named it.
     is_guess: bool,
+    /// The last leader that this node was told of. A late redirect may have moved `leader` away from it.
+    announced: Option<StoreLocation>,
     /// How many replicas in a row knew of no leader, and when the first and the last of them were counted.
     without_leader: usize,
     leaderless_since: Micros,
@@ -142,6 +145,11 @@ impl Routes {
         {
             route.unanswered_since = Some(now);
             if let Some(near) = route.members.iter().find(|location| location.node == self.here.node) {
+                // If that replica leads, it applies the part, and no redirect corrects the route.
+                if route.announced == Some(*near) && route.leader != *near && !mutant!("route-avoids-local-leader") {
+                    route.leader = *near;
+                    self.changes += 1;
+                }
                 return *near;
             }
             route.try_next_replica(now, Search::new(shard, &self.all_stores, self.has_lookups));
@@ -178,6 +186,14 @@ impl Routes {
         let is_here = |location: &StoreLocation| location.node == self.here.node;
         if !self.shards.get(shard).is_some_and(|route| route.members.iter().any(is_here)) {
             self.answered(shard, false);
+        }
+    }
+
+    /// This node has learned of a new leader, from Raft or from an announcement.
+    pub(crate) fn announced(&mut self, now: Micros, shard: ShardId, leader: StoreLocation) {
+        self.redirected(now, shard, Some(leader), Vec::new());
+        if let Some(route) = self.shards.get_mut(shard) {
+            route.announced = Some(leader);
         }
     }
 
@@ -274,6 +290,7 @@ impl ShardRoute {
             unlisted_leaders: Vec::new(),
             leader,
             is_guess: true,
+            announced: None,
             misses: 0,
             returned_at: None,
             leaderless_since: Micros(0),

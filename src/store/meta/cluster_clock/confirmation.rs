@@ -109,8 +109,8 @@ impl Confirmation {
         let is_plausible =
             |time: ClockBounds| median.is_none_or(|median| median.gap_micros(time) <= CLOCK_SKEW_MICROS_MAX);
 
-        // Without a majority, the nodes that reply vote with the time that they have. The later time wins a tie. But the
-        // controller wins none until most nodes have voted, because a late reply may still outvote it.
+        // Without a majority, the nodes that reply vote with the time that they have. The later time wins a tie.
+        // But the controller wins none until most nodes have voted, because a late reply may still outvote it.
         let times = fresh().filter_map(|sample| sample.cluster).filter(|time| is_plausible(*time));
         let (agreeing, rivals): (Vec<i64>, Vec<i64>) = times
             .map(|time| time.nearest(clock).micros_ahead_of(clock))
