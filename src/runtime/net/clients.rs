@@ -205,7 +205,7 @@ impl Clients {
         let before = connection.reply_bytes();
         connection.begin(id, true);
         self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
-        connection.unfinished = PartialFrame::Small(received.into());
+        connection.unfinished = PartialFrame::of(&received);
         if !connection.awaits_login {
             self.evictable.remove(&(now, id));
         }

@@ -26,6 +26,19 @@ pub(super) enum PartialFrame {
 }
 
 impl PartialFrame {
+    /// Keeps a copy of these bytes, however many they are.
+    pub(super) fn of(bytes: &[u8]) -> PartialFrame {
+        match bytes.len() {
+            0 => PartialFrame::Nothing,
+            1..=PARTIAL_FRAME_BYTES_COPIED => PartialFrame::Small(bytes.into()),
+            _ => {
+                let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
+                copy_into(&mut decoder, bytes, bytes.len());
+                PartialFrame::Large(decoder)
+            }
+        }
+    }
+
     fn memory_bytes(&self) -> usize {
         match self {
             PartialFrame::Nothing => 0,
@@ -49,6 +62,12 @@ impl PartialFrame {
     }
 }
 
+/// Appends `bytes` to what the decoder has received, in a buffer with room for at least `room` bytes.
+fn copy_into(decoder: &mut Decoder, bytes: &[u8], room: usize) {
+    decoder.space(room.max(bytes.len()))[..bytes.len()].copy_from_slice(bytes);
+    decoder.filled(bytes.len());
+}
+
 /// Lends a decoder to each connection while it is read, and reuses it.
 #[derive(Default)]
 pub(super) struct DecoderPool {
@@ -65,8 +84,7 @@ impl DecoderPool {
         };
         let mut decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(REQUEST_BYTES_MAX));
         if !bytes.is_empty() {
-            decoder.space(CONNECTION_RECEIVE_BYTES)[..bytes.len()].copy_from_slice(&bytes);
-            decoder.filled(bytes.len());
+            copy_into(&mut decoder, &bytes, CONNECTION_RECEIVE_BYTES);
         }
         decoder
     }
@@ -78,7 +96,7 @@ impl DecoderPool {
         if pending.len() > PARTIAL_FRAME_BYTES_COPIED {
             return PartialFrame::Large(decoder);
         }
-        let unfinished = if pending.is_empty() { PartialFrame::Nothing } else { PartialFrame::Small(pending.into()) };
+        let unfinished = PartialFrame::of(pending);
         decoder.clear();
         self.decoder = Some(decoder);
         unfinished
@@ -159,6 +177,18 @@ mod tests {
                 assert_eq!((whole.request_id, whole.payload), (id as u64, &frame[24..]));
                 assert!(matches!(decoders.suspend(decoder), PartialFrame::Nothing));
             }
+        }
+    }
+
+    #[test]
+    fn bytes_from_another_store_are_resumed_whatever_their_length() {
+        let limits = [0, PARTIAL_FRAME_BYTES_COPIED, CONNECTION_RECEIVE_BYTES, 2 * CONNECTION_RECEIVE_BYTES];
+        let mut decoders = DecoderPool::default();
+        for length in limits.into_iter().flat_map(|limit| [limit, limit + 1]) {
+            let bytes: Vec<u8> = (0..length).map(|position| position as u8).collect();
+            let decoder = decoders.resume(PartialFrame::of(&bytes));
+            assert!(decoder.pending() == bytes, "{length} bytes");
+            assert!(decoders.suspend(decoder).bytes() == bytes, "{length} bytes");
         }
     }
 
