@@ -7,6 +7,7 @@
 
 mod buckets;
 mod compression;
+mod connections;
 mod events;
 mod id_backups;
 mod log_reuse;
@@ -19,6 +20,7 @@ mod turn;
 
 pub use buckets::{BUCKETS, BUCKETS_CAUGHT_BY_TESTS};
 pub use compression::COMPRESSION;
+pub use connections::CONNECTIONS;
 pub use events::EVENTS;
 pub use id_backups::ID_BACKUPS;
 pub use log_reuse::LOG_REUSE;
@@ -811,6 +813,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
         SPLITS,
         BUDGET,
         COMPRESSION,
+        CONNECTIONS,
         ID_BACKUPS,
         LOG_REUSE,
         QUOTAS,

@@ -568,6 +568,17 @@ impl Session {
         self.farewell.get_or_insert(farewell);
     }
 
+    /// As [`Session::close`], but without an error.
+    pub fn finish(&mut self) {
+        self.farewell.get_or_insert_default();
+    }
+
+    /// Whether it reads no more commands.
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.farewell.is_some()
+    }
+
     /// Handles a frame of the gateway. Writes the replies that are next to `out`.
     pub fn answered(&mut self, now: Micros, frame: &[u8], out: &mut Vec<u8>) {
         let Frame { kind, request_id, payload } = request::whole(frame);

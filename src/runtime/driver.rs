@@ -27,7 +27,7 @@ use crate::runtime::config::{LogFormat, logs};
 use crate::runtime::data_dir::node::AdoptedLevel;
 use crate::runtime::disk::Disk;
 use crate::runtime::links::{LinkEvent, Links};
-use crate::runtime::net::{Clients, Listener, Security, TurnBudget};
+use crate::runtime::net::{ClientTurn, Clients, Listener, Security, TurnBudget};
 use crate::runtime::os::c_library::thread_cpu_micros;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::os::disk_space::DiskWatch;
@@ -103,8 +103,6 @@ pub struct Driver {
 /// How often the machine's clock is read, at most. After a suspension of the machine, the store has a wrong time until
 /// then.
 const WALL_CLOCK_MICROS: u64 = 1_000;
-/// While there are light clients, a turn that has lasted this long reads no further deferred connection.
-const TURN_MICROS_MAX: u64 = 200;
 
 /// State of the event loop.
 #[derive(Default)]
@@ -118,7 +116,6 @@ pub struct LoopState {
     mail: Mail,
     disk_done: Vec<DiskDone>,
     files_done: Vec<FileDone>,
-    clients: Option<Listener>,
     peers: Option<Listener>,
     metrics: Metrics,
     warnings: WarningLog,
@@ -132,12 +129,6 @@ pub struct LoopState {
     reported_full: bool,
     reported_file_limit: bool,
     reported_quiet: bool,
-}
-
-impl LoopState {
-    fn listeners(&self) -> impl Iterator<Item = &Listener> {
-        [&self.clients, &self.peers].into_iter().flatten()
-    }
 }
 
 impl Driver {
@@ -216,7 +207,7 @@ impl Driver {
         let mut of_links = TurnBudget::of_a_turn();
         while of_links.is_left() {
             let Some(source) = self.inbox.next_link() else { break };
-            self.handle_source(now, source, &mut of_links, core);
+            self.visit_link(now, source, &mut of_links, core);
         }
         let has_light_client = self.visit_clients(now, core);
 
@@ -267,45 +258,30 @@ impl Driver {
     }
 
     /// Gives the gateway the requests of clients, as many as one turn may. Returns whether there is a light client.
-    ///
-    /// A connection that has sent a bulk request, or wants more than its share of a turn, is *deferred*: for a while it
-    /// is served after all others. There is no rate limit per client: a client alone may use the whole store.
     fn visit_clients(&mut self, now: Micros, core: &mut Core) -> bool {
-        // Light connections go first. The work of a bulk Get is done at once, so only this order protects them from it.
-        let mut allowance = TurnBudget::of_a_turn();
-        self.clients.receive_ahead();
-        while allowance.is_left() {
-            let Some(source) = self.inbox.next() else { break };
-            match source {
-                Source::Connection(id) if self.clients.defer_if_heavy(now, id) => {}
-                source => self.handle_source(now, source, &mut allowance, core),
-            }
-        }
-
-        // Some deferred connections are served in each turn, however much the light ones ask for.
-        allowance = allowance.or_a_share();
-        let is_short = core.gateway.has_light_clients(now) && !self.clients.is_catching_up(now);
-        let turn_deadline = is_short.then(|| now.plus(TURN_MICROS_MAX));
-        while let Some(source) = self.inbox.next_deferred() {
-            self.handle_source(now, source, &mut allowance, core);
-            if !allowance.is_left() || turn_deadline.is_some_and(|end| self.clock.now() >= end) {
-                break;
-            }
-        }
-
-        self.clients.advance_handshake(now, &mut core.gateway);
-        is_short
+        let accept_peers = &mut |allowance: &mut TurnBudget| {
+            let Some(listener) = &mut self.state.peers else { return };
+            listener.accept(now, &self.inbox, |stream| {
+                allowance.spend(0);
+                self.links.admit(now, stream);
+            });
+        };
+        let clock = &|| self.clock.now();
+        self.clients.visit_ready(ClientTurn {
+            now,
+            clock,
+            gateway: &mut core.gateway,
+            mesh: &mut self.mesh,
+            accept_peers,
+        })
     }
 
     /// Runs the timers of the engine, the listeners, the clients and the links that are due.
     fn run_timers(&mut self, now: Micros, core: &mut Core) {
         core.tick(now);
         self.clients.check_contact(now, || core.store.last_contact(now), &mut core.gateway);
-        self.state.listeners().for_each(|listener| listener.retry(now, &self.inbox));
-        self.clients.close_excess(&mut core.gateway);
-        if self.clients.deadline().is_some_and(|deadline| deadline <= now) {
-            self.clients.close_timed_out(now, &mut core.gateway);
-        }
+        self.clients.run_timers(now, &mut core.gateway);
+        self.state.peers.iter().for_each(|listener| listener.retry(now, &self.inbox));
         if self.links.deadline().is_some_and(|deadline| deadline <= now) {
             self.links.tick(now);
             self.take_link_events(now, core);
@@ -334,7 +310,7 @@ impl Driver {
             if core.has_work(now) { Some(now) } else { core.deadline() },
             self.clients.deadline(),
             self.links.deadline(),
-            self.state.listeners().filter_map(Listener::deadline).min(),
+            self.state.peers.as_ref().and_then(Listener::deadline),
         ];
         deadlines.into_iter().flatten().fold(now.plus(DRIVER_SLEEP_MICROS_MAX), Micros::min)
     }
@@ -411,50 +387,24 @@ impl Driver {
                 core.store.step(now, Input::Peer(from, PeerMessage::Control(message)));
             }
             MeshMessage::RedisClient(client, received) => {
-                self.clients.admit_redis(now, *client, received, &mut core.gateway);
+                self.clients.admit_redis(now, *client, &received, &mut core.gateway);
             }
         }
     }
 
-    /// Handles one ready source. `allowance` limits how much is read from it in this turn.
-    fn handle_source(&mut self, now: Micros, source: Source, allowance: &mut TurnBudget, core: &mut Core) {
+    /// Handles a link that is ready. `allowance` limits how much is read from it in this turn.
+    fn visit_link(&mut self, now: Micros, source: Source, allowance: &mut TurnBudget, core: &mut Core) {
         match source {
-            // Clients.
-            Source::ClientListener => {
-                let clients = &mut self.clients;
-                let gateway = &mut core.gateway;
-                let mut admit = |stream| clients.admit(now, stream, gateway);
-                self.state.clients.iter_mut().for_each(|listener| listener.accept(now, &self.inbox, &mut admit));
-            }
-            Source::Connection(id) => {
-                let visit = self.clients.visit(now, id, &mut core.gateway, allowance);
-                // A Redis client may be handed to another store, with the bytes that it has sent so far.
-                if visit.may_move
-                    && let Some(store) = self.mesh.next_store()
-                    && let Some((client, received)) = self.clients.release(id, &mut core.gateway)
-                {
-                    self.mesh.send(store, MeshMessage::RedisClient(Box::new(client), received));
-                }
-            }
-            Source::Lingering(id) => self.clients.visit_lingering(id),
-
-            // Links to and from the stores of other nodes.
-            Source::PeerListener => {
-                let links = &mut self.links;
-                self.state.peers.iter_mut().for_each(|l| l.accept(now, &self.inbox, |stream| links.admit(now, stream)));
-            }
-            Source::LinkTo(route) => {
-                self.links.visit_outgoing(now, route, allowance);
-                self.take_link_events(now, core);
-            }
-            Source::LinkFrom(id) => {
-                self.links.visit_incoming(now, id, allowance);
-                self.take_link_events(now, core);
-            }
-
-            // It only causes a turn.
-            Source::Continue => {}
+            Source::LinkTo(route) => self.links.visit_outgoing(now, route, allowance),
+            Source::LinkFrom(id) => self.links.visit_incoming(now, id, allowance),
+            // They are in the clients' queue.
+            Source::ClientListener
+            | Source::Connection(_)
+            | Source::Lingering(_)
+            | Source::PeerListener
+            | Source::Continue => {}
         }
+        self.take_link_events(now, core);
     }
 
     /// Handles what came over links.
@@ -532,29 +482,25 @@ impl Driver {
         // A store may skip a phase, so each step tests whether its phase was passed.
         if phase >= Phase::Starting && before.is_none_or(|before| before < Phase::Starting) {
             self.links.start();
-            let listener = self.peer_listener.take();
-            self.state.peers = self.listen(listener, Source::PeerListener);
+            let listener = self.peer_listener.take().map(|port| Listener::new(port, &self.inbox, Source::PeerListener));
+            self.state.peers = listener.transpose().unwrap_or_else(|error| self.fail_to_listen(&error));
         }
-        if phase >= Phase::Serving && before.is_none_or(|before| before < Phase::Serving) {
-            let listener = self.listener.take();
-            self.state.clients = self.listen(listener, Source::ClientListener);
+        if phase >= Phase::Serving
+            && let Some(listener) = self.listener.take()
+        {
+            self.clients.listen(listener).unwrap_or_else(|error| self.fail_to_listen(&error));
         }
 
         // A stopping store accepts nothing new, and finishes what it has accepted.
         if phase >= Phase::Draining {
-            self.state.clients = None;
-            self.clients.stop_receiving();
+            self.clients.stop(now);
             core.store.step(now, Input::Drain);
         }
     }
 
-    /// Begins to accept connections. Without that the store is of no use, so a failure is fatal.
-    fn listen(&self, listener: Option<TcpListener>, source: Source) -> Option<Listener> {
-        let listener = listener.map(|listener| Listener::new(listener, &self.inbox, source));
-        listener.map(|listener| {
-            let failed = |error| logs::fatal(self.log_format, self.id.0, &format!("cannot watch its port: {error}"));
-            listener.unwrap_or_else(failed)
-        })
+    /// A store that cannot accept connections is of no use.
+    fn fail_to_listen(&self, error: &std::io::Error) -> ! {
+        logs::fatal(self.log_format, self.id.0, &format!("cannot watch its port: {error}"))
     }
 
     /// Tells the main thread, once each, that this store has a log, that it is ready, and that it has finished
@@ -602,7 +548,7 @@ impl Driver {
         core.gateway.in_flight() == 0
             && core.store.is_quiet()
             && self.links.is_flushed()
-            && self.clients.is_flushed()
+            && self.clients.is_drained()
             && self.inbox.is_empty()
     }
 

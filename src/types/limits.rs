@@ -154,8 +154,8 @@ pub const CONNECTION_SEND_BYTES_MAX: usize = 256 << 10;
 pub const STORE_REPLY_BYTES_MAX: usize = 512 << 20;
 /// Pause after accepting a connection failed, because there were no file descriptors or no memory.
 pub const ACCEPT_RETRY_MICROS: u64 = 100_000;
-/// How many closed connections of a store may wait for the client to read the last reply. When there are more, they are
-/// cut off.
+/// How many closed connections of a store may wait for the client to read the last reply. When there are more, the oldest
+/// is cut off.
 pub const LINGERING_CONNECTIONS_MAX: usize = 256;
 /// Default limit of the requests in flight of a client.
 pub const CLIENT_REQUESTS_DEFAULT: usize = 1_024;

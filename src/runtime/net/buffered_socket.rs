@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 
+use crate::runtime::os::send_queue::unacknowledged_bytes;
 use crate::runtime::reactor::epoll::EpollRegistration;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
@@ -20,8 +21,8 @@ const SEND_QUEUE_BYTES_KEPT: usize = 4 << 10;
 const RECENT_BYTES_DIVISOR: usize = 16;
 /// How many bytes are received ahead.
 const AHEAD_BYTES: usize = 256;
-/// How often a closed connection is read before others get their turn.
-const DISCARDS_MAX: usize = 16;
+/// How many bytes one system call discards.
+const DISCARD_BYTES: usize = 16 << 10;
 
 /// A non-blocking socket, and the bytes to be sent on it.
 pub(in crate::runtime) struct BufferedSocket {
@@ -144,17 +145,28 @@ impl BufferedSocket {
         }
     }
 
-    /// Receives what there is and forgets it. Returns `Some` if there may be more.
-    pub(in crate::runtime) fn discard(&mut self) -> Received {
-        let mut received = Received::Some;
-        // Bounded, because the other side may send without end.
-        for _ in 0..DISCARDS_MAX {
-            received = read(&self.stream, &self.registration, &mut self.has_timed_out, &mut [0; 4_096]).0;
-            if received != Received::Some {
-                break;
+    /// Receives about `bytes_max` bytes at most, and forgets them. Returns `Some` if there may be more, and their
+    /// number.
+    pub(in crate::runtime) fn discard(&mut self, bytes_max: usize) -> (Received, usize) {
+        let mut space = [0; DISCARD_BYTES];
+        let mut bytes = 0;
+        for _ in 0..bytes_max.div_ceil(DISCARD_BYTES) {
+            match read(&self.stream, &self.registration, &mut self.has_timed_out, &mut space) {
+                (Received::Some, count) => bytes += count,
+                (received, _) => return (received, bytes),
             }
         }
-        received
+        (Received::Some, bytes)
+    }
+
+    /// Whether the socket may have bytes to receive, or an end or an error to report.
+    pub(in crate::runtime) fn has_input(&self) -> bool {
+        self.registration.has_bytes()
+    }
+
+    /// Bytes that the kernel has taken, and the other side has not acknowledged.
+    pub(in crate::runtime) fn unacknowledged_bytes(&self) -> usize {
+        unacknowledged_bytes(self.stream.as_fd())
     }
 
     /// Sends as much as the kernel takes now, up to this many bytes. False if it might take more at once; otherwise the
@@ -234,7 +246,8 @@ impl BufferedSocket {
         self.seal()?;
         self.registration.release(self.stream.as_fd());
         let unsent = self.queue.split_off(self.sent);
-        Ok(MovedSocket { stream: self.stream, tunnel: self.tls.map(|tls| tls.tunnel), unsent, place: None })
+        let tunnel = self.tls.map(|tls| tls.tunnel);
+        Ok(MovedSocket { stream: self.stream, tunnel, unsent, place: None, accepted_at: None })
     }
 
     /// Goes on with a socket that another store has released. Errors as for [`BufferedSocket::new`].

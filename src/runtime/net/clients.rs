@@ -1,47 +1,50 @@
 //! All client connections of a store.
 
 mod before_login;
+mod closing;
+#[cfg(test)]
+mod inspection;
 mod intake;
 mod refusal;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::mem;
-use std::net::{Shutdown, TcpStream};
+use std::net::{TcpListener, TcpStream};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::{io, mem};
 
-use super::buffered_socket::{BufferedSocket, Received};
-use super::connection::{Connection, ConnectionPhase, Protocol, Timeout};
+use super::buffered_socket::BufferedSocket;
+use super::connection::{Connection, ConnectionPhase, Protocol, REDIS_REPLY_BYTES_MAX};
+use super::lingering::Lingering;
+use super::listen::Listener;
 use super::partial_frames::{DecoderPool, PartialFrame, PartialFrames};
 use super::redis_front::{RedisFront, RedisShared};
 use super::refusals::Refusals;
 use super::security::Security;
-use super::turn_budget::TurnBudget;
-use super::unread_replies::{LargestReader, ReplyMemory, UnreadReplies};
+use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
+use super::unread_replies::{ReplyMemory, UnreadReplies};
 use crate::gateway::{ConnectionId, Gateway, GatewayOutput};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::reactor::inbox::Inbox;
 use crate::runtime::reactor::mailbox::MovedSocket;
 use crate::runtime::reactor::places::{ClientPlaces, Place};
-use crate::runtime::reactor::source::{LingeringId, Source};
+use crate::runtime::reactor::source::Source;
 use crate::store::peer::handshake::PortSecurity;
-use crate::types::error::ErrorCode;
 use crate::types::ids::{Micros, StoreId};
-use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX};
+use crate::types::limits::{LIGHT_CLIENT_MICROS, LINGERING_CONNECTIONS_MAX, STORE_PARTIAL_FRAME_BYTES_MAX};
 use intake::{Intake, take_requests};
 
+pub(super) use closing::Cause;
+#[cfg(test)]
+pub(super) use closing::STOP_WAIT_MICROS_MAX;
 pub use intake::Visit;
+pub use turn::ClientTurn;
 
-/// When a connection has timed out, it is checked once more after this time before it is closed.
-const TIMEOUT_GRACE_MICROS: u64 = 20_000;
-/// How many connections are checked for timeouts in one loop iteration of a store.
-const TURN_TIMEOUT_CHECKS_MAX: usize = 512;
+/// How many connections beyond the limit a store holds, to tell them why they are refused.
+const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// While other clients wait, replies of up to this size are still sent at once; larger ones are sent later, in pieces.
 const REPLY_BYTES_AT_ONCE: usize = 32 << 10;
-/// How long a closed connection waits for the client to read the last reply.
-const LINGER_MICROS_MAX: u64 = 1_000_000;
-/// How many connections a store closes in one loop iteration if the node has too many.
-const TURN_REVOCATIONS_MAX: usize = 64;
 /// A connection that has been silent this long may be closed although the node has free places.
 const SILENT_MICROS_MIN: u64 = 1_000_000;
 /// How many of these are closed for each new connection. With more than one, places become free.
@@ -58,7 +61,9 @@ const CATCH_UP_MICROS: u64 = 1_000_000;
 pub struct Clients {
     store: StoreId,
     inbox: Rc<Inbox>,
+    listener: Option<Listener>,
     limits: ClientLimits,
+    capacity: Capacity,
     places: Arc<ClientPlaces>,
     refusals: Refusals,
     slots: Vec<Slot>,
@@ -69,10 +74,9 @@ pub struct Clients {
     timeout_checks: BTreeSet<(Micros, ConnectionId)>,
     decoders: DecoderPool,
     partial_frames: PartialFrames,
-    /// Over all connections.
-    reply_bytes: usize,
     unread: UnreadReplies,
-    receiving: bool,
+    /// Set once the server is stopping: when it no longer waits for clients.
+    give_up_at: Option<Micros>,
     /// See [`CATCH_UP_MICROS`].
     catching_up_until: Micros,
     redis: RedisFront,
@@ -81,9 +85,28 @@ pub struct Clients {
     handshakes: VecDeque<ConnectionId>,
     /// Connections that have sent nothing yet, or have not logged in to a secure port; the oldest first.
     evictable: BTreeSet<(Micros, ConnectionId)>,
-    /// Closed connections whose clients may still read the last reply, and until when. The oldest has the lowest id.
-    lingering: BTreeMap<LingeringId, (Micros, BufferedSocket, Place)>,
-    last_lingering: u64,
+    lingering: Lingering,
+    /// See [`Clients::note`].
+    #[cfg(test)]
+    pub(super) causes: Vec<(std::net::SocketAddr, Cause)>,
+}
+
+/// The limits of a store that have no setting. Tests lower them, so that they are reached often.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Capacity {
+    pub(super) partial_frame_bytes: usize,
+    pub(super) redis_reply_bytes: usize,
+    pub(super) lingering_connections: usize,
+    pub(super) refused_connections: usize,
+}
+
+impl Capacity {
+    pub(super) const DEFAULT: Capacity = Capacity {
+        partial_frame_bytes: STORE_PARTIAL_FRAME_BYTES_MAX,
+        redis_reply_bytes: REDIS_REPLY_BYTES_MAX,
+        lingering_connections: LINGERING_CONNECTIONS_MAX,
+        refused_connections: REFUSED_CONNECTIONS_MAX,
+    };
 }
 
 /// The place of a new connection.
@@ -123,10 +146,14 @@ impl Clients {
         redis_shared: Arc<RedisShared>,
         security: Arc<Security>,
     ) -> Clients {
+        let capacity = Capacity::DEFAULT;
         Clients {
             store,
+            lingering: Lingering::new(inbox.clone(), limits.reply_micros, capacity.lingering_connections),
             inbox,
+            listener: None,
             limits,
+            capacity,
             places,
             refusals: Refusals::default(),
             slots: Vec::new(),
@@ -134,18 +161,26 @@ impl Clients {
             dirty: Vec::new(),
             timeout_checks: BTreeSet::new(),
             decoders: DecoderPool::default(),
-            partial_frames: PartialFrames::default(),
-            reply_bytes: 0,
+            partial_frames: PartialFrames::new(capacity.partial_frame_bytes),
             unread: UnreadReplies::new(reply_memory, store),
-            receiving: true,
+            give_up_at: None,
             catching_up_until: Micros(0),
             redis: RedisFront::new(limits.redis_protocol, store, redis_shared),
             security,
             handshakes: VecDeque::new(),
             evictable: BTreeSet::new(),
-            lingering: BTreeMap::new(),
-            last_lingering: 0,
+            #[cfg(test)]
+            causes: Vec::new(),
         }
+    }
+
+    /// Begins to accept connections.
+    ///
+    /// # Errors
+    /// If the user's limit of watched descriptors is reached.
+    pub fn listen(&mut self, listener: TcpListener) -> io::Result<()> {
+        self.listener = Some(Listener::new(listener, &self.inbox, Source::ClientListener)?);
+        Ok(())
     }
 
     /// Number of open connections.
@@ -159,10 +194,10 @@ impl Clients {
         self.count() - self.refusals.slots
     }
 
-    /// Whether the kernel has taken all replies.
-    #[must_use]
-    pub fn is_flushed(&self) -> bool {
-        self.reply_bytes == 0
+    /// The ids of the open connections.
+    fn ids(&self) -> Vec<ConnectionId> {
+        let taken = (0..).zip(&self.slots).filter(|(_, slot)| slot.connection.is_some());
+        taken.map(|(index, slot)| slot.id(index)).collect()
     }
 
     /// The Redis commands that the node has refused, by name.
@@ -174,7 +209,7 @@ impl Clients {
     /// Checks from time to time whether the store is cut off. `last_contact` says when any of its replicas last heard
     /// its leader.
     pub fn check_contact(&mut self, now: Micros, last_contact: impl FnOnce() -> Option<Micros>, gateway: &mut Gateway) {
-        if self.receiving {
+        if self.give_up_at.is_none() {
             self.redis.cut_off.check(now, last_contact, gateway);
         }
     }
@@ -185,39 +220,15 @@ impl Clients {
         self.redis.cut_off.reaches_leader()
     }
 
-    /// From now on, only requests that have been received are served.
-    pub fn stop_receiving(&mut self) {
-        self.receiving = false;
-    }
-
     /// Accepts a new connection. If there are too many, it takes the place of the oldest one that has sent nothing or
     /// still has to log in, or else it is refused.
     pub fn admit(&mut self, now: Micros, stream: TcpStream, gateway: &mut Gateway) {
         self.redis.count_connection();
-        self.add(now, MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None }, gateway);
-    }
-
-    /// Accepts a connection that another store has accepted, with what the client has sent.
-    pub fn admit_redis(&mut self, now: Micros, socket: MovedSocket, received: Vec<u8>, gateway: &mut Gateway) {
-        let Some(id) = self.add(now, socket, gateway) else { return };
-        let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        // At the connection limit, this queues a refusal.
-        let before = connection.reply_bytes();
-        connection.begin(id, true);
-        self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
-        connection.unfinished = PartialFrame::of(&received);
-        if !connection.awaits_login {
-            self.evictable.remove(&(now, id));
-        }
-        mark_dirty(&mut self.dirty, id, connection, false);
-        self.inbox.wake(Source::Connection(id));
-    }
-
-    /// Gives up a connection that another store will serve. Returns the socket, and what the client has sent.
-    pub fn release(&mut self, id: ConnectionId, gateway: &mut Gateway) -> Option<(MovedSocket, Vec<u8>)> {
-        let (connection, place) = self.free_slot(id, gateway)?;
-        let received = connection.unfinished.bytes().to_vec();
-        Some((MovedSocket { place: Some(place), ..connection.into_socket().release().ok()? }, received))
+        self.add(
+            now,
+            MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None, accepted_at: None },
+            gateway,
+        );
     }
 
     /// Closes connections that have long been silent, while the node is nearly full. Younger ones may be real clients
@@ -229,7 +240,7 @@ impl Clients {
                 && self.places.should_evict(self.evictable.len())
                 && let Some((_, oldest)) = self.evictable.pop_first()
             {
-                self.end(now, oldest, gateway);
+                self.evict(oldest, gateway);
             }
         }
     }
@@ -248,7 +259,7 @@ impl Clients {
         if ((needs_place && self.places.is_full()) || self.served() >= self.limits.connections)
             && let Some((_, oldest)) = self.evictable.pop_first()
         {
-            self.end(now, oldest, gateway);
+            self.evict(oldest, gateway);
         }
         let FoundPlace { place, is_refused } = self.find_place(now, socket.place.take(), gateway)?;
 
@@ -259,6 +270,7 @@ impl Clients {
         });
         let slot = &mut self.slots[index as usize];
         let id = slot.id(index);
+        let accepted_at = socket.accepted_at.unwrap_or(now);
         let socket = match BufferedSocket::adopt(socket, &self.inbox, Source::Connection(id)) {
             Ok(socket) => socket,
             Err(error) => {
@@ -271,18 +283,18 @@ impl Clients {
         // Until the client has spoken, a newer connection may take its place.
         slot.place = Some(place);
         let connection = slot.connection.insert(Connection::new(
-            now,
+            accepted_at,
             socket,
             address,
             self.security.client_port == PortSecurity::Secure,
         ));
         gateway.connect(id, connection.origin());
-        self.reply_bytes += connection.reply_bytes();
+        connection.redis_reply_bytes_max = self.capacity.redis_reply_bytes;
         connection.is_refused = is_refused;
         connection.has_short_timeout = is_refused && self.places.is_reserve_low();
         self.refusals.slots += usize::from(is_refused);
         let queue = if is_refused { &mut self.refusals.open } else { &mut self.evictable };
-        queue.insert((now, id));
+        queue.insert((accepted_at, id));
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         Some(id)
     }
@@ -293,7 +305,6 @@ impl Clients {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return Visit::default() };
 
         // Sending comes first: unsent replies may be what keeps the connection from being read.
-        let before = connection.reply_bytes();
         let all_sent = connection.send(now);
         connection.throttled = false;
         connection.is_deferred = false;
@@ -307,8 +318,7 @@ impl Clients {
         let mut intake = Intake { left: share, visit: Visit::default() };
         if connection.state == ConnectionPhase::Open {
             let mut decoder = self.decoders.resume(mem::take(&mut connection.unfinished));
-            let taken =
-                take_requests(now, id, connection, &mut decoder, self.receiving, gateway, &mut self.redis, &mut intake);
+            let taken = take_requests(now, id, connection, &mut decoder, gateway, &mut self.redis, &mut intake);
             if connection.has_received(&decoder) && !connection.awaits_login {
                 self.evictable.remove(&(connection.accepted_at, id));
             }
@@ -331,6 +341,9 @@ impl Clients {
                     gateway.frame_error(id, error.request_id(), error.code(), &error.to_string());
                 }
             }
+        }
+        if connection.has_input_to_discard() {
+            intake.left.spend(connection.discard(now, VISIT_BYTES_MAX));
         }
         let Intake { left, visit } = intake;
         allowance.settle(share, left);
@@ -371,7 +384,6 @@ impl Clients {
         }
 
         // The visit has changed the buffers and timeouts of the connection. The limits of the store must know.
-        self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
@@ -383,19 +395,13 @@ impl Clients {
         if has_grown {
             self.close_largest_readers();
         }
-        while let Some(oldest) = self.partial_frames.oldest_over_limit() {
-            let text = "too many partial frames are buffered, and yours is the oldest; try again later";
-            self.close(oldest, ErrorCode::Overloaded, text, gateway);
-        }
+        self.close_oldest_senders(gateway);
         visit
     }
 
     /// Receives the small requests of connections that are about to be visited. The kernel and the gateway then run
     /// each in a loop of its own, and do not push each other out of the processor's caches.
-    pub fn receive_ahead(&mut self) {
-        if !self.receiving {
-            return;
-        }
+    fn receive_ahead(&mut self) {
         self.inbox.peek(RECEIVE_AHEAD_MAX, |source| {
             if let Source::Connection(id) = source
                 && let Some(connection) = connection_mut(&mut self.slots, id)
@@ -424,113 +430,6 @@ impl Clients {
         now < self.catching_up_until
     }
 
-    /// When to call [`close_timed_out`](Clients::close_timed_out).
-    #[must_use]
-    pub fn deadline(&self) -> Option<Micros> {
-        let lingering = self.lingering.first_key_value().map(|(_, (until, ..))| *until);
-        self.timeout_checks.first().map(|&(check_at, _)| check_at).into_iter().chain(lingering).min()
-    }
-
-    /// Checks the connections whose time has come, and closes those that have timed out. Each one is checked twice: if
-    /// this process was suspended for a while, bytes that the client has sent meanwhile are still on their way.
-    pub fn close_timed_out(&mut self, now: Micros, gateway: &mut Gateway) {
-        while self.lingering.first_key_value().is_some_and(|(_, (until, ..))| *until <= now) {
-            self.lingering.pop_first();
-        }
-
-        for _ in 0..TURN_TIMEOUT_CHECKS_MAX {
-            let Some((check_at, id)) = self.timeout_checks.pop_first() else { return };
-            if check_at > now {
-                self.timeout_checks.insert((check_at, id));
-                return;
-            }
-
-            // The connection may have been active since this check was scheduled.
-            let connection = connection_mut(&mut self.slots, id).expect("only connections that exist are looked at");
-            connection.check_at = None;
-            let Some((_, what)) = connection.next_timeout(&self.limits).filter(|(due, _)| *due <= now) else {
-                connection.was_late = false;
-                schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
-                continue;
-            };
-
-            if !mem::replace(&mut connection.was_late, true) {
-                let again = now.plus(TIMEOUT_GRACE_MICROS);
-                connection.check_at = Some(again);
-                self.timeout_checks.insert((again, id));
-                continue;
-            }
-
-            tracing::debug!(address = %connection.address, ?what, "client timed out");
-            match what {
-                Timeout::Hello => self.close(id, ErrorCode::Malformed, "timed out waiting for Hello", gateway),
-                Timeout::Login if matches!(connection.protocol, Protocol::Frames) => {
-                    let text = "timed out waiting for a login; --hello-timeout sets this limit";
-                    self.close(id, ErrorCode::Unauthenticated, text, gateway);
-                }
-                Timeout::Frame => {
-                    let text = "timed out waiting for the rest of a frame or command; --frame-timeout sets this limit";
-                    self.close(id, ErrorCode::Malformed, text, gateway);
-                }
-                // A client that does not read its replies would not read this one either.
-                Timeout::Reply => connection.state = ConnectionPhase::Broken,
-                // No request is under way that an error could answer. The end of the stream tells the client.
-                Timeout::Idle | Timeout::Dismissal | Timeout::Login => connection.state = ConnectionPhase::Closing,
-                Timeout::Answer => {
-                    let before = connection.reply_bytes();
-                    connection.tell_session(|session, out| session.time_out(now, out));
-                    connection.was_late = false;
-                    schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
-                    self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
-                }
-            }
-
-            if let Some(connection) = connection_mut(&mut self.slots, id) {
-                mark_dirty(&mut self.dirty, id, connection, true);
-            }
-        }
-    }
-
-    /// Closes connections while the node has more than its places. It has fewer places when its cluster has grown.
-    pub fn close_excess(&mut self, gateway: &mut Gateway) {
-        if !self.places.is_overfull() {
-            return;
-        }
-
-        // Idle connections go first: a request in flight would be left in doubt.
-        let mut revoked = Vec::new();
-        for takes_busy in [false, true] {
-            let is_idle = |slot: &Slot| slot.connection.as_ref().is_none_or(|connection| connection.waiting == 0);
-            let slots = self.slots.iter_mut().enumerate().rev().filter(|(_, slot)| takes_busy || is_idle(slot));
-            let ids = slots.filter_map(|(index, slot)| slot.place.as_mut()?.revoke().then(|| slot.id(index as u32)));
-            let room = TURN_REVOCATIONS_MAX - revoked.len();
-            revoked.extend(ids.take(room));
-        }
-
-        for id in revoked {
-            if connection_mut(&mut self.slots, id).is_some_and(|connection| connection.state == ConnectionPhase::Open) {
-                let text = "too many connections: the node needs their file descriptors for new nodes; try again later";
-                self.close(id, ErrorCode::Overloaded, text, gateway);
-            }
-            self.inbox.wake(Source::Continue);
-        }
-    }
-
-    /// Closes a connection with an error, as the answer to the unfinished request if its id is known.
-    fn close(&mut self, id: ConnectionId, code: ErrorCode, text: &str, gateway: &mut Gateway) {
-        self.partial_frames.forget(id);
-        let Some(connection) = connection_mut(&mut self.slots, id) else { return };
-        let request_id = connection.unfinished.request_id();
-        connection.unfinished = PartialFrame::Nothing;
-        // A Redis session closes by itself, behind the replies that it still owes.
-        if connection.tell_session(|session, _| session.close(&format!("ERR {text}"))) {
-            connection.throttle();
-            return mark_dirty(&mut self.dirty, id, connection, true);
-        }
-        gateway.frame_error(id, Some(request_id.unwrap_or(0)), code, text);
-        connection.state = ConnectionPhase::Closing;
-    }
-
     /// Queues replies. [`flush`](Clients::flush) sends them.
     pub fn queue(&mut self, now: Micros, output: &GatewayOutput) {
         for frame in &output.frames {
@@ -540,7 +439,6 @@ impl Clients {
 
             // The client may have disconnected.
             let Some(connection) = connection_mut(&mut self.slots, frame.connection) else { continue };
-            let before = connection.reply_bytes();
             connection.waiting -= usize::from(frame.answers);
             connection.waiting_bytes -= frame.released;
             self.unread.waiting_bytes -= frame.released;
@@ -549,7 +447,6 @@ impl Clients {
                 Some((request_id, reply)) => connection.reply_unencoded(now, *request_id, reply),
                 None => connection.reply(now, &output.bytes[frame.range.clone()]),
             }
-            self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
 
             if frame.close && connection.state == ConnectionPhase::Open {
                 connection.state = ConnectionPhase::Closing;
@@ -565,30 +462,6 @@ impl Clients {
         }
     }
 
-    /// Disconnects the clients with the most unread replies, while the node has too many. If another store has to do
-    /// that, returns it. It may be asleep.
-    pub fn close_largest_readers(&mut self) -> Option<StoreId> {
-        loop {
-            let id = match self.unread.largest_over_limit()? {
-                LargestReader::Here(id) => id,
-                LargestReader::At(store) => return Some(store),
-            };
-            let connection = connection_mut(&mut self.slots, id).expect("a freed connection is not charged");
-            tracing::warn!(
-                address = %connection.address,
-                bytes = connection.reply_bytes(),
-                "client disconnected: too many bytes of unread replies; the node has {} MiB for those of all clients; \
-                 read replies sooner, or send shorter pipelines",
-                self.unread.bytes_max() >> 20
-            );
-
-            self.reply_bytes -= connection.reply_bytes();
-            connection.abort();
-            self.unread.charge(id, connection);
-            mark_dirty(&mut self.dirty, id, connection, false);
-        }
-    }
-
     /// Sends each connection its replies of this turn, and frees connections that are closed. With `in_a_hurry`,
     /// connections with much to send are deferred.
     pub fn flush(&mut self, now: Micros, in_a_hurry: bool, gateway: &mut Gateway) {
@@ -597,42 +470,32 @@ impl Clients {
             let Some(connection) = connection_mut(&mut self.slots, id) else { continue };
             connection.dirty = false;
             connection.report_load(id, gateway);
-            let before = connection.reply_bytes();
-            let waits = in_a_hurry && before > REPLY_BYTES_AT_ONCE && connection.state != ConnectionPhase::Broken;
+            let has_much = connection.reply_bytes() > REPLY_BYTES_AT_ONCE;
+            let waits = in_a_hurry && has_much && connection.state != ConnectionPhase::Broken;
             if waits || !connection.send(now) {
                 wake_deferred(&self.inbox, id, connection);
             }
-            self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
             self.unread.charge(id, connection);
             if connection.is_over() {
                 self.end(now, id, gateway);
                 continue;
             }
-            schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
+
+            // Input that has arrived already is not reported again.
+            if connection.has_input_to_discard() {
+                wake_deferred(&self.inbox, id, connection);
+            }
 
             // A light Redis client is throttled too, if it sends a command before the last reply. It keeps its
             // priority.
-            if connection.throttled && connection.may_resume() {
-                connection.throttled = false;
-                if !self.defer_if_heavy(now, id) {
-                    self.inbox.wake(Source::Connection(id));
-                }
+            let resumes = connection.throttled && connection.may_resume();
+            connection.throttled &= !resumes;
+            schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
+            if resumes && !self.defer_if_heavy(now, id) {
+                self.inbox.wake(Source::Connection(id));
             }
         }
         self.dirty = dirty;
-    }
-
-    /// Ends a closed connection.
-    fn end(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) {
-        let Some((connection, place)) = self.free_slot(id, gateway) else { return };
-        let state = connection.state;
-        let mut socket = connection.into_socket();
-        if matches!(state, ConnectionPhase::Closing | ConnectionPhase::Finishing) {
-            socket.close_tls();
-        }
-        if state == ConnectionPhase::Closing {
-            self.linger(now, socket, place);
-        }
     }
 
     /// Frees the slot of a connection.
@@ -642,7 +505,6 @@ impl Clients {
         connection.report_load(id, gateway);
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(slot_index(id) as u32);
-        self.reply_bytes -= connection.reply_bytes();
         self.unread.replace(id, connection.charged_bytes, 0);
         self.unread.waiting_bytes -= connection.waiting_bytes;
         self.partial_frames.forget(id);
@@ -660,28 +522,6 @@ impl Clients {
         }
         gateway.disconnect(id);
         Some((connection, place))
-    }
-
-    /// Closes our side, and waits a moment for the client to read what was sent and to close its own.
-    fn linger(&mut self, now: Micros, socket: BufferedSocket, place: Place) {
-        if self.lingering.len() >= LINGERING_CONNECTIONS_MAX || socket.stream().shutdown(Shutdown::Write).is_err() {
-            return;
-        }
-        self.last_lingering += 1;
-        let id = LingeringId(self.last_lingering);
-        socket.set_source(Source::Lingering(id));
-        self.lingering.insert(id, (now.plus(LINGER_MICROS_MAX), socket, place));
-        // What has come already is not reported again.
-        self.visit_lingering(id);
-    }
-
-    /// Handles a closed connection that can be read.
-    pub fn visit_lingering(&mut self, id: LingeringId) {
-        match self.lingering.get_mut(&id).map(|(_, socket, _)| socket.discard()) {
-            Some(Received::Some) => self.inbox.wake_deferred(Source::Lingering(id)),
-            Some(Received::End | Received::Broken) => drop(self.lingering.remove(&id)),
-            Some(Received::Nothing) | None => {}
-        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! One client connection: the replies it still has to send, its timeouts, and whether it may be read.
 
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
 
+use super::backlog::Backlog;
 use super::buffered_socket::{BufferedSocket, Received};
 use super::partial_frames::PartialFrame;
 use crate::gateway::{ClientOrigin, ConnectionId, Gateway, Unencoded};
@@ -30,7 +31,7 @@ pub(super) enum ConnectionPhase {
     Open,
     /// The client has closed its side. Its earlier requests are still answered.
     Finishing,
-    /// The server closes it, once all earlier requests are answered.
+    /// The server closes it, once all earlier requests are answered. Further input is discarded.
     Closing,
     /// The socket has failed, or the server has given the connection up: nothing more can be sent.
     Broken,
@@ -58,6 +59,8 @@ pub(super) struct Connection {
     pub(super) waiting_bytes: usize,
     /// Backpressure: the limit of these bytes, as of the last visit.
     pub(super) waiting_bytes_max: usize,
+    /// Backpressure: the limit of queued replies, if it speaks the Redis protocol and has logged in.
+    pub(super) redis_reply_bytes_max: usize,
     /// What its queue takes of the node's memory for replies.
     pub(super) charged_bytes: usize,
     /// Backpressure: whether requests are left unread because a limit is reached. When that changes, the connection is
@@ -84,12 +87,12 @@ pub(super) struct Connection {
     /// The client's address.
     pub(super) address: SocketAddr,
     pub(super) accepted_at: Micros,
-    /// When it was accepted, the last frame was taken, or the last reply was sent.
-    active_at: Micros,
+    /// When it was accepted, the last frame was taken or discarded, or the last reply was sent.
+    pub(super) active_at: Micros,
     /// When the first byte of the current, incomplete frame arrived.
     frame_since: Option<Micros>,
-    /// Since when replies have been waiting without the client reading any.
-    reply_since: Option<Micros>,
+    /// Set while the kernel has not taken all replies.
+    backlog: Option<Backlog>,
     /// The socket, and the queued replies.
     socket: BufferedSocket,
     pub(super) protocol: Protocol,
@@ -128,6 +131,7 @@ impl Connection {
             waiting: 0,
             waiting_bytes: 0,
             waiting_bytes_max: CONNECTION_REQUEST_BYTES_MAX,
+            redis_reply_bytes_max: REDIS_REPLY_BYTES_MAX,
             charged_bytes: 0,
             throttled: false,
             dirty: false,
@@ -143,7 +147,7 @@ impl Connection {
             accepted_at: now,
             active_at: now,
             frame_since: None,
-            reply_since: None,
+            backlog: None,
             socket,
             protocol: Protocol::Unknown,
             is_refused: false,
@@ -175,7 +179,7 @@ impl Connection {
             BEFORE_LOGIN_BYTES_MAX
         } else if matches!(self.protocol, Protocol::Redis(_)) {
             // Many Redis libraries read nothing until they have sent their whole pipeline.
-            REDIS_REPLY_BYTES_MAX
+            self.redis_reply_bytes_max
         } else {
             CONNECTION_REPLY_BYTES_MAX
         };
@@ -207,9 +211,13 @@ impl Connection {
         let is_open = self.state == ConnectionPhase::Open;
         let redis = if let Protocol::Redis(session) = &self.protocol { Some(session) } else { None };
         let frame_since = if is_open { self.frame_since } else { None };
-        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.reply_since.is_none();
+        let owes_nothing = self.waiting == 0 && frame_since.is_none() && self.backlog.is_none();
         let silence = match (is_open, self.has_spoken) {
             (true, _) if self.awaits_login => Some((self.accepted_at.plus(limits.hello_micros), Timeout::Login)),
+            // Reading slowly must not extend the time without a login.
+            (false, _) if self.awaits_login && self.backlog.is_some() => {
+                Some((self.accepted_at.plus(limits.hello_micros), Timeout::Reply))
+            }
             // Pools of connections are silent at first. When places run short, the oldest silent connection goes.
             (true, false) => frame_since.map(|since| (since.plus(limits.hello_micros), Timeout::Hello)),
             // Pools of Redis clients are silent for hours.
@@ -220,7 +228,7 @@ impl Connection {
         };
 
         let frame = frame_since.map(|since| (since.plus(limits.frame_micros), Timeout::Frame));
-        let reply = self.reply_since.map(|since| (since.plus(limits.reply_micros), Timeout::Reply));
+        let reply = self.backlog.map(|backlog| (backlog.deadline(limits.reply_micros), Timeout::Reply));
         let answer = redis.and_then(|session| session.deadline()).map(|due| (due, Timeout::Answer));
 
         // The dismissal of a Redis client waits until nothing is left to read or to send.
@@ -230,6 +238,13 @@ impl Connection {
         let dismissal = is_dismissed.then(|| (self.active_at.plus(DISMISSAL_PAUSE_MICROS), Timeout::Dismissal));
 
         [silence, frame, reply, answer, dismissal].into_iter().flatten().min_by_key(|(due, _)| *due)
+    }
+
+    /// Finds out whether a client with unsent replies has read any. Call it before acting on [`Timeout::Reply`].
+    pub(super) fn poll_backlog(&mut self, now: Micros) {
+        if let Some(backlog) = &mut self.backlog {
+            backlog.poll(now, self.socket.unacknowledged_bytes());
+        }
     }
 
     /// Since when it has unfinished bytes: since the first byte of a partial frame, or, if a limit was reached, since
@@ -260,6 +275,12 @@ impl Connection {
     pub(super) fn throttle(&mut self) {
         self.throttled = true;
         self.frame_since = None;
+    }
+
+    /// Whether it takes no further request.
+    pub(super) fn is_ending(&self) -> bool {
+        self.state != ConnectionPhase::Open
+            || matches!(&self.protocol, Protocol::Redis(session) if session.is_closing())
     }
 
     /// Whether the connection can be freed.
@@ -362,7 +383,7 @@ impl Connection {
 
     /// Commands of a Redis client were taken. It may read replies only after it has sent everything.
     pub(super) fn note_progress(&mut self, now: Micros) {
-        self.reply_since = self.reply_since.map(|_| now);
+        self.backlog = self.backlog.map(|_| Backlog::new(now));
         self.frame_taken(now, 0);
     }
 
@@ -391,6 +412,26 @@ impl Connection {
         true
     }
 
+    /// Whether the client of a closing connection still sends. It may not read its replies until it has sent everything.
+    pub(super) fn has_input_to_discard(&self) -> bool {
+        self.state == ConnectionPhase::Closing && self.socket.has_input()
+    }
+
+    /// Discards about `bytes_max` bytes of input at most. Returns their number.
+    #[cold]
+    pub(super) fn discard(&mut self, now: Micros, bytes_max: usize) -> usize {
+        let (received, bytes) = self.socket.discard(bytes_max);
+        if bytes > 0 {
+            self.active_at = now;
+        }
+        match received {
+            Received::Nothing | Received::Some => {}
+            Received::End => self.state = ConnectionPhase::Finishing,
+            Received::Broken => self.state = ConnectionPhase::Broken,
+        }
+        bytes
+    }
+
     /// Sends as much as the kernel takes now, up to [`CONNECTION_SEND_BYTES_MAX`]. False if it might take more at once;
     /// otherwise the connection becomes ready when it takes more.
     pub(super) fn send(&mut self, now: Micros) -> bool {
@@ -400,8 +441,12 @@ impl Connection {
             if self.state == ConnectionPhase::Broken { Ok(true) } else { self.socket.send(CONNECTION_SEND_BYTES_MAX) };
         match (&sent, &self.protocol) {
             (Ok(_), _) => {}
-            // The client has gone, but its commands are still read and applied.
-            (Err(_), Protocol::Redis(_)) => self.socket.drop_queue(),
+            // The client has gone, but its commands are still read and applied. If the failure was temporary, later
+            // replies must not take the place of those that are lost. The shutdown fails only if none can be sent.
+            (Err(_), Protocol::Redis(_)) => {
+                self.socket.drop_queue();
+                let _ = self.socket.stream().shutdown(Shutdown::Write);
+            }
             (Err(_), _) => self.state = ConnectionPhase::Broken,
         }
 
@@ -414,9 +459,9 @@ impl Connection {
         // The timeout for replies begins again whenever the client reads.
         if self.reply_bytes() == 0 {
             self.active_at = if waiting > 0 { now } else { self.active_at };
-            self.reply_since = None;
-        } else if self.reply_bytes() < waiting || self.reply_since.is_none() {
-            self.reply_since = Some(now);
+            self.backlog = None;
+        } else if self.reply_bytes() < waiting || self.backlog.is_none() {
+            self.backlog = Some(Backlog::new(now));
         }
         sent.unwrap_or(true)
     }

@@ -22,20 +22,25 @@
 //!   state. The store keeps one ordered entry per connection, with the time at which to check it. The entry moves only
 //!   when it would be too late or its time has come, so a busy connection costs nothing, and no turn checks all
 //!   connections.
-//! - **Closing.** A connection ends when the client closes its side, when the gateway asks for it, or when a frame is
-//!   damaged. Requests accepted before are still answered. Then the server closes its side, and waits a moment for the
-//!   client to read the last reply: if it closed the socket with unread bytes, the kernel would discard that reply.
+//! - **Closing.** A connection ends when the client closes its side, when the gateway asks for it, when a frame is
+//!   damaged, or when the server stops (`clients/closing.rs`). Requests accepted before are still answered. Then the
+//!   server closes its side, and waits for the client to read the last reply (`lingering`).
+//! - **Handover.** A new Redis connection moves to the next store, whole or not at all (`clients/turn.rs`).
 //! - **TLS.** The first bytes show whether a client speaks TLS (`buffered_socket/tls.rs`). A turn has at most one step
 //!   of a handshake. A secure port refuses plain text, and limits a client until it has logged in
 //!   (`clients/before_login.rs`).
 //! - **Redis clients** may write commands and close without reading. All commands that have arrived are still applied.
 //!   A store that reaches no leader (`cut_off`) refuses commands at once, and closes once the client has stopped
 //!   sending.
+//!
+//! `tests/seeded` runs all of this on several stores, with clients that a seed generates.
 
+mod backlog;
 mod buffered_socket;
 mod clients;
 mod connection;
 mod cut_off;
+mod lingering;
 mod listen;
 mod partial_frames;
 mod redis_front;
@@ -47,7 +52,7 @@ mod turn_budget;
 mod unread_replies;
 
 pub(in crate::runtime) use buffered_socket::{BufferedSocket, Received};
-pub use clients::{Clients, Visit};
+pub use clients::{ClientTurn, Clients, Visit};
 pub use listen::{ListenError, Listener, bind};
 pub use redis_front::RedisShared;
 pub use security::{CertificateFiles, Security, certificate_names};

@@ -10,17 +10,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::gateway::ConnectionId;
+use crate::mutant::mutant;
 use crate::types::ids::Micros;
-use crate::types::limits::{
-    CONNECTION_RECEIVE_BYTES, PARTIAL_FRAME_BYTES_COPIED, REQUEST_BYTES_MAX, STORE_PARTIAL_FRAME_BYTES_MAX,
-};
+use crate::types::limits::{CONNECTION_RECEIVE_BYTES, PARTIAL_FRAME_BYTES_COPIED, REQUEST_BYTES_MAX};
 use crate::wire::frame::{Decoder, request_id_of};
+
+const _: () = assert!(PARTIAL_FRAME_BYTES_COPIED <= CONNECTION_RECEIVE_BYTES, "a small frame fits the shared decoder");
 
 /// Bytes that a connection has received and the gateway has not taken.
 #[derive(Debug, Default)]
 pub(super) enum PartialFrame {
     #[default]
     Nothing,
+    /// At most [`PARTIAL_FRAME_BYTES_COPIED`]: only [`PartialFrame::of`] makes it.
     Small(Box<[u8]>),
     Large(Decoder),
 }
@@ -31,15 +33,17 @@ impl PartialFrame {
         match bytes.len() {
             0 => PartialFrame::Nothing,
             1..=PARTIAL_FRAME_BYTES_COPIED => PartialFrame::Small(bytes.into()),
+            _ if mutant!("moved-bytes-fit-one-receive") => PartialFrame::Small(bytes.into()),
             _ => {
                 let mut decoder = Decoder::new(REQUEST_BYTES_MAX);
-                copy_into(&mut decoder, bytes, bytes.len());
+                decoder.space(bytes.len())[..bytes.len()].copy_from_slice(bytes);
+                decoder.filled(bytes.len());
                 PartialFrame::Large(decoder)
             }
         }
     }
 
-    fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> usize {
         match self {
             PartialFrame::Nothing => 0,
             PartialFrame::Small(bytes) => bytes.len(),
@@ -62,12 +66,6 @@ impl PartialFrame {
     }
 }
 
-/// Appends `bytes` to what the decoder has received, in a buffer with room for at least `room` bytes.
-fn copy_into(decoder: &mut Decoder, bytes: &[u8], room: usize) {
-    decoder.space(room.max(bytes.len()))[..bytes.len()].copy_from_slice(bytes);
-    decoder.filled(bytes.len());
-}
-
 /// Lends a decoder to each connection while it is read, and reuses it.
 #[derive(Default)]
 pub(super) struct DecoderPool {
@@ -84,7 +82,8 @@ impl DecoderPool {
         };
         let mut decoder = self.decoder.take().unwrap_or_else(|| Decoder::new(REQUEST_BYTES_MAX));
         if !bytes.is_empty() {
-            copy_into(&mut decoder, &bytes, CONNECTION_RECEIVE_BYTES);
+            decoder.space(CONNECTION_RECEIVE_BYTES)[..bytes.len()].copy_from_slice(&bytes);
+            decoder.filled(bytes.len());
         }
         decoder
     }
@@ -104,14 +103,18 @@ impl DecoderPool {
 }
 
 /// All partial frames of a store, by age.
-#[derive(Default)]
 pub(super) struct PartialFrames {
     oldest_first: BTreeSet<(Micros, ConnectionId)>,
     noted: BTreeMap<ConnectionId, (Micros, usize)>,
-    memory_bytes: usize,
+    pub(super) memory_bytes: usize,
+    memory_bytes_max: usize,
 }
 
 impl PartialFrames {
+    pub(super) fn new(memory_bytes_max: usize) -> PartialFrames {
+        PartialFrames { oldest_first: BTreeSet::new(), noted: BTreeMap::new(), memory_bytes: 0, memory_bytes_max }
+    }
+
     /// Records what a connection has unfinished, and since when.
     pub(super) fn note(&mut self, id: ConnectionId, since: Micros, unfinished: &PartialFrame) {
         if self.noted.is_empty() && matches!(unfinished, PartialFrame::Nothing) {
@@ -136,7 +139,7 @@ impl PartialFrames {
 
     /// The connection to close, if the partial frames take too much memory.
     pub(super) fn oldest_over_limit(&self) -> Option<ConnectionId> {
-        if self.memory_bytes <= STORE_PARTIAL_FRAME_BYTES_MAX {
+        if self.memory_bytes <= self.memory_bytes_max {
             return None;
         }
         self.oldest_first.first().map(|&(_, id)| id)
@@ -194,9 +197,9 @@ mod tests {
 
     #[test]
     fn the_oldest_pays_when_all_together_are_too_much() {
-        let unfinished = |bytes: usize| PartialFrame::Small(vec![0; bytes].into());
-        let mut partial_frames = PartialFrames::default();
-        let third = STORE_PARTIAL_FRAME_BYTES_MAX / 3;
+        let unfinished = |bytes: usize| PartialFrame::of(&vec![0; bytes]);
+        let mut partial_frames = PartialFrames::new(3_000);
+        let third = 1_000;
         for (id, since) in [(1, 30), (2, 10), (3, 20)] {
             partial_frames.note(ConnectionId(id), Micros(since), &unfinished(third));
         }

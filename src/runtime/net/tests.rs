@@ -1,8 +1,10 @@
 //! Client connections over real sockets, with a gateway whose parts the test answers.
 
+mod closing;
 mod places;
 mod redis;
 mod security;
+mod seeded;
 mod unread_replies;
 
 use std::io::{ErrorKind, Read, Write};
@@ -12,13 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{Clients, Listener, RedisShared, ReplyMemory, Security, TurnBudget, bind};
+use super::{ClientTurn, Clients, RedisShared, ReplyMemory, Security, TurnBudget, bind};
 use crate::cluster::FoundingMap;
 use crate::gateway::{Gateway, GatewayConfig};
 use crate::runtime::config::ClientLimits;
 use crate::runtime::os::clock::Clock;
 use crate::runtime::reactor::inbox::Inbox;
-use crate::runtime::reactor::mailbox::MovedSocket;
+use crate::runtime::reactor::mailbox::{Mailbox, MovedSocket};
+use crate::runtime::reactor::mesh::Mesh;
 use crate::runtime::reactor::places::ClientPlaces;
 use crate::runtime::reactor::source::Source;
 use crate::sessions::token::SessionSecret;
@@ -113,27 +116,14 @@ fn drive(
     mut parts: impl FnMut(&mut Vec<PartRequest>) -> Vec<PartRequest>,
 ) {
     let (clock, inbox) = (Clock::start(), Rc::new(Inbox::new().expect("a descriptor")));
-    let mut listener = Listener::new(listener, &inbox, Source::ClientListener).expect("room");
     let mut clients = open_port(&inbox, limits);
+    clients.listen(listener).expect("room");
     let (mut gateway, mut waiting) = (gateway(clock.now()), Vec::new());
     while !is_over.load(Ordering::Relaxed) {
         inbox.wait(if inbox.is_empty() { SLEEP } else { Duration::ZERO });
         let now = clock.now();
-        let mut allowance = TurnBudget::of_a_turn();
-        clients.receive_ahead();
-        while allowance.is_left()
-            && let Some(source) = inbox.next().or_else(|| inbox.next_deferred())
-        {
-            match source {
-                Source::ClientListener => {
-                    listener.accept(now, &inbox, |stream| clients.admit(now, stream, &mut gateway));
-                }
-                Source::Connection(id) => drop(clients.visit(now, id, &mut gateway, &mut allowance)),
-                Source::Lingering(id) => clients.visit_lingering(id),
-                other => unreachable!("{other:?}"),
-            }
-        }
-        clients.close_timed_out(now, &mut gateway);
+        visit_ready(now, &mut clients, &mut gateway);
+        clients.run_timers(now, &mut gateway);
         let mut output = gateway.take_output();
         waiting.extend(output.parts.drain(..).map(|(_, part)| part));
         clients.queue(now, &output);
@@ -151,6 +141,12 @@ fn drive(
         clients.queue(now, &output);
         clients.flush(now, false, &mut gateway);
     }
+}
+
+/// Visits the connections that are ready, on a node with one store: no connection moves.
+fn visit_ready(now: Micros, clients: &mut Clients, gateway: &mut Gateway) {
+    let mesh = &mut Mesh::new(StoreId(0), vec![Arc::new(Mailbox::new().expect("a descriptor"))]);
+    clients.visit_ready(ClientTurn { now, clock: &|| now, gateway, mesh, accept_peers: &mut |_| {} });
 }
 
 fn at_once(waiting: &mut Vec<PartRequest>) -> Vec<PartRequest> {

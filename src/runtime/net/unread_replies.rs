@@ -35,8 +35,18 @@ impl ReplyMemory {
     pub fn new(process_bytes_max: u64, counter_bytes_max: u64, stores: u16) -> Arc<ReplyMemory> {
         let half = usize::try_from(process_bytes_max.saturating_sub(counter_bytes_max) / 2).unwrap_or(usize::MAX);
         let bytes_max = half.min(STORE_REPLY_BYTES_MAX.saturating_mul(stores.into())).max(NODE_REPLY_BYTES_MIN);
+        ReplyMemory::of_bytes(bytes_max, stores)
+    }
+
+    pub(super) fn of_bytes(bytes_max: usize, stores: u16) -> Arc<ReplyMemory> {
         let largest = (0..stores).map(|_| AtomicUsize::new(0)).collect();
         Arc::new(ReplyMemory { bytes_max, bytes: AtomicUsize::new(0), largest })
+    }
+
+    /// The bytes that all stores have charged.
+    #[cfg(test)]
+    pub(super) fn charged_bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 }
 

@@ -129,6 +129,12 @@ impl Epoll {
         }
     }
 
+    /// How many sockets are watched.
+    #[cfg(test)]
+    pub(in crate::runtime) fn socket_count(&self) -> usize {
+        self.sockets.borrow().len()
+    }
+
     /// The system calls so far.
     #[must_use]
     pub fn calls(&self) -> &SocketCalls {

@@ -29,7 +29,7 @@ use crate::store::scrub::{ScrubReport, ScrubTarget};
 use crate::tls::Tunnel;
 use crate::types::calendar::UtcOffsets;
 use crate::types::error::ErrorCode;
-use crate::types::ids::StoreId;
+use crate::types::ids::{Micros, StoreId};
 use crate::types::limits::ADMIN_CONNECTIONS_MAX;
 
 /// How many parts of one store's requests may wait in the mailbox of another one.
@@ -111,6 +111,8 @@ pub struct MovedSocket {
     pub unsent: Vec<u8>,
     /// Its place among the connections of the node, if it has one already.
     pub place: Option<Place>,
+    /// When another store accepted it. The time for a login counts from then.
+    pub accepted_at: Option<Micros>,
 }
 
 /// The mailbox of one store.

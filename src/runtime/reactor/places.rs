@@ -89,6 +89,12 @@ impl ClientPlaces {
         self.served.taken()
     }
 
+    /// How many places of both kinds are taken.
+    #[cfg(test)]
+    pub(in crate::runtime) fn taken(&self) -> usize {
+        self.served.taken() + self.refused.taken()
+    }
+
     /// How many connections may be served.
     pub(in crate::runtime) fn served_max(&self) -> usize {
         self.served.max()

@@ -3,6 +3,7 @@
 pub(crate) mod balancer_check;
 pub(crate) mod catch_up;
 pub(crate) mod chaos;
+pub(crate) mod connections;
 pub(crate) mod degraded;
 pub(crate) mod exact;
 pub(crate) mod full_nodes;

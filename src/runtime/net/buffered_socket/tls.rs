@@ -58,14 +58,14 @@ impl BufferedSocket {
         self.tls.as_ref()?.error.as_ref()
     }
 
-    /// Tells the other side that nothing more will come. Some libraries report an error without that.
-    pub(in crate::runtime) fn close_tls(&mut self) {
-        if self.seal().is_ok()
-            && let Some(tls) = &mut self.tls
-        {
-            tls.tunnel.close(&mut self.queue);
-            self.send_last_words();
-        }
+    /// Tells the other side that nothing more will come. Some libraries report an error without that. Returns how many
+    /// bytes the kernel has taken.
+    pub(in crate::runtime) fn close_tls(&mut self) -> usize {
+        let (Ok(()), Some(tls)) = (self.seal(), &mut self.tls) else { return 0 };
+        tls.tunnel.close(&mut self.queue);
+        let before = self.waiting_bytes();
+        self.send_last_words();
+        before - self.waiting_bytes()
     }
 
     #[inline(never)]

@@ -3,7 +3,7 @@
 
 use std::mem;
 
-use super::{Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_check};
+use super::{Cause, Clients, TurnBudget, connection_mut, mark_dirty, schedule_timeout_check};
 use crate::gateway::{ConnectionId, Gateway};
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::reactor::source::Source;
@@ -32,10 +32,9 @@ impl Clients {
     fn step_handshake(&mut self, now: Micros, id: ConnectionId, gateway: &mut Gateway) -> bool {
         let Some(connection) = connection_mut(&mut self.slots, id) else { return false };
         connection.protocol = Protocol::Handshake { is_queued: false };
-        if connection.state != ConnectionPhase::Open || !self.receiving {
+        if connection.state != ConnectionPhase::Open {
             return false;
         }
-        let before = connection.reply_bytes();
         let mut decoder = self.decoders.resume(mem::take(&mut connection.unfinished));
         let has_worked = connection.shake_hands(self.security.tls.client_acceptor(), &mut decoder);
         connection.unfinished = self.decoders.suspend(decoder);
@@ -47,7 +46,6 @@ impl Clients {
         if has_worked && connection.state == ConnectionPhase::Open {
             self.inbox.wake(Source::Connection(id));
         }
-        self.reply_bytes = self.reply_bytes - before + connection.reply_bytes();
         self.partial_frames.note(id, connection.unfinished_since(), &connection.unfinished);
         schedule_timeout_check(&mut self.timeout_checks, &self.limits, id, connection);
         mark_dirty(&mut self.dirty, id, connection, false);
@@ -63,10 +61,8 @@ impl Clients {
             self.evictable.remove(&(connection.accepted_at, id));
         } else if connection.partial_bytes() > BEFORE_LOGIN_BYTES_MAX {
             let text = format!("before the login, a request may have at most {BEFORE_LOGIN_BYTES_MAX} bytes");
+            self.note(id, Cause::LargeBeforeLogin);
             self.close(id, ErrorCode::Unauthenticated, &text, gateway);
-            if let Some(connection) = connection_mut(&mut self.slots, id) {
-                mark_dirty(&mut self.dirty, id, connection, false);
-            }
         }
     }
 
@@ -104,6 +100,7 @@ impl Connection {
         let refuse = if is_redis { plain_text::refuse_command } else { plain_text::refuse_frame };
         let Some(Refused { bytes, token, closes }) = refuse(decoder.pending(), self.replies()) else { return true };
         decoder.consume(bytes);
+        self.no_frame_left(now, false);
         left.spend(bytes);
         gateway.audit_plain_text(now, id, token);
         if closes {

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow;
 
 use crate::gateway::{Admission, ConnectionId, Gateway};
+use crate::mutant::mutant;
 use crate::redis;
 use crate::runtime::net::connection::{Connection, ConnectionPhase, Protocol};
 use crate::runtime::net::redis_front::RedisFront;
@@ -38,13 +39,11 @@ pub(super) struct Intake {
 }
 
 /// Gives requests to the gateway until none is left, a limit of the connection is reached, or its share is used up.
-#[allow(clippy::too_many_arguments, reason = "parts of `Clients`, which is borrowed")]
 pub(super) fn take_requests(
     now: Micros,
     id: ConnectionId,
     connection: &mut Connection,
     decoder: &mut Decoder,
-    receiving: bool,
     gateway: &mut Gateway,
     redis: &mut RedisFront,
     intake: &mut Intake,
@@ -90,11 +89,7 @@ pub(super) fn take_requests(
         if has_had_share {
             intake.left.spend(VISIT_BYTES_MAX);
         }
-        if has_had_share
-            || !receiving
-            || connection.is_at_login_limit(id, decoder, gateway)
-            || !connection.receive(decoder)
-        {
+        if has_had_share || connection.is_at_login_limit(id, decoder, gateway) || !connection.receive(decoder) {
             connection.no_frame_left(now, !decoder.is_empty());
             break;
         }
@@ -122,6 +117,10 @@ fn detect_protocol(
         connection.protocol = Protocol::Handshake { is_queued: false };
         connection.no_frame_left(now, true);
     } else if port.accepts(connection.is_encrypted()) {
+        // The bytes may be whole commands, however many receives it took to tell their protocol.
+        if is_redis && !mutant!("first-pipeline-taken-for-partial") {
+            connection.no_frame_left(now, false);
+        }
         connection.begin(id, is_redis);
         intake.visit.may_move = is_redis && connection.state == ConnectionPhase::Open;
     } else {

@@ -18,8 +18,6 @@ use crate::wire::calls::AnyControl;
 use crate::wire::client::{Encoder, Request, STATUS_CLIENT_NAME, decode_request};
 use crate::wire::frame::Frame;
 
-/// How many connections beyond the limit a store holds, to tell them why they are refused.
-const REFUSED_CONNECTIONS_MAX: usize = 256;
 /// How many requests a status client without a place may send: its hello, the status of the node and of the cluster,
 /// the use of the quotas, and the load of the users.
 const STATUS_REQUESTS_MAX: u8 = 5;
@@ -39,10 +37,10 @@ impl Clients {
 
         // If the reserve is full, evict the oldest refused connection. Otherwise a client that leaks connections would
         // fill the reserve, and `dkc status` could not connect.
-        let has_room =
-            self.count() < self.limits.connections + REFUSED_CONNECTIONS_MAX || self.drop_oldest_refused(gateway);
+        let has_room = self.count() < self.limits.connections + self.capacity.refused_connections
+            || self.drop_oldest_refused(gateway);
         let place = place.or_else(|| self.places.take_refused()).or_else(|| {
-            let has_freed = self.drop_lingering_refused() || self.drop_oldest_refused(gateway);
+            let has_freed = self.lingering.free_place(false) || self.drop_oldest_refused(gateway);
             has_freed.then(|| self.places.take_refused()).flatten()
         });
 
@@ -53,13 +51,7 @@ impl Clients {
 
     /// Evicts the oldest refused connection that is still open. Returns whether a connection was evicted.
     fn drop_oldest_refused(&mut self, gateway: &mut Gateway) -> bool {
-        self.refusals.open.pop_first().is_some_and(|(_, oldest)| self.free_slot(oldest, gateway).is_some())
-    }
-
-    /// Evicts the oldest refused connection that lingers after its error reply. Returns whether a connection was
-    /// evicted.
-    fn drop_lingering_refused(&mut self) -> bool {
-        self.lingering.extract_if(.., |_, (.., place)| !place.is_served()).next().is_some()
+        self.refusals.open.pop_first().is_some_and(|(_, oldest)| self.evict(oldest, gateway))
     }
 
     /// How many connections the store has refused for lack of room.

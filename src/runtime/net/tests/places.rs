@@ -3,6 +3,7 @@
 use super::redis::{moved, sockets};
 use super::*;
 use crate::gateway::ConnectionId;
+use crate::runtime::net::lingering::LINGER_MICROS;
 use crate::wire::calls::quotas::ReadQuotaUse;
 use crate::wire::calls::user_load::ReadUserLoad;
 use crate::wire::client::STATUS_CLIENT_NAME;
@@ -48,7 +49,7 @@ impl TestStore {
     /// Connects a Redis client that has sent a command. Returns its socket, and the first line that it gets.
     fn ask(&mut self, command: &str) -> (TcpStream, String) {
         let (client, server) = sockets();
-        self.clients.admit_redis(Micros(0), moved(server), format!("{command}\r\n").into(), &mut self.gateway);
+        self.clients.admit_redis(Micros(0), moved(server), format!("{command}\r\n").as_bytes(), &mut self.gateway);
         self.settle();
         let line = line_of(&client);
         (client, line)
@@ -63,7 +64,7 @@ impl TestStore {
     /// Runs all checks for timeouts that are due until then.
     fn wait_until(&mut self, end: Micros) {
         while let Some(now) = self.clients.deadline().filter(|due| *due <= end) {
-            self.clients.close_timed_out(now, &mut self.gateway);
+            self.clients.run_timers(now, &mut self.gateway);
             self.clients.flush(now, false, &mut self.gateway);
         }
     }
@@ -196,7 +197,7 @@ fn a_lingering_connection_keeps_its_place() {
     let (_client, line) = store.ask("quit");
     assert_eq!((line.as_str(), store.clients.count()), ("+OK\r\n", 0));
     assert_eq!(store.ask("ping").1, REFUSAL);
-    store.clients.close_timed_out(store.clients.deadline().expect("it lingers"), &mut store.gateway);
+    store.wait_until(Micros(2 * LINGER_MICROS));
     assert_eq!(store.ask("ping").1, PONG);
 }
 
@@ -207,7 +208,7 @@ fn a_connection_keeps_its_place_while_it_moves() {
     let (client, _) = one.ask("ping");
     let (socket, _) = one.clients.release(one.last.expect("it was visited"), &mut one.gateway).expect("it is open");
     assert_eq!(one.ask("ping").1, REFUSAL);
-    other.clients.admit_redis(Micros(0), socket, b"ping\r\n".into(), &mut other.gateway);
+    other.clients.admit_redis(Micros(0), socket, b"ping\r\n", &mut other.gateway);
     other.settle();
     assert_eq!(line_of(&client), PONG);
 }
@@ -230,11 +231,11 @@ fn a_connection_with_a_request_in_flight_is_closed_last() {
     let (idle, _) = store.ask("ping");
     // No store answers this command.
     let (_busy, server) = sockets();
-    store.clients.admit_redis(Micros(0), moved(server), b"get a\r\n".into(), &mut store.gateway);
+    store.clients.admit_redis(Micros(0), moved(server), b"get a\r\n", &mut store.gateway);
     store.settle();
 
     places.resize(1, 0);
-    store.clients.close_excess(&mut store.gateway);
+    store.clients.run_timers(Micros(0), &mut store.gateway);
     store.settle();
     assert!(line_of(&idle).starts_with("-ERR too many connections"));
 }
@@ -246,7 +247,7 @@ fn only_the_excess_is_closed_when_the_places_shrink() {
     let clients: Vec<_> = (0..5).map(|_| store.ask("ping").0).collect();
     for (served, open) in [(5, 5), (3, 3), (3, 3)] {
         places.resize(served, 0);
-        store.clients.close_excess(&mut store.gateway);
+        store.clients.run_timers(Micros(0), &mut store.gateway);
         store.settle();
         assert_eq!(store.clients.count(), open);
     }

@@ -21,7 +21,7 @@ pub(super) fn sockets() -> (TcpStream, TcpStream) {
 }
 
 pub(super) fn moved(stream: TcpStream) -> MovedSocket {
-    MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None }
+    MovedSocket { stream, tunnel: None, unsent: Vec::new(), place: None, accepted_at: None }
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn inbox_after_answer(keys: usize) -> Rc<Inbox> {
     let (now, inbox) = (Micros(0), Rc::new(Inbox::new().expect("a descriptor")));
     let mut clients = open_port(&inbox, PATIENT);
     let (mut gateway, (_client, server)) = (gateway(now), sockets());
-    clients.admit_redis(now, moved(server), format!("ping\n{reads}quit\n").into(), &mut gateway);
+    clients.admit_redis(now, moved(server), format!("ping\n{reads}quit\n").as_bytes(), &mut gateway);
     let Some(Source::Connection(id)) = inbox.next() else { panic!("it has commands") };
     clients.visit(now, id, &mut gateway, &mut TurnBudget::of_a_turn());
     let mut output = gateway.take_output();

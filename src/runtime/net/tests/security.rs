@@ -68,7 +68,7 @@ impl SecureStore {
             }
         }
         self.clients.advance_handshake(self.now, &mut self.gateway);
-        self.clients.close_timed_out(self.now, &mut self.gateway);
+        self.clients.run_timers(self.now, &mut self.gateway);
         let output = self.gateway.take_output();
         assert!(output.parts.is_empty(), "these tests send no request for a shard");
         self.clients.queue(self.now, &output);
@@ -182,7 +182,7 @@ fn a_client_that_logs_out_loses_its_place_like_a_new_one() {
 fn a_connection_that_comes_from_another_store_sends_its_unsent_bytes_first() {
     let (mut store, (mut client, server)) = (SecureStore::new(PATIENT), sockets());
     let socket = MovedSocket { unsent: b"first ".to_vec(), ..moved(server) };
-    store.clients.admit_redis(store.now, socket, b"PING\r\nQUIT\r\n".to_vec(), &mut store.gateway);
+    store.clients.admit_redis(store.now, socket, b"PING\r\nQUIT\r\n", &mut store.gateway);
     while store.clients.count() > 0 {
         store.turn();
     }
@@ -196,7 +196,7 @@ fn a_client_without_a_login_cannot_pile_up_replies() {
     let is_served = |unsent_bytes| {
         let (mut store, (_client, server)) = (SecureStore::new(PATIENT), sockets());
         let socket = MovedSocket { unsent: vec![0; unsent_bytes], ..moved(server) };
-        store.clients.admit_redis(store.now, socket, b"PING\r\n".to_vec(), &mut store.gateway);
+        store.clients.admit_redis(store.now, socket, b"PING\r\n", &mut store.gateway);
         let Some(Source::Connection(id)) = store.inbox.next() else { panic!("it has a command") };
         let mut budget = TurnBudget::of_a_turn();
         store.clients.visit(store.now, id, &mut store.gateway, &mut budget);
@@ -211,7 +211,7 @@ fn a_client_without_a_login_cannot_pile_up_replies() {
 fn the_refusal_of_a_connection_that_comes_to_a_full_store_counts_as_queued() {
     let mut store = SecureStore::new(ClientLimits { connections: 1, ..PATIENT });
     let (_user, (_client, server)) = (store.log_in(), sockets());
-    store.clients.admit_redis(store.now, moved(server), b"PING\r\n".to_vec(), &mut store.gateway);
+    store.clients.admit_redis(store.now, moved(server), b"PING\r\n", &mut store.gateway);
     assert!(!store.clients.is_flushed());
     store.turn();
     assert!(store.clients.is_flushed());

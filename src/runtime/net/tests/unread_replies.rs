@@ -4,6 +4,21 @@ use super::redis::sockets;
 use super::*;
 use crate::gateway::{ConnectionId, GatewayOutput, ReplyFrame, RequestInfo};
 
+/// An output with this many MiB for one connection.
+pub(super) fn replies_for(connection: ConnectionId, mebibytes: usize) -> GatewayOutput {
+    let frame = ReplyFrame {
+        connection,
+        range: 0..1 << 20,
+        unencoded: None,
+        answers: false,
+        asked: RequestInfo::default(),
+        refused: None,
+        released: 0,
+        close: false,
+    };
+    GatewayOutput { bytes: vec![0; 1 << 20], frames: vec![frame; mebibytes], ..Default::default() }
+}
+
 struct TestStore {
     clients: Clients,
     gateway: Gateway,
@@ -27,19 +42,8 @@ impl TestStore {
     fn add_reader(&mut self, mebibytes: usize) {
         let (client, server) = sockets();
         self.clients.admit(Micros(0), server, &mut self.gateway);
-        let frame = ReplyFrame {
-            connection: ConnectionId(self.streams.len() as u64),
-            range: 0..1 << 20,
-            unencoded: None,
-            answers: false,
-            asked: RequestInfo::default(),
-            refused: None,
-            released: 0,
-            close: false,
-        };
+        self.clients.queue(Micros(0), &replies_for(ConnectionId(self.streams.len() as u64), mebibytes));
         self.streams.push(client);
-        let output = GatewayOutput { bytes: vec![0; 1 << 20], frames: vec![frame; mebibytes], ..Default::default() };
-        self.clients.queue(Micros(0), &output);
     }
 
     /// Frees the closed connections. Returns how many are left.

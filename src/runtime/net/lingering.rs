@@ -1,0 +1,167 @@
+//! Connections that the server has closed, while their clients read the last replies.
+//!
+//! If a socket is closed with unread input, or input arrives afterwards, the kernel resets the connection and discards
+//! the replies that it has not delivered. So the server only shuts down its own direction, and discards input until:
+//!
+//! | | |
+//! |---|---|
+//! | the client closes | always |
+//! | the client has read nothing for `--reply-timeout` | while replies are undelivered |
+//! | [`LINGER_MICROS`] have passed | once they are delivered; before a login, from the start |
+//! | the client has paused for [`STOP_PAUSE_MICROS`] | instead, if the server is stopping; before a login, at once |
+
+use std::collections::BTreeMap;
+use std::net::Shutdown;
+use std::rc::Rc;
+
+use super::backlog::Backlog;
+use super::buffered_socket::{BufferedSocket, Received};
+use super::connection::Connection;
+use super::turn_budget::{TurnBudget, VISIT_BYTES_MAX};
+use crate::runtime::reactor::inbox::Inbox;
+use crate::runtime::reactor::places::Place;
+use crate::runtime::reactor::source::{LingeringId, Source};
+use crate::types::ids::Micros;
+
+/// How long a client may go on sending once its replies are delivered.
+pub(super) const LINGER_MICROS: u64 = 1_000_000;
+/// A stopping server does not wait for a client that has its replies and has been silent this long.
+const STOP_PAUSE_MICROS: u64 = 100_000;
+/// How often lingering connections are checked. The kernel reports no event when it has delivered everything.
+const SWEEP_MICROS: u64 = 50_000;
+
+/// The lingering connections of a store.
+pub(super) struct Lingering {
+    inbox: Rc<Inbox>,
+    /// The oldest has the lowest id.
+    sockets: BTreeMap<LingeringId, ClosedSocket>,
+    last_id: u64,
+    sweep_at: Micros,
+    rules: Rules,
+}
+
+#[derive(Clone, Copy)]
+struct Rules {
+    reply_micros: u64,
+    /// Beyond this many, the oldest is cut off. It does not apply to a stop, which closes all connections together.
+    count_max: usize,
+    is_stopping: bool,
+}
+
+struct ClosedSocket {
+    socket: BufferedSocket,
+    place: Place,
+    /// `None` once the replies are delivered, and for a client without a login.
+    backlog: Option<Backlog>,
+    /// The bytes behind the last reply: `close_notify` and the FIN. A client that has vanished never acknowledges them.
+    trailer_bytes: usize,
+    /// When it was closed, or last had undelivered replies.
+    since: Micros,
+    /// When the client was last active. `None` for a client without a login.
+    active_at: Option<Micros>,
+}
+
+impl ClosedSocket {
+    /// Whether the socket can be closed.
+    fn is_over(&mut self, now: Micros, rules: Rules) -> bool {
+        if let Some(backlog) = &mut self.backlog {
+            let kernel_bytes = self.socket.unacknowledged_bytes();
+            if kernel_bytes > self.trailer_bytes {
+                backlog.poll(now, kernel_bytes);
+                self.since = now;
+                return backlog.deadline(rules.reply_micros) <= now;
+            }
+            self.backlog = None;
+        }
+        match rules.is_stopping {
+            true => self.active_at.is_none_or(|at| at.plus(STOP_PAUSE_MICROS) <= now),
+            false => self.since.plus(LINGER_MICROS) <= now,
+        }
+    }
+}
+
+impl Lingering {
+    pub(super) fn new(inbox: Rc<Inbox>, reply_micros: u64, count_max: usize) -> Lingering {
+        let rules = Rules { reply_micros, count_max, is_stopping: false };
+        Lingering { inbox, sockets: BTreeMap::new(), last_id: 0, sweep_at: Micros(0), rules }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.sockets.len()
+    }
+
+    /// The server is stopping.
+    pub(super) fn stop(&mut self) {
+        self.rules.is_stopping = true;
+    }
+
+    /// Shuts down the server's side of a connection whose replies the kernel has taken.
+    pub(super) fn add(&mut self, now: Micros, connection: Connection, place: Place) {
+        let active_at = (!connection.awaits_login).then_some(connection.active_at);
+        let mut socket = connection.into_socket();
+        let trailer_bytes = socket.close_tls() + 1;
+        if socket.stream().shutdown(Shutdown::Write).is_err() {
+            return;
+        }
+
+        if self.sockets.is_empty() {
+            self.sweep_at = now.plus(SWEEP_MICROS);
+        } else if self.count() >= self.rules.count_max && !self.rules.is_stopping {
+            self.sockets.pop_first();
+        }
+        self.last_id += 1;
+        let id = LingeringId(self.last_id);
+        socket.set_source(Source::Lingering(id));
+        let backlog = active_at.map(|_| Backlog::new(now));
+        self.sockets.insert(id, ClosedSocket { socket, place, backlog, trailer_bytes, since: now, active_at });
+
+        // What has come already is not reported again.
+        self.visit(now, id, &mut TurnBudget::of_a_turn());
+
+        // Idle connections must not delay a stop.
+        let rules = self.rules;
+        if rules.is_stopping && self.sockets.get_mut(&id).is_some_and(|closed| closed.is_over(now, rules)) {
+            self.sockets.remove(&id);
+        }
+    }
+
+    /// Discards the input of a connection that can be read.
+    pub(super) fn visit(&mut self, now: Micros, id: LingeringId, allowance: &mut TurnBudget) {
+        let Some(closed) = self.sockets.get_mut(&id) else { return };
+        let (received, bytes) = closed.socket.discard(VISIT_BYTES_MAX);
+        allowance.spend(bytes);
+        if bytes > 0 {
+            closed.active_at = closed.active_at.map(|_| now);
+        }
+        match received {
+            Received::Some => self.inbox.wake_deferred(Source::Lingering(id)),
+            // No input can follow, so the kernel delivers the rest by itself.
+            Received::End | Received::Broken => drop(self.sockets.remove(&id)),
+            Received::Nothing => {}
+        }
+    }
+
+    /// When to call [`Lingering::sweep`].
+    pub(super) fn deadline(&self) -> Option<Micros> {
+        (!self.sockets.is_empty()).then_some(self.sweep_at)
+    }
+
+    /// Closes the sockets whose time is over, if a check is due.
+    pub(super) fn sweep(&mut self, now: Micros) {
+        if self.sweep_at <= now {
+            self.sweep_at = now.plus(SWEEP_MICROS);
+            self.sockets.retain(|_, closed| !closed.is_over(now, self.rules));
+        }
+    }
+
+    /// Cuts off the oldest connection that has a place of a served, or of a refused client. Returns whether there was
+    /// one.
+    pub(super) fn free_place(&mut self, is_served: bool) -> bool {
+        self.sockets.extract_if(.., |_, closed| closed.place.is_served() == is_served).next().is_some()
+    }
+
+    /// Cuts off all connections.
+    pub(super) fn clear(&mut self) {
+        self.sockets.clear();
+    }
+}

@@ -1,0 +1,227 @@
+//! Slow readers, lingering, and the graceful stop. The tests set the time, and run each turn.
+
+use socket2::{Domain, SockRef, Socket, Type};
+
+use super::redis::{moved, sockets};
+use super::*;
+use crate::runtime::net::clients::{Capacity, STOP_WAIT_MICROS_MAX};
+use crate::runtime::net::connection::ConnectionPhase;
+use crate::runtime::net::lingering::LINGER_MICROS;
+use crate::runtime::os::send_queue::unacknowledged_bytes;
+use crate::types::limits::SHUTDOWN_MICROS_MAX;
+
+const REPLY_MICROS: u64 = 4_000_000;
+
+struct TestStore {
+    clients: Clients,
+    gateway: Gateway,
+    inbox: Rc<Inbox>,
+    now: Micros,
+}
+
+/// A client with a small receive buffer, and the server's end of its connection.
+struct SlowReader {
+    stream: TcpStream,
+    server: TcpStream,
+}
+
+impl TestStore {
+    fn new(port: PortSecurity, limits: ClientLimits) -> TestStore {
+        let inbox = Rc::new(Inbox::new().expect("a descriptor"));
+        let limits = ClientLimits { reply_micros: REPLY_MICROS, ..limits };
+        let (memory, redis_shared) = (ReplyMemory::new(0, 0, 1), Arc::new(RedisShared::new(1)));
+        let security = Security::for_tests(port);
+        let clients = Clients::new(inbox.clone(), limits, places(1_000, 9), memory, StoreId(0), redis_shared, security);
+        let config = GatewayConfig { requires_login: port == PortSecurity::Secure, ..gateway_config() };
+        TestStore { clients, gateway: Gateway::new(config, Micros(0)), inbox, now: Micros(0) }
+    }
+
+    fn open() -> TestStore {
+        TestStore::new(PortSecurity::Open, PATIENT)
+    }
+
+    fn turn(&mut self) {
+        self.inbox.wait(Duration::ZERO);
+        visit_ready(self.now, &mut self.clients, &mut self.gateway);
+        self.clients.run_timers(self.now, &mut self.gateway);
+        self.clients.queue(self.now, &self.gateway.take_output());
+        self.clients.flush(self.now, false, &mut self.gateway);
+    }
+
+    /// Runs turns while the time passes, as the driver would.
+    fn pass(&mut self, micros: u64) {
+        let end = self.now.plus(micros);
+        loop {
+            self.turn();
+            if self.inbox.is_empty() {
+                if self.now == end {
+                    return;
+                }
+                self.now = self.clients.deadline().map_or(end, |deadline| deadline.clamp(self.now, end));
+            }
+        }
+    }
+
+    /// Connects a client that has sent `commands`, and for which this many bytes of replies wait.
+    fn add_slow_reader(&mut self, commands: &str, reply_bytes: usize) -> SlowReader {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a descriptor");
+        socket.set_tcp_mss(1_400).and_then(|()| socket.set_recv_buffer_size(4 << 10)).expect("set");
+        socket.connect(&listener.local_addr().expect("bound").into()).expect("connects");
+        socket.set_read_timeout(Some(PATIENCE)).and_then(|()| socket.set_write_timeout(Some(PATIENCE))).expect("set");
+        let (server, _) = listener.accept().expect("it has connected");
+        server
+            .set_nonblocking(true)
+            .and_then(|()| SockRef::from(&server).set_send_buffer_size(200 << 10))
+            .expect("set");
+
+        let moved = MovedSocket { unsent: vec![b'x'; reply_bytes], ..moved(server.try_clone().expect("a descriptor")) };
+        self.clients.admit_redis(self.now, moved, commands.as_bytes(), &mut self.gateway);
+        self.pass(0);
+        SlowReader { stream: socket.into(), server }
+    }
+}
+
+impl SlowReader {
+    /// Reads until the server's kernel has delivered something. That is far too little to make its socket writable.
+    fn read_a_little(&mut self) {
+        let queued = || unacknowledged_bytes(std::os::fd::AsFd::as_fd(&self.server));
+        let before = queued();
+        while queued() >= before {
+            (&self.stream).read_exact(&mut [0; 1_000]).expect("replies wait");
+        }
+    }
+}
+
+#[test]
+fn a_steady_reader_stays_however_slow_it_is_and_one_that_stops_is_disconnected() {
+    // The first has replies in the store's queue. Those of the second are all in the kernel, and it lingers.
+    for (commands, reply_bytes) in [("", 2 << 20), ("QUIT\r\n", 100 << 10)] {
+        let mut store = TestStore::open();
+        let mut reader = store.add_slow_reader(commands, reply_bytes);
+        assert_eq!(store.clients.lingering_count(), usize::from(!commands.is_empty()));
+        for _ in 0..4 {
+            store.pass(REPLY_MICROS - 1);
+            assert!(!store.clients.is_drained());
+            reader.read_a_little();
+        }
+
+        // The kernel may still be filling the window that the last read has opened.
+        store.pass(3 * REPLY_MICROS);
+        assert!(store.clients.is_drained());
+    }
+}
+
+#[test]
+fn reading_slowly_does_not_extend_the_time_without_a_login() {
+    let hello_micros = REPLY_MICROS / 2;
+    for reply_bytes in [2 << 20, 100 << 10] {
+        let mut store = TestStore::new(PortSecurity::Secure, ClientLimits { hello_micros, ..PATIENT });
+        let mut reader = store.add_slow_reader("", reply_bytes);
+        for _ in 0..4 {
+            reader.read_a_little();
+            store.pass((hello_micros + LINGER_MICROS + 200_000) / 4);
+        }
+        assert!(store.clients.is_drained());
+    }
+}
+
+#[test]
+fn the_time_for_a_login_does_not_begin_again_on_another_store() {
+    let mut store = TestStore::new(PortSecurity::Secure, ClientLimits { hello_micros: 1_000_000, ..PATIENT });
+    store.now = Micros(900_000);
+    let (_client, server) = sockets();
+    let socket = MovedSocket { accepted_at: Some(Micros(0)), ..moved(server) };
+    store.clients.admit_redis(store.now, socket, b"PING\r\n", &mut store.gateway);
+    store.pass(99_000);
+    assert_eq!(store.clients.count(), 1);
+    store.pass(50_000);
+    assert_eq!(store.clients.count(), 0);
+}
+
+#[test]
+fn idle_connections_do_not_delay_a_stop_and_all_busy_ones_linger() {
+    const BUSY: usize = 10;
+    let mut store = TestStore::open();
+    store.clients.set_capacity(Capacity { lingering_connections: BUSY / 2, ..Capacity::DEFAULT });
+    let connect = |store: &mut TestStore| {
+        let (client, server) = sockets();
+        store.clients.admit_redis(store.now, moved(server), b"PING\r\n", &mut store.gateway);
+        store.pass(0);
+        SockRef::from(&client).set_tcp_quickack(true).expect("set");
+        (&client).read_exact(&mut [0; 7]).expect("a reply");
+        client
+    };
+    let _idle: Vec<_> = (0..20).map(|_| connect(&mut store)).collect();
+    store.pass(1_000_000);
+    let _busy: Vec<_> = (0..BUSY).map(|_| connect(&mut store)).collect();
+
+    store.clients.stop(store.now);
+    store.pass(0);
+    assert_eq!((store.clients.count(), store.clients.lingering_count()), (0, BUSY));
+    store.pass(200_000);
+    assert!(store.clients.is_drained());
+}
+
+#[test]
+fn a_stop_waits_for_a_client_that_reads_nothing_but_ends_in_time() {
+    const _: () = assert!(STOP_WAIT_MICROS_MAX < SHUTDOWN_MICROS_MAX);
+    for reply_bytes in [2 << 20, 100 << 10] {
+        let mut store = TestStore::open();
+        let mut reader = store.add_slow_reader("", reply_bytes);
+        store.clients.stop(store.now);
+        store.pass(STOP_WAIT_MICROS_MAX / 2);
+        reader.read_a_little();
+        store.pass(STOP_WAIT_MICROS_MAX / 2 - 1);
+        assert!(!store.clients.is_drained());
+        store.pass(1);
+        assert!(store.clients.is_drained());
+    }
+}
+
+#[test]
+fn a_connection_that_was_cut_off_is_not_revived_by_another_limit() {
+    let mut store = TestStore::open();
+    store.clients.set_capacity(Capacity { partial_frame_bytes: 10, ..Capacity::DEFAULT });
+    let (mut client, server) = sockets();
+    store.clients.admit(store.now, server, &mut store.gateway);
+    client.write_all(&get(1)[..8]).expect("there is room");
+    while store.clients.connections().all(|connection| connection.unfinished.bytes().is_empty()) {
+        store.turn();
+    }
+
+    // Its replies exceed the node's memory. Before the end of that turn, its partial frame is the oldest.
+    let id = crate::gateway::ConnectionId(0);
+    store.clients.queue(store.now, &super::unread_replies::replies_for(id, 80));
+    let (_other, server) = sockets();
+    store.clients.admit_redis(store.now, moved(server), b"GET a", &mut store.gateway);
+    visit_ready(store.now, &mut store.clients, &mut store.gateway);
+    let first = store.clients.connections().next().expect("it is freed at the end of the turn");
+    assert_eq!((first.state, first.unfinished.bytes()), (ConnectionPhase::Broken, &[][..]));
+}
+
+#[test]
+fn clients_that_keep_sending_after_the_close_cannot_keep_a_turn_from_ending() {
+    let mut store = TestStore::open();
+    let mut senders: Vec<_> = (0..40).map(|_| store.add_slow_reader("QUIT\r\n", 0)).collect();
+    for sender in &mut senders {
+        sender.stream.write_all(&[0; 40_000]).expect("there is room");
+        while rustix::io::ioctl_fionread(&sender.server).expect("a socket") < 40_000 {
+            std::thread::yield_now();
+        }
+    }
+    store.turn();
+    assert!(!store.inbox.is_empty(), "more than the budget of a turn was waiting");
+}
+
+#[test]
+fn a_flood_of_new_connections_cannot_keep_a_turn_from_ending() {
+    const CLIENTS: usize = 600;
+    let listener = bind("--listen", ([127, 0, 0, 1], 0).into(), 1, 0).expect("a free port").remove(0);
+    let address = listener.local_addr().expect("bound");
+    let mut store = TestStore::open();
+    store.clients.listen(listener).expect("room");
+    (0..CLIENTS).for_each(|_| drop(TcpStream::connect(address).expect("connects")));
+    store.turn();
+    assert_eq!(store.inbox.next(), Some(Source::ClientListener), "some are left for the next turn");
+}
