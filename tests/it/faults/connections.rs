@@ -30,7 +30,7 @@ fn connections_that_begin_with_a_large_pipeline_are_answered_on_every_store() {
     let folder = tempfile::tempdir().unwrap();
     let server = start(&folder, &[]);
     let commands = increments(6_000);
-    for count in 1..=2 * STORES {
+    for count in 1..=3 * STORES {
         let replies = RedisClient::connect(&server.address).pipeline(&commands);
         assert!(replies.iter().all(|reply| *reply == format!(":{count}")), "connection {count}");
     }
