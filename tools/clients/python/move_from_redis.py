@@ -316,10 +316,113 @@ def merge(row: Row, kind: str, now: int, event: Command, is_first_copy: bool) ->
     return commands
 
 
-class Move:
-    """Both servers, and the state file."""
+class StateFile:
+    """The SQLite file that remembers the move. It is locked until `close`, which discards uncommitted writes."""
 
-    def __init__(self, options: argparse.Namespace, state: sqlite3.Connection) -> None:
+    # The conditions for `pages`.
+    COPIED = "copied IS NOT NULL"
+    SUSPECT = "looks_lost IS NOT NULL"
+    PENDING = """problem IS NOT NULL OR looks_lost
+        OR seen IS NOT copied OR seen IS NOT NULL AND seen_deadline != copied_deadline"""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        if not path.exists():
+            path.touch(0o600)  # It has the keys.
+        written_at = path.stat().st_mtime
+        self.database = sqlite3.connect(path)
+        self.database.row_factory = sqlite3.Row
+        self.database.executescript(SCHEMA)
+
+        # Version 0.8.0 did not record the server. The file's age is the only way to detect a restart since then.
+        if self.note("addresses") and not self.note("source") and not self.note("written_at"):
+            self.set_note("written_at", repr(written_at))
+            self.commit()
+
+    def commit(self) -> None:
+        """Makes all writes so far durable."""
+        self.database.commit()
+
+    def close(self) -> None:
+        """Releases the lock."""
+        self.database.close()
+
+    def note(self, name: str) -> str | None:
+        """Reads a fact about the whole move."""
+        values = self.database.execute("SELECT value FROM notes WHERE name = ?", [name])
+        return next((value for (value,) in values), None)
+
+    def set_note(self, name: str, value: str | None) -> None:
+        """Writes such a fact."""
+        self.database.execute("REPLACE INTO notes VALUES (?, ?)", [name, value])
+
+    def earlier_source(self) -> Source | None:
+        """The server as the last copy found it."""
+        note = self.note("source")
+        return Source(**ast.literal_eval(note)) if note else None
+
+    def pages(self, condition: str, progress: Progress) -> Iterator[list[sqlite3.Row]]:
+        """Pages through the counts that meet a condition. The caller may write between pages."""
+        selection = f"FROM counts LEFT JOIN suspects USING (zset, key) WHERE ({condition})"
+        (total,) = self.database.execute(f"SELECT count(*) {selection}").fetchone()
+        query = f"SELECT *, counts.rowid AS position {selection} AND position > ? ORDER BY position LIMIT {BATCH_KEYS}"
+        last = 0
+        while records := self.database.execute(query, [last]).fetchall():
+            last = records[-1]["position"]
+            yield records
+            progress.add(f"of {total:,} counts", len(records))
+
+    def has_counts(self, unexpired_at: int = NEVER) -> bool:
+        """Whether any count was copied. Given a time, this ignores the counts that have expired by then."""
+        query = f"SELECT 1 FROM counts WHERE {self.COPIED} AND copied_deadline NOT BETWEEN 0 AND ? LIMIT 1"
+        return bool(self.database.execute(query, [unexpired_at]).fetchone())
+
+    def copied_origins(self) -> Iterator[bytes]:
+        """The key in Redis of each copied count."""
+        return (origin for (origin,) in self.database.execute(f"SELECT origin FROM counts WHERE {self.COPIED}"))
+
+    def forget_seen(self) -> None:
+        """Prepares for a scan. A count that the scan does not find is then missing in Redis."""
+        self.database.execute("UPDATE counts SET seen = NULL, problem = NULL")
+
+    def set_seen(
+        self, zset: bytes, key: bytes, origin: bytes, count: int | None, deadline: int, problem: str | None
+    ) -> None:
+        """Notes what the scan has found. It may find a count twice."""
+        self.database.execute(
+            """INSERT INTO counts (zset, key, origin, seen, seen_deadline, problem) VALUES (?, ?, ?, ?, ?, ?)
+            ON CONFLICT (zset, key) DO UPDATE
+            SET origin = excluded.origin, seen = excluded.seen, seen_deadline = excluded.seen_deadline, problem = CASE
+                WHEN origin != excluded.origin AND seen IS NOT NULL THEN 'two keys of Redis would get this name'
+                ELSE coalesce(problem, excluded.problem) END""",
+            [zset, key, origin, count, deadline, problem],
+        )
+
+    def set_copied(self, zset: bytes, key: bytes, count: int | None, deadline: int) -> None:
+        """Notes that the cluster includes this count of Redis."""
+        self.database.execute(
+            "UPDATE counts SET copied = ?, copied_deadline = ?, conflict = NULL WHERE zset = ? AND key = ?",
+            [count, deadline, zset, key],
+        )
+
+    def set_conflict(self, zset: bytes, key: bytes, reason: str) -> None:
+        """Later runs leave this key out too, while the cluster does not have the count that was copied."""
+        self.database.execute("UPDATE counts SET conflict = ? WHERE zset = ? AND key = ?", [reason, zset, key])
+
+    def suspect_all(self) -> None:
+        """Notes that Redis may have lost any copied count."""
+        self.database.execute(f"INSERT OR IGNORE INTO suspects SELECT zset, key, 0 FROM counts WHERE {self.COPIED}")
+
+    def set_looks_lost(self, zset: bytes, key: bytes, looks_lost: bool) -> None:
+        """Confirms or clears the suspicion about one count."""
+        change = "UPDATE suspects SET looks_lost = 1" if looks_lost else "DELETE FROM suspects"
+        self.database.execute(f"{change} WHERE zset = ? AND key = ?", [zset, key])
+
+
+class Move:
+    """Reads Redis, and applies its changes to the cluster."""
+
+    def __init__(self, options: argparse.Namespace, state: StateFile) -> None:
         self.options = options
         self.kinds = [(pattern, kind) for kind in ("best", "balances", "sums") for pattern in getattr(options, kind)]
         self.factors = [(pattern, int(factor)) for pattern, factor in options.scale]
@@ -333,8 +436,6 @@ class Move:
         self.scan_progress = Progress("reading Redis")
 
         self.state = state
-        self.state.row_factory = sqlite3.Row
-        self.open_state()
         parts = ("host", "port", "path", "db")
         servers = (self.source, self.cluster)
         self.addresses = [server.get_connection_kwargs().get(part) for server in servers for part in parts]
@@ -343,46 +444,30 @@ class Move:
         if others:
             log(f"this run covers one primary; also run this step for {', '.join(others)}")
 
-    def open_state(self) -> None:
-        """Locks the state file, and creates its tables."""
-        written_at = Path(self.options.state).stat().st_mtime
-        self.state.executescript(SCHEMA)
-        # Version 0.8.0 did not record the server. The file's age is the only way to detect a restart since then.
-        if self.note("addresses") and not self.note("source") and not self.note("written_at"):
-            self.set_note("written_at", repr(written_at))
-            self.state.commit()
-
-    def earlier_source(self) -> Source | None:
-        """The server as the last copy found it."""
-        note = self.note("source")
-        return Source(**ast.literal_eval(note)) if note else None
-
     def earlier_addresses(self) -> list[Any]:
         """Host, port, socket path and database of the last copy: first of Redis, then of the cluster."""
-        return list(ast.literal_eval(self.note("addresses") or repr(self.addresses)))
+        return list(ast.literal_eval(self.state.note("addresses") or repr(self.addresses)))
 
     def check_state_file(self) -> None:
         """Refuses a state file that describes other keys or another destination. No option overrides this."""
-        name = self.options.state
+        name = self.state.path
         database, *cluster = self.earlier_addresses()[3:]
         if (database or 0) != (self.addresses[3] or 0) or cluster != self.addresses[4:]:
             raise ValueError(f"{name} belongs to a move between other addresses or databases; use those")
-        login = ast.literal_eval(self.note("login") or "[]")
+        login = ast.literal_eval(self.state.note("login") or "[]")
         if login and set(login).isdisjoint(login_of(self.cluster)):
             raise ValueError(f"{name} belongs to another user ({login[0]}); use it in TO_URL to reach its namespace")
 
         # A key that migrates looks deleted on one primary and new on another, where it would be counted again.
-        earlier = self.earlier_source()
+        earlier = self.state.earlier_source()
         if earlier and earlier.slots != self.identity.slots:
             old, new = (" ".join(source.slots or ["none"]) for source in (earlier, self.identity))
             raise ValueError(
                 f"{name} belongs to the hash slots {old}, but FROM_URL has {new}. Use the primary with exactly those "
                 "slots, or move them back to it: a migrated key would be counted twice"
             )
-        if not earlier and self.identity.slots:
-            origins = self.state.execute("SELECT origin FROM counts WHERE copied IS NOT NULL")
-            if not all(self.identity.owns(origin) for (origin,) in origins):
-                raise ValueError(f"{name} has keys of hash slots that FROM_URL does not own; use their primary")
+        if not earlier and self.identity.slots and not all(map(self.identity.owns, self.state.copied_origins())):
+            raise ValueError(f"{name} has keys of hash slots that FROM_URL does not own; use their primary")
 
     def check_source(self) -> str | None:
         """Returns why Redis may have lost data since the last copy. Stops unless the user has accepted that."""
@@ -401,14 +486,14 @@ class Move:
         """Compares the server with the one that the last copy read."""
         if self.earlier_addresses()[:3] != self.addresses[:3]:
             return "FROM_URL has another address than in the last copy"
-        if earlier := self.earlier_source():
+        if earlier := self.state.earlier_source():
             if not current.is_same_server(earlier):
                 return "Redis has a new run id or replication id, as after a restart or a failover"
             if earlier.process is None and current.process is not None:
                 return "the last copy could not read INFO, and Redis may have restarted since then"
             if current.evictions not in (None, earlier.evictions or 0):
                 return "Redis has evicted keys since the last copy, or its statistics were reset"
-        elif written_at := self.note("written_at"):
+        elif written_at := self.state.note("written_at"):
             age = time.time() - float(written_at)
             if read_info(self.source).get("uptime_in_seconds", age) + 1 < age:  # The uptime is in whole seconds.
                 return "Redis has restarted since the state file was written"
@@ -418,20 +503,12 @@ class Move:
 
     def record_servers(self) -> None:
         """Notes both servers. Evictions are as of before the scan, since a key may be evicted just after it is read."""
-        earlier = self.earlier_source()
+        earlier = self.state.earlier_source()
         # A run without INFO keeps what earlier runs knew, so that a later run can still compare.
         known = {name: fact for name, fact in self.identity._asdict().items() if fact is not None}
-        self.set_note("source", repr((earlier or self.identity)._asdict() | known))
-        self.set_note("addresses", repr(self.addresses))
-        self.set_note("login", repr(login_of(self.cluster)))
-
-    def note(self, name: str) -> str | None:
-        """Reads a fact about the whole move."""
-        return next((value for (value,) in self.state.execute("SELECT value FROM notes WHERE name = ?", [name])), None)
-
-    def set_note(self, name: str, value: str | None) -> None:
-        """Writes it with the next commit."""
-        self.state.execute("REPLACE INTO notes VALUES (?, ?)", [name, value])
+        self.state.set_note("source", repr((earlier or self.identity)._asdict() | known))
+        self.state.set_note("addresses", repr(self.addresses))
+        self.state.set_note("login", repr(login_of(self.cluster)))
 
     def now(self) -> int:
         """Redis' time in milliseconds."""
@@ -476,7 +553,7 @@ class Move:
                 "warning: INFO is not allowed or incomplete on FROM_URL, so restarts, failovers, evictions and stale "
                 "replicas go unnoticed, and keys that Redis loses are deleted in the cluster. Give the login +info"
             )
-        elif self.note("written_at") and not self.earlier_source():
+        elif self.state.note("written_at") and not self.state.earlier_source():
             log("warning: this state file is from 0.8.0, so a failover or resharding before this run may go unnoticed")
         if self.identity.is_replica:
             log("warning: a replica cannot tell deletes from evictions, so neither is copied; prefer the primary")
@@ -492,7 +569,7 @@ class Move:
             log(f"warning: {quoted(pattern)} differs from Redis: here [!a] negates, [^a] does not, and \\ is no escape")
 
         # redis-py reconnects silently, and a name may then lead to another server. So check it after every page.
-        self.state.execute("UPDATE counts SET seen = NULL, problem = NULL")
+        self.state.forget_seen()
         cursor, matched, others, cause_of_loss = None, 0, 0, None
         while cursor != 0:
             cursor, page = self.source.scan(cursor or 0, count=BATCH_KEYS)
@@ -512,7 +589,7 @@ class Move:
             )
         if not matched and not self.may_be_empty():
             # Before anything is copied, a mistyped pattern must not pass for the first copy.
-            if not self.state.execute("SELECT 1 FROM counts WHERE copied IS NOT NULL LIMIT 1").fetchone():
+            if not self.state.has_counts():
                 raise ValueError("no key in Redis matches a pattern; check the patterns and the Redis URL")
             if not self.options.after_loss or self.options.trust:
                 raise ValueError(
@@ -524,21 +601,17 @@ class Move:
         if cause_of_loss:
             log(f"warning: {cause_of_loss}. Counts that are not listed may also lack increments that Redis lost")
         if self.options.after_loss or self.identity.is_replica:
-            self.state.execute(
-                "INSERT OR IGNORE INTO suspects SELECT zset, key, 0 FROM counts WHERE copied IS NOT NULL"
-            )
+            self.state.suspect_all()
         self.review_suspects()
 
     def may_be_empty(self) -> bool:
         """Whether it is normal to find no counts: in a Redis Cluster, all of them may be on other primaries."""
-        unexpired = "SELECT 1 FROM counts WHERE copied IS NOT NULL AND copied_deadline NOT BETWEEN 0 AND ? LIMIT 1"
-        copied = self.state.execute(unexpired, [self.now()]).fetchone()
-        return bool(self.options.one_primary and self.identity.slots and not copied)
+        return bool(self.options.one_primary and self.identity.slots and not self.state.has_counts(self.now()))
 
     def review_suspects(self) -> None:
         """Decides which counts look lost. Those outside this run's patterns were not read, and wait for a later run."""
         now = self.now()
-        for records in self.records("looks_lost IS NOT NULL", "looking for lost counts"):
+        for records in self.records(StateFile.SUSPECT, "looking for lost counts"):
             for record in records:
                 seen = value_of(record["seen"], record["seen_deadline"])
                 copied = value_of(record["copied"], record["copied_deadline"])
@@ -548,8 +621,7 @@ class Move:
                 else:
                     # A lost count stays listed when it grows past its old value: the difference is still wrong.
                     looks_lost = record["looks_lost"] or not looks_intact(seen, copied, self.kind(record["origin"]))
-                change = "UPDATE suspects SET looks_lost = 1" if looks_lost else "DELETE FROM suspects"
-                self.state.execute(f"{change} WHERE zset = ? AND key = ?", [record["zset"], record["key"]])
+                self.state.set_looks_lost(record["zset"], record["key"], looks_lost)
 
     def read_keys(self, keys: list[bytes]) -> None:
         """Reads the counts of one page of keys."""
@@ -595,7 +667,7 @@ class Move:
                         self.save(COUNTERS, key + b":" + field, key, fields[field], first)
 
     def save(self, zset: bytes, key: bytes, origin: bytes, text: bytes, deadline: int) -> None:
-        """Notes one count of Redis. A scan may return it twice."""
+        """Notes one count of Redis."""
         self.scan_progress.add("counts read", 1)
         if not 1 <= len(key) <= KEY_BYTES_MAX:
             self.report(zset, key, f"left out: a key has 1 to {KEY_BYTES_MAX} bytes")
@@ -605,30 +677,15 @@ class Move:
             count = parse_count(text, next((by for pattern, by in self.factors if fnmatchcase(origin, pattern)), 1))
         except LeftOut as reason:
             problem = str(reason)
-        self.state.execute(
-            """INSERT INTO counts (zset, key, origin, seen, seen_deadline, problem) VALUES (?, ?, ?, ?, ?, ?)
-            ON CONFLICT (zset, key) DO UPDATE
-            SET origin = excluded.origin, seen = excluded.seen, seen_deadline = excluded.seen_deadline, problem = CASE
-                WHEN origin != excluded.origin AND seen IS NOT NULL THEN 'two keys of Redis would get this name'
-                ELSE coalesce(problem, excluded.problem) END""",
-            [zset, key, origin, count, NEVER if self.has_periods(zset) else deadline, problem],
-        )
+        self.state.set_seen(zset, key, origin, count, NEVER if self.has_periods(zset) else deadline, problem)
 
     def records(self, condition: str, phase: str) -> Iterator[list[sqlite3.Row]]:
-        """Pages through the counts in the state file that meet an SQL condition and match a pattern."""
-        selection = f"FROM counts LEFT JOIN suspects USING (zset, key) WHERE ({condition})"
-        (total,) = self.state.execute(f"SELECT count(*) {selection}").fetchone()
-        query = f"SELECT *, counts.rowid AS position {selection} AND position > ? ORDER BY position LIMIT {BATCH_KEYS}"
-        progress, last = Progress(phase), 0
-        while records := self.state.execute(query, [last]).fetchall():
-            last = records[-1]["position"]
+        """Pages through the counts in the state file that meet a condition and match a pattern."""
+        for records in self.state.pages(condition, Progress(phase)):
             yield [record for record in records if self.kind(record["origin"])]
-            progress.add(f"of {total:,} counts", len(records))
 
-    def batches(self, only_changed: bool) -> Iterator[tuple[list[Row], int]]:
-        """The rows that match a pattern, and the time after their counts were read from the cluster."""
-        changed = "problem IS NOT NULL OR seen IS NOT copied OR seen IS NOT NULL AND seen_deadline != copied_deadline"
-        condition = f"{changed} OR looks_lost" if only_changed else "copied IS NOT NULL"
+    def batches(self, condition: str) -> Iterator[tuple[list[Row], int]]:
+        """The same pages as rows, each with the time after its counts were read from the cluster."""
         for records in self.records(condition, self.options.step):
             commands: list[Command] = []
             for record in records:
@@ -656,8 +713,8 @@ class Move:
         self.send_batch()
         self.read_redis()
         self.record_servers()  # Only now are they known to work. This commits together with the suspects.
-        is_first_copy = not self.note("has_copied")
-        for rows, now in self.batches(only_changed=True):
+        is_first_copy = not self.state.note("has_copied")
+        for rows, now in self.batches(StateFile.PENDING):
             changes = []
             for row in rows:
                 # A lost key that the user has deleted in the cluster too is settled.
@@ -672,24 +729,22 @@ class Move:
                         changes.append((row.zset, row.key, tuple(row.seen or (None, NEVER)), commands))
                 except LeftOut as reason:
                     self.report_row(row, f"left out: {reason}")
-                    self.set_conflict(row.zset, row.key, str(reason))
-            self.set_note("batch", repr((now, changes)))
+                    self.state.set_conflict(row.zset, row.key, str(reason))
+            self.state.set_note("batch", repr((now, changes)))
             self.state.commit()
             self.send_batch()
-        self.set_note("has_copied", "yes")
+        self.state.set_note("has_copied", "yes")
         self.state.commit()
-
-    def set_conflict(self, zset: bytes, key: bytes, reason: str) -> None:
-        """Later runs leave this key out too, while the cluster does not have the count that was copied."""
-        self.state.execute("UPDATE counts SET conflict = ? WHERE zset = ? AND key = ?", [reason, zset, key])
 
     def send_batch(self) -> None:
         """Sends the saved batch, and notes what was copied. After an error, the batch stays for the next run."""
-        saved_at, changes = ast.literal_eval(self.note("batch") or "0, []")
+        saved_at, changes = ast.literal_eval(self.state.note("batch") or "0, []")
         now = self.now()
         if now - saved_at > RESUME_MILLIS_MAX:
             for zset, key, *_ in changes:
-                self.set_conflict(zset, key, "an interrupted run may have copied it, and its event id has expired")
+                self.state.set_conflict(
+                    zset, key, "an interrupted run may have copied it, and its event id has expired"
+                )
             changes = []
 
         # The count of a window that has ended meanwhile must not go into the next one.
@@ -702,29 +757,26 @@ class Move:
             if refusals := [reply for _ in commands if isinstance(reply := next(results), Exception)]:
                 self.report(zset, key, f"left out in this run: {refusals[0]}")
             else:
-                self.state.execute(
-                    "UPDATE counts SET copied = ?, copied_deadline = ?, conflict = NULL WHERE zset = ? AND key = ?",
-                    [*seen, zset, key],
-                )
-        self.set_note("batch", None)
+                self.state.set_copied(zset, key, *seen)
+        self.state.set_note("batch", None)
         self.state.commit()
 
     def check_cluster(self) -> None:
         """Compares the cluster with what was copied."""
         compared = 0
-        for rows, now in self.batches(only_changed=False):
+        for rows, now in self.batches(StateFile.COPIED):
             compared += len(rows)
             for row in rows:
                 if row.copied and not row.copied.has_expired(now) and row.cluster != row.copied:
                     self.report_row(row, "the cluster has another count or deadline")
-        if not compared and not (self.may_be_empty() and self.note("has_copied")):
+        if not compared and not (self.may_be_empty() and self.state.note("has_copied")):
             raise ValueError("no count was copied with these patterns and this state file")
         log(f"counts compared: {compared}")
 
     def check_redis(self) -> None:
         """Compares Redis with what was copied."""
         self.read_redis()
-        for rows, now in self.batches(only_changed=True):
+        for rows, now in self.batches(StateFile.PENDING):
             for row in rows:
                 if row.problem or row.seen or (row.copied and not row.copied.has_expired(now)):
                     reason = row.problem or (MAYBE_LOST if row.looks_lost else row.conflict)
@@ -752,9 +804,7 @@ def main() -> int:
     try:
         if int(redis.__version__.partition(".")[0]) < 5:
             raise ValueError(NEEDS_REDIS_PY)
-        if not Path(options.state).exists():
-            Path(options.state).touch(0o600)  # It has the keys.
-        with closing(sqlite3.connect(options.state)) as state:
+        with closing(StateFile(Path(options.state))) as state:
             move = Move(options, state)
             steps[options.step](move)
     except (redis.RedisError, sqlite3.Error, OSError, ValueError) as error:
