@@ -21,7 +21,7 @@ import traceback
 import uuid
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from fnmatch import fnmatchcase
 from fractions import Fraction
 from pathlib import Path
@@ -91,7 +91,7 @@ class Row(NamedTuple):
     seen: Value | None  # In Redis.
     copied: Value | None
     cluster: Value | None
-    problem: str | None  # Why Redis' value is no count.
+    problem: str | None  # Why Redis' value is not a count.
     conflict: str | None  # Why an earlier run could not merge it.
     looks_lost: bool  # Redis may have lost it, so its changes are not copied.
 
@@ -160,8 +160,14 @@ def connect(variable: str, first_command: str) -> "redis.Redis":
     try:
         expect(send(server, [(first_command,)]))
     except (redis.RedisError, TypeError) as error:  # redis-py raises a TypeError for an unknown option in the URL.
-        raise ValueError(f"cannot use {variable}: {error}") from None
+        advice = "; use the Redis primary, not a Sentinel" if re.match("unknown command .TIME", str(error)) else ""
+        raise ValueError(f"cannot use {variable}: {error}{advice}") from None
     return server
+
+
+def location(host: str | None, port: int | None, path: str | None, database: int | None) -> str:
+    """The address and database of a server, without its login."""
+    return f"{path or f'{host}:{port or 6379}'} (database {database or 0})"
 
 
 def login_of(cluster: "redis.Redis") -> list[str]:
@@ -241,9 +247,9 @@ def expect(replies: list[Any], *allowed: str) -> list[Any]:
 
 
 def parse_count(text: bytes, factor: int) -> int:
-    """A value of Redis as a whole number."""
+    """A value of Redis as an integer."""
     if not NUMBER.fullmatch(text):
-        raise LeftOut("it is no number")
+        raise LeftOut("it is not a number")
     exact = Fraction(text.decode()) * factor
     if abs(exact - round(exact)) > (FLOAT_ERROR_MAX if factor > 1 else 0):
         raise LeftOut(f"{text.decode()} has too many decimal places; use --scale")
@@ -381,6 +387,19 @@ class StateFile:
         """The key in Redis of each copied count."""
         return (origin for (origin,) in self.database.execute(f"SELECT origin FROM counts WHERE {self.COPIED}"))
 
+    def neighbors(self) -> list[Path]:
+        """The other files in its directory that may be state files."""
+        return sorted(path for path in self.path.parent.glob("*.sqlite") if path.name != self.path.name)
+
+    @classmethod
+    def first_copied(cls, path: Path, rows: list[Row]) -> Row | None:
+        """The first of these counts that another file records as copied. It may be locked, or not a state file."""
+        query = f"SELECT 1 FROM counts WHERE zset = ? AND key = ? AND {cls.COPIED}"
+        uri = f"{path.absolute().as_uri()}?mode=ro"
+        with suppress(sqlite3.Error), closing(sqlite3.connect(uri, timeout=0, uri=True)) as other:
+            return next((row for row in rows if other.execute(query, [row.zset, row.key]).fetchone()), None)
+        return None
+
     def forget_seen(self) -> None:
         """Prepares for a scan. A count that the scan does not find is then missing in Redis."""
         self.database.execute("UPDATE counts SET seen = NULL, problem = NULL")
@@ -451,9 +470,13 @@ class Move:
     def check_state_file(self) -> None:
         """Refuses a state file that describes other keys or another destination. No option overrides this."""
         name = self.state.path
-        database, *cluster = self.earlier_addresses()[3:]
-        if (database or 0) != (self.addresses[3] or 0) or cluster != self.addresses[4:]:
-            raise ValueError(f"{name} belongs to a move between other addresses or databases; use those")
+        addresses = self.earlier_addresses()
+        old_redis, old_cluster = location(*addresses[:4]), location(*addresses[4:])
+        if (addresses[3] or 0) != (self.addresses[3] or 0) or old_cluster != location(*self.addresses[4:]):
+            raise ValueError(
+                f"{name} belongs to a move from {old_redis} to {old_cluster}. "
+                "Use the same databases, and the same address in TO_URL"
+            )
         login = ast.literal_eval(self.state.note("login") or "[]")
         if login and set(login).isdisjoint(login_of(self.cluster)):
             raise ValueError(f"{name} belongs to another user ({login[0]}); use it in TO_URL to reach its namespace")
@@ -468,6 +491,32 @@ class Move:
             )
         if not earlier and self.identity.slots and not all(map(self.identity.owns, self.state.copied_origins())):
             raise ValueError(f"{name} has keys of hash slots that FROM_URL does not own; use their primary")
+
+    def check_first_copy(self) -> None:
+        """Refuses a new state file if an earlier copy seems to have used another one.
+
+        The new file would copy the keys that have appeared since then, and the right file would add them again.
+        """
+        neighbors = self.state.neighbors()
+        if not (self.options.after_loss or neighbors):
+            return
+        for rows, _ in self.batches(StateFile.PENDING, "looking for earlier copies"):
+            present = [row for row in rows if row.cluster]
+            # Best scores may come from several sources, since copying them twice does no harm.
+            additive = [row for row in present if self.kind(row.origin) != "best"]
+            for path in neighbors:
+                if row := StateFile.first_copied(path, additive):
+                    raise ValueError(
+                        f"{self.state.path} records no copy, but {path} has already copied {quoted(row.origin)}. Use "
+                        f"--state {path}, even after a failover. If that file is from another Redis, put "
+                        f"{self.state.path.name} in a separate directory"
+                    )
+            if present and self.options.after_loss:
+                raise ValueError(
+                    f"{self.state.path} records no copy, but the cluster already has {quoted(present[0].origin)}. "
+                    "Use the state file of the earlier copies, even after a failover. Only if nothing was copied "
+                    "before, omit --after-loss"
+                )
 
     def check_source(self) -> str | None:
         """Returns why Redis may have lost data since the last copy. Stops unless the user has accepted that."""
@@ -488,7 +537,7 @@ class Move:
             return "FROM_URL has another address than in the last copy"
         if earlier := self.state.earlier_source():
             if not current.is_same_server(earlier):
-                return "Redis has a new run id or replication id, as after a restart or a failover"
+                return "Redis has a new run id or replication id, as after a restart, a failover or a backup"
             if earlier.process is None and current.process is not None:
                 return "the last copy could not read INFO, and Redis may have restarted since then"
             if current.evictions not in (None, earlier.evictions or 0):
@@ -548,10 +597,11 @@ class Move:
 
     def warn_about_source(self) -> None:
         """Says what this run cannot see."""
-        if self.identity.process is None or self.identity.evictions is None:
+        if None in (self.identity.process, self.identity.history, self.identity.evictions):
             log(
                 "warning: INFO is not allowed or incomplete on FROM_URL, so restarts, failovers, evictions and stale "
-                "replicas go unnoticed, and keys that Redis loses are deleted in the cluster. Give the login +info"
+                "replicas may go unnoticed, and keys that Redis loses are then deleted in the cluster. Give the login "
+                "+info. If that does not help, add --after-loss to every run"
             )
         elif self.state.note("written_at") and not self.state.earlier_source():
             log("warning: this state file is from 0.8.0, so a failover or resharding before this run may go unnoticed")
@@ -582,11 +632,12 @@ class Move:
             self.read_keys(keys)
             cause_of_loss = self.check_source() or cause_of_loss
 
-        # A flushed Redis must not empty the cluster.
+        advice = "; it must match on at least one primary" if self.identity.slots else ""
         for pattern, count in matches.items():
-            log(
-                f"keys that match {quoted(pattern)}: {count}" if count else f"warning: no key matches {quoted(pattern)}"
-            )
+            name = quoted(pattern)
+            log(f"keys that match {name}: {count}" if count else f"warning: no key matches {name}{advice}")
+
+        # A flushed Redis must not empty the cluster.
         if not matched and not self.may_be_empty():
             # Before anything is copied, a mistyped pattern must not pass for the first copy.
             if not self.state.has_counts():
@@ -684,9 +735,9 @@ class Move:
         for records in self.state.pages(condition, Progress(phase)):
             yield [record for record in records if self.kind(record["origin"])]
 
-    def batches(self, condition: str) -> Iterator[tuple[list[Row], int]]:
+    def batches(self, condition: str, phase: str) -> Iterator[tuple[list[Row], int]]:
         """The same pages as rows, each with the time after its counts were read from the cluster."""
-        for records in self.records(condition, self.options.step):
+        for records in self.records(condition, phase):
             commands: list[Command] = []
             for record in records:
                 zset, key = record["zset"], record["key"]
@@ -712,9 +763,11 @@ class Move:
         """Applies to the cluster what has changed in Redis since the last copy."""
         self.send_batch()
         self.read_redis()
+        if not self.state.note("addresses"):  # Every copy records them before it writes to the cluster.
+            self.check_first_copy()
         self.record_servers()  # Only now are they known to work. This commits together with the suspects.
         is_first_copy = not self.state.note("has_copied")
-        for rows, now in self.batches(StateFile.PENDING):
+        for rows, now in self.batches(StateFile.PENDING, self.options.step):
             changes = []
             for row in rows:
                 # A lost key that the user has deleted in the cluster too is settled.
@@ -764,7 +817,7 @@ class Move:
     def check_cluster(self) -> None:
         """Compares the cluster with what was copied."""
         compared = 0
-        for rows, now in self.batches(StateFile.COPIED):
+        for rows, now in self.batches(StateFile.COPIED, self.options.step):
             compared += len(rows)
             for row in rows:
                 if row.copied and not row.copied.has_expired(now) and row.cluster != row.copied:
@@ -776,7 +829,7 @@ class Move:
     def check_redis(self) -> None:
         """Compares Redis with what was copied."""
         self.read_redis()
-        for rows, now in self.batches(StateFile.PENDING):
+        for rows, now in self.batches(StateFile.PENDING, self.options.step):
             for row in rows:
                 if row.problem or row.seen or (row.copied and not row.copied.has_expired(now)):
                     reason = row.problem or (MAYBE_LOST if row.looks_lost else row.conflict)

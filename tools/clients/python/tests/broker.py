@@ -14,6 +14,8 @@ import redis
 from cluster import wait_until
 
 RECIPES = Path(__file__).resolve().parents[1] / "recipes"
+# Debian's redis-tools has the server under the second name. Its package redis-server would start a service.
+PROGRAM = shutil.which("redis-server") or "redis-check-rdb"
 GROUP = "counters"
 PARTITIONS = [f"views-{number}" for number in range(4)]
 
@@ -54,12 +56,10 @@ def started(pages: Sequence[str]) -> Iterator[Broker]:
 @contextmanager
 def redis_server(*options: str, directory: Path | None = None) -> Iterator[str]:
     """Runs Redis, and yields its URL. Given the same directory again, it has the same URL and loads its snapshot."""
-    # Debian's redis-tools has the server under the second name. Its package redis-server would start a service.
-    program = shutil.which("redis-server") or "redis-check-rdb"
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(directory or scratch, "socket")
         command = ["redis-server", "--port", "0", "--unixsocket", str(path), "--save", "", *options]
-        with subprocess.Popen(command, executable=program, cwd=path.parent, stdout=subprocess.DEVNULL) as server:
+        with subprocess.Popen(command, executable=PROGRAM, cwd=path.parent, stdout=subprocess.DEVNULL) as server:
             try:
                 wait_until(lambda: listens(path))
                 yield f"unix://{path}"

@@ -23,9 +23,11 @@ import redis
 from cluster import PATIENCE, TLS, wait_until
 
 PACKAGE = Path(__file__).resolve().parents[1]
+SCRIPT = PACKAGE / "move_from_redis.py"
 PAGE = (PACKAGE.parents[2] / "docs/move-from-redis.md").read_text()
+*_, FUNCTION, _, _, LOOP = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 TOMORROW = int(time.time() + 86400) * 1000
-RELEASE_0_8_0 = "12c2b146"
+RELEASES = {"0.8.0": "12c2b146", "0.9.0": "db92dc24"}
 PATTERNS = "--sums * --balances credit:*"
 AFTER_LOSS = f"{PATTERNS} --after-loss"
 
@@ -89,14 +91,7 @@ class Site:
         url = f"rediss://{self.name}:{token}@{TLS.endpoints.split(',')[0]}?ssl_ca_certs={TLS.credentials}"
         self.patch.setenv("TO_URL", url)
         self.new: Any = redis.Redis.from_url(url, protocol=2, socket_timeout=PATIENCE)
-        wait_until(self.is_logged_in)
-
-    def is_logged_in(self) -> bool:
-        """A node may not know a new token yet."""
-        try:
-            return bool(self.new.ping())
-        except redis.BusyLoadingError:
-            return False
+        wait_until(lambda: is_logged_in(self.new))
 
     def move(self, step: str, code: int = 0, options: str = PATTERNS) -> dict[str, str]:
         """Runs a step in this process. Returns what it reports of each key."""
@@ -115,6 +110,14 @@ class Site:
     def counts(self, *keys: str) -> list[int | None]:
         """What the application reads in the cluster."""
         return [None if count is None else int(count) for count in self.new.mget(keys)]
+
+
+def is_logged_in(node: "redis.Redis") -> bool:
+    """A node may not know a new token yet."""
+    try:
+        return bool(node.ping())
+    except redis.BusyLoadingError:
+        return False
 
 
 def run(server: "redis.Redis", commands: str) -> None:
@@ -190,7 +193,7 @@ def test_the_steps_of_the_page_match_the_ledger_of_two_workers(bare_site: Site) 
     site, name = bare_site, bare_site.name
     site.log_in("--default-namespace", "--namespace", f"{name}*")
     _, _, function, first, last, *_ = re.findall(r"```sh\n(.*?)```", re.sub("(?=views|scores)", name, PAGE), re.DOTALL)
-    Path("move_from_redis.py").symlink_to(PACKAGE / "move_from_redis.py")
+    Path("move_from_redis.py").symlink_to(SCRIPT)
     cli = [os.environ["DKC_TEST_CLI"], f"--endpoints={TLS.endpoints}", f"--credentials={TLS.credentials}"]
     programs = f'python3() {{ {shlex.quote(sys.executable)} "$@"; }}\ndkc() {{ {shlex.join(cli)} "$@"; }}\n'
 
@@ -345,13 +348,75 @@ def test_mistakes_neither_double_nor_delete_counts(site: Site) -> None:
     run(site.old, "MSET a 5 b 6")
     site.move("copy")
     site.move("copy", 0, "--sums a")
+    Path("elsewhere").mkdir()
     for _ in range(2):
-        assert site.move("copy", 1, "--sums * --state lost").keys() == {"a", "b"}
+        assert site.move("copy", 1, "--sums * --state elsewhere/move.sqlite").keys() == {"a", "b"}
     run(site.old, "MOVE a 1; DEL b")
     site.move("copy", 2)
     site.patch.setenv("FROM_URL", os.environ["FROM_URL"] + "?db=1")
     site.move("copy", 2)
     assert site.counts("a", "b") == [5, 6]
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [
+        ("--state elsewhere/move.sqlite --after-loss", "Use the state file of the earlier copies"),
+        ("--state elsewhere/move.sqlite --after-loss --trust *", "Use the state file of the earlier copies"),
+        ("--state new.sqlite", "Use --state move.sqlite"),
+    ],
+)
+def test_a_state_file_that_is_started_by_mistake_writes_nothing(site: Site, options: str, advice: str) -> None:
+    run(site.old, "SET old 6")
+    copy_with("0.9.0")
+    Path("elsewhere").mkdir()
+    run(site.old, "MSET new1 8 new2 8; INCRBY old 8")
+
+    # The copied key comes last, after batches that could be sent.
+    site.patch.setattr(site.script, "BATCH_KEYS", 1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(redis.Redis, "scan", lambda *_, **__: (0, [b"new1", b"new2", b"old"]))
+        for _ in range(2):
+            site.move("copy", 2, f"{PATTERNS} {options}")
+            assert advice in site.log
+    assert site.counts("old", "new1", "new2") == [6, None, None]
+    site.move("copy", 0, AFTER_LOSS)
+    assert site.counts("old", "new1", "new2") == [14, 8, 8]
+
+
+def test_a_first_copy_with_after_loss_works_and_resumes(site: Site) -> None:
+    run(site.old, "MSET a 5 b 6")
+    run(site.new, "SET unrelated 1")
+    with at_the_batch(site, breaks_after=1):
+        site.move("copy", 2, AFTER_LOSS)
+    assert site.new.dbsize() == 2
+    site.move("copy", 0, AFTER_LOSS)
+    assert site.counts("a", "b") == [5, 6]
+
+
+def test_other_files_do_not_stop_a_first_copy_of_other_counts(site: Site, cleanup: ExitStack) -> None:
+    options = f"--sums * --best {site.name}"
+    run(site.old, f"SET a 1; ZADD {site.name} 5 ann")
+    site.move("copy", 0, options)
+    Path("notes.sqlite").write_text("This is not a database.")
+
+    second = Server(cleanup)
+    site.patch.setenv("FROM_URL", second.url)
+    run(second.client, f"MSET b 2 early 3; ZADD {site.name} 9 ann")
+    run(site.new, "SET early 1")
+    assert site.move("copy", 1, f"{options} --state second.sqlite").keys() == {"early"}
+    assert site.counts("a", "b", "early", "ann") == [1, 2, 1, 9]
+
+
+def test_a_state_file_names_its_addresses(site: Site) -> None:
+    run(site.old, "SET a 1")
+    site.move("copy")
+    url, (first, second, _) = os.environ["TO_URL"], TLS.endpoints.split(",")
+    site.patch.setenv("TO_URL", url.replace("?", "/0?"))
+    site.move("copy")
+    site.patch.setenv("TO_URL", url.replace(first, second))
+    wait_until(lambda: is_logged_in(redis.Redis.from_url(os.environ["TO_URL"], protocol=2)))
+    site.refuses(f"from 127.0.0.1:{site.server.port} (database 0) to {first} (database 0)", AFTER_LOSS)
 
 
 def test_a_set_lists_its_deadline_a_removed_member_and_a_lower_best_score(site: Site) -> None:
@@ -443,6 +508,25 @@ def test_evicted_keys_keep_their_counts(site: Site) -> None:
     assert listed["hits:a"] in PAGE
 
 
+def test_a_cache_needs_after_loss_in_every_run_and_can_trust_keys_without_a_ttl(site: Site) -> None:
+    run(site.old, "SET credit:a 400")
+    site.move("copy")
+    for step, delta in [("copy", -1), ("copy", -1), ("check-redis", 0)]:
+        run(site.old, f"INCRBY credit:a {delta}; SET cached:page text PXAT {TOMORROW}")
+        evict_keys_with_a_ttl(site)
+        site.refuses("evicted")
+        site.move(step, 0, f"{AFTER_LOSS} --trust credit:*")
+    assert site.counts("credit:a") == [398]
+
+
+def test_a_backup_stops_the_next_copy(site: Site) -> None:
+    run(site.old, "SET a 1")
+    site.move("copy")
+    subprocess.run(["redis-cli", "-u", site.server.url, "--rdb", "backup.rdb"], timeout=PATIENCE, check=True)
+    site.refuses("a backup")
+    site.move("copy", 0, AFTER_LOSS)
+
+
 def test_a_loss_during_the_scan_stops_the_copy(site: Site) -> None:
     run(site.old, f"SET a 1; SET b 1 PXAT {TOMORROW}")
     site.move("copy")
@@ -490,6 +574,44 @@ def start_redis_cluster(cleanup: ExitStack) -> list[Server]:
     return nodes
 
 
+def run_the_loop(loop: str, nodes: list[Server]) -> str:
+    """Runs the page's loop, in which `redis1` is the first node. Returns the listed keys and the exit codes but 0."""
+    loop = re.sub(r"redis(\d):6379", lambda name: f"127.0.0.1:{nodes[int(name[1]) - 1].port}", loop)
+    function = FUNCTION.replace("python3 move_from_redis.py", shlex.join([sys.executable, str(SCRIPT)]))
+    return subprocess.check_output(["sh", "-e", "-c", function + loop], timeout=PATIENCE, text=True)
+
+
+def test_the_loop_of_the_page_survives_a_failover(site: Site, cleanup: ExitStack) -> None:
+    nodes = start_redis_cluster(cleanup)
+    first, second, third, replica = nodes
+    keys = [f"hits:{number}" for number in range(70)]
+    for node in (first, second, third):
+        site.script.send(node.client, [("SET", key, 6) for key in keys[:40]])
+    # A first copy may have the option, although the earlier primaries have filled the cluster.
+    assert run_the_loop(LOOP.replace("move copy", "move copy --after-loss"), nodes) == ""
+
+    replica.catch_up(first)
+    first.process.close()
+    replica.cluster("FAILOVER", "TAKEOVER")
+    for node in (replica, second, third):
+        site.script.send(node.client, [("INCRBY", key, 8) for key in keys])
+    ((old_entry, new_entry),) = re.findall(r"`(\S+)` might become `(\S+)`", PAGE)
+    (command,) = re.findall(r"2\. Run `(.*?)`", PAGE)
+    loop = LOOP.replace(old_entry, new_entry)
+
+    # The script stops for that primary. A new state file does not get past this, and leaves nothing to count twice.
+    stopped = f"=127.0.0.1:{replica.port}: exit code 2\n"
+    assert run_the_loop(loop, nodes) == f"a{stopped}"
+    counts = site.counts(*keys)
+    for step in ("move copy", command):
+        assert run_the_loop(loop.replace(" a=", " new=").replace("move copy", step), nodes) == f"new{stopped}"
+    assert site.counts(*keys) == counts
+
+    for step in (command, "move copy", "move check-redis"):
+        assert run_the_loop(loop.replace("move copy", step), nodes) == ""
+    assert site.counts(*keys) == [14] * 40 + [8] * 30  # 800 in all.
+
+
 def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitStack) -> None:
     first, second, third, replica = start_redis_cluster(cleanup)
     primaries = [first, second, third]
@@ -499,7 +621,7 @@ def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitSt
 
     def options_for(node: Server, state_of: Server | None = None) -> str:
         site.patch.setenv("FROM_URL", node.url)
-        return f"--sums * --one-primary --state 127.0.0.1:{(state_of or node).port}.sqlite"
+        return f"--sums * --one-primary --state {'abc'[primaries.index(state_of or node)]}.sqlite"
 
     # The refusal says what to do, even to a login without INFO.
     run(first.client, "ACL SETUSER blind on >secret ~* +@all -info")
@@ -509,20 +631,17 @@ def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitSt
         site.refuses("--one-primary")
         assert set(re.findall(r"127.0.0.1:(\d+)", site.log)) == {str(second.port), str(third.port)}
     replica.catch_up(first)
-    site.refuses("owns no slots", options_for(replica))
+    site.refuses("owns no slots", options_for(replica, first))
     assert site.new.dbsize() == 0
 
     # A primary need not have a matching key.
     for step in ("copy", "check-cluster", "check-redis"):
         site.move(step, 0, options_for(first).replace("*", "absent"))
         assert f":{third.port}" in site.log
+    assert "'absent'; it must match on at least one primary" in site.log
 
     # The page's loop moves everything.
-    _, _, function, _, _, loop = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
-    loop = re.sub(r"redis(\d):6379", lambda name: f"127.0.0.1:{primaries[int(name[1]) - 1].port}", loop)
-    Path("move_from_redis.py").symlink_to(PACKAGE / "move_from_redis.py")
-    python = f'python3() {{ {shlex.quote(sys.executable)} "$@"; }}\n'
-    subprocess.run(["sh", "-e", "-c", python + function + loop], timeout=PATIENCE, check=True)
+    assert run_the_loop(LOOP, primaries) == ""
     for node in primaries:
         site.move("check-cluster", 0, options_for(node))
         site.move("check-redis", 0, options_for(node))
@@ -531,7 +650,7 @@ def test_a_redis_cluster_moves_one_primary_at_a_time(site: Site, cleanup: ExitSt
     # A name that leads to another primary is refused, also with a state file that does not record slots.
     site.refuses("hash slots", options_for(second, first) + " --after-loss")
     run(second.client, "SET {c}old 1")
-    copy_with_0_8_0("--sums {c}old --state old")
+    copy_with("0.8.0", "--sums {c}old --state old")
     site.move("check-redis", 0, "--sums {c}old --state old --one-primary")
     site.refuses("does not own", options_for(third) + " --state old --after-loss")
     run(second.client, "DEL {c}old")
@@ -575,20 +694,23 @@ def await_slot_handover(giver: Server, slot: int) -> None:
     giver.cluster("SETSLOT", slot, "STABLE")
 
 
-def copy_with_0_8_0(options: str = PATTERNS, dies_after_sending: bool = False) -> None:
+def copy_with(release: str, options: str = PATTERNS, dies_after_sending: bool = False) -> None:
     """Runs the released script, from the git history."""
-    script = subprocess.check_output(["git", "show", f"{RELEASE_0_8_0}:./move_from_redis.py"], cwd=PACKAGE, text=True)
+    script = subprocess.check_output(
+        ["git", "show", f"{RELEASES[release]}:./move_from_redis.py"], cwd=PACKAGE, text=True
+    )
     if dies_after_sending:
         script = script.replace("results = iter(", "changes and os._exit(9); results = iter(")
     ended = subprocess.run([sys.executable, "-c", script, "copy", *options.split()], timeout=PATIENCE)
     assert ended.returncode == (9 if dies_after_sending else 0)
 
 
-def test_a_move_of_0_8_0_continues_with_its_interrupted_batch(site: Site) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_move_of_a_release_continues_with_its_interrupted_batch(site: Site, release: str) -> None:
     run(site.old, "MSET a 5 gone 6 credit:a 400")
-    copy_with_0_8_0()
+    copy_with(release)
     run(site.old, "INCR a")
-    copy_with_0_8_0(dies_after_sending=True)
+    copy_with(release, dies_after_sending=True)
     run(site.old, "INCR a; DEL gone; DECR credit:a")
     for step in ("copy", "check-cluster", "check-redis"):
         site.move(step)
@@ -600,7 +722,7 @@ def test_a_move_of_0_8_0_continues_with_its_interrupted_batch(site: Site) -> Non
 @pytest.mark.parametrize("loss", ["restarted", "evicted"])
 def test_a_loss_since_a_copy_of_0_8_0_is_noticed(site: Site, loss: str) -> None:
     run(site.old, f"SET a 5; SAVE; SET b 6 PXAT {TOMORROW}")
-    copy_with_0_8_0()
+    copy_with("0.8.0")
     if loss == "evicted":
         evict_keys_with_a_ttl(site)
     else:
@@ -664,6 +786,29 @@ def test_a_read_only_login_works_and_gets_a_warning_without_info(site: Site) -> 
     site.refuses("run id")
 
 
+@pytest.mark.parametrize("field", ["run_id", "master_replid", "evicted_keys"])
+def test_an_incomplete_info_gets_a_warning(site: Site, field: str) -> None:
+    info = site.old.info()
+    del info[field]
+    site.patch.setattr(site.script, "read_info", lambda _: info)
+    run(site.old, "SET a 1")
+    site.move("copy")
+    assert "add --after-loss to every run" in site.log
+
+
+def test_a_sentinel_is_named(site: Site, tmp_path: Path) -> None:
+    config, path = tmp_path / "sentinel.conf", tmp_path / "sentinel"
+    config.write_text(f"port 0\nunixsocket {path}\n")
+    command = ["redis-server", str(config), "--sentinel"]
+    with subprocess.Popen(command, executable=broker.PROGRAM, stdout=subprocess.DEVNULL) as sentinel:
+        try:
+            wait_until(lambda: broker.listens(path))
+            site.patch.setenv("FROM_URL", f"unix://{path}")
+            site.refuses("not a Sentinel")
+        finally:
+            sentinel.kill()
+
+
 def test_a_restart_that_grants_info_and_leaves_redis_empty_deletes_nothing(site: Site) -> None:
     run(site.old, "MSET a 1 b 2; ACL SETUSER default -info")
     site.move("copy")
@@ -702,7 +847,7 @@ def test_a_bad_url_is_named_without_its_password(site: Site) -> None:
 def test_an_old_or_missing_redis_py_is_named(site: Site) -> None:
     site.patch.setattr(redis, "__version__", "4.3.4")
     site.refuses("redis-py 5")
-    ended = subprocess.run([sys.executable, "-I", "-S", PACKAGE / "move_from_redis.py"], capture_output=True)
+    ended = subprocess.run([sys.executable, "-I", "-S", SCRIPT], capture_output=True)
     assert (ended.returncode, b"redis-py 5" in ended.stderr) == (2, True)
 
 
