@@ -175,15 +175,16 @@ fn finish(command: &mut Command) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use crate::package::empty_folder;
+    use crate::package::{empty_folder, target_folder};
+    use std::path::Path;
 
     #[test]
     #[ignore = "takes a minute, and needs the programs of `cargo test --workspace`"]
     fn the_training_runs_and_names_a_profile_for_each_start_of_a_node() {
-        let test = std::env::current_exe().expect("a path");
-        let programs = test.ancestors().nth(2).expect("tests are in target/debug/deps");
+        // Cargo may put the test's own binary elsewhere, so its path does not lead to the others.
+        let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(target_folder()).join("debug");
         let folder = empty_folder(&programs.join("training")).expect("a folder");
-        let raw_profiles = super::run(&programs.join("dkc-server"), programs, &folder).expect("all loads work");
+        let raw_profiles = super::run(&programs.join("dkc-server"), &programs, &folder).expect("all loads work");
         assert_eq!(raw_profiles.len(), 2 + 2 * 3 + 3);
     }
 }
