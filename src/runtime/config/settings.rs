@@ -15,7 +15,7 @@ use crate::runtime::os::executors::IoMode;
 use crate::runtime::os::memory;
 use crate::store::checkpoint::CheckpointConfig;
 use crate::types::limits::{
-    CHECKPOINT_RATE_DEFAULT, NODE_CHECKPOINT_RATE_DEFAULT, WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENTS_MIN,
+    CHECKPOINT_RATE_DEFAULT, NODE_CHECKPOINT_RATE_DEFAULT, WAL_SEGMENT_BYTES_DEFAULT, WAL_SEGMENTS_AHEAD,
 };
 
 /// The most stores that a first try takes by default. Each store costs disk space, memory and log writes.
@@ -139,8 +139,9 @@ impl Config {
 
     fn stores_that_fit(&self, machine: Machine) -> u16 {
         let segment_bytes = self.shape.segment_bytes.unwrap_or(WAL_SEGMENT_BYTES_DEFAULT);
-        // The log is kept from the older of two checkpoints on.
-        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(WAL_SEGMENTS_MIN * segment_bytes);
+        // The log is kept from the older of two checkpoints on. It also has a partly used file at each end, and spare files.
+        let extra_bytes = (2 + WAL_SEGMENTS_AHEAD as u64) * segment_bytes;
+        let log_bytes = self.checkpoint_log_bytes.saturating_mul(2).saturating_add(extra_bytes);
         machine.stores_that_fit(log_bytes)
     }
 
