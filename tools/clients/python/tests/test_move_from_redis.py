@@ -575,7 +575,7 @@ def start_redis_cluster(cleanup: ExitStack) -> list[Server]:
 
 
 def run_the_loop(loop: str, nodes: list[Server]) -> str:
-    """Runs the page's loop, in which `redis1` is the first node. Returns the listed keys and the exit codes but 0."""
+    """Runs the page's loop, in which `redis1` is the first node. Returns the listed keys and the nonzero exit codes."""
     loop = re.sub(r"redis(\d):6379", lambda name: f"127.0.0.1:{nodes[int(name[1]) - 1].port}", loop)
     function = FUNCTION.replace("python3 move_from_redis.py", shlex.join([sys.executable, str(SCRIPT)]))
     return subprocess.check_output(["sh", "-e", "-c", function + loop], timeout=PATIENCE, text=True)
@@ -600,14 +600,14 @@ def test_the_loop_of_the_page_survives_a_failover(site: Site, cleanup: ExitStack
     loop = LOOP.replace(old_entry, new_entry)
 
     # The script stops for that primary. A new state file does not get past this, and leaves nothing to count twice.
-    stopped = f"=127.0.0.1:{replica.port}: exit code 2\n"
-    assert run_the_loop(loop, nodes) == f"a{stopped}"
+    assert run_the_loop(loop, nodes) == f"a=127.0.0.1:{replica.port}: exit code 2\n"
     counts = site.counts(*keys)
-    for step in ("move copy", command):
-        assert run_the_loop(loop.replace(" a=", " new=").replace("move copy", step), nodes) == f"new{stopped}"
+    site.patch.setenv("FROM_URL", replica.url)
+    for options in (PATTERNS, AFTER_LOSS):
+        site.move("copy", 2, f"{options} --one-primary --state new.sqlite")
     assert site.counts(*keys) == counts
 
-    for step in (command, "move copy", "move check-redis"):
+    for step in (command, "move check-redis"):
         assert run_the_loop(loop.replace("move copy", step), nodes) == ""
     assert site.counts(*keys) == [14] * 40 + [8] * 30  # 800 in all.
 
